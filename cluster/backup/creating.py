@@ -18,7 +18,7 @@ from strongroom import __version__
 from strongroom.cluster.backup.file import INCREMENT, LISTED_AT_ONCE, WHOLE, BackupWriter, Head
 from strongroom.cluster.backup.keys import check_public_key, recovery_key_id, seal_root_key
 from strongroom.cluster.control.operations.keys import half_of
-from strongroom.cluster.control.operations.upgrade import require_finished
+from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.protocol.errors import (
@@ -31,7 +31,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.seal import aead
 from strongroom.cluster.seal.envelope import seal_record
-from strongroom.cluster.seal.keyring import Keyring
+from strongroom.cluster.seal.keyring import FORMAT_2, Keyring
 from strongroom.cluster.seal.unlock import SealKey
 from strongroom.cluster.store.audit_chain import links_in_commit_order
 from strongroom.cluster.store.records import (
@@ -255,7 +255,7 @@ class RecoveryKeys:
         key_id = recovery_key_id(public_key)
 
         def decide(view: View) -> Decision:
-            require_finished(view, "a recovery key")
+            require_format(view, FORMAT_2, "a recovery key")
             if view.recovery_keys.get(key_id) is not None:
                 raise AlreadyExists("the cluster has this recovery key already")
             if len(view.recovery_keys) >= MOST_KEYS:

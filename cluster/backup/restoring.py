@@ -48,7 +48,7 @@ from strongroom.cluster.pki.ca import Authority
 from strongroom.cluster.protocol.admin import Restored
 from strongroom.cluster.protocol.errors import Conflict, StorageFull
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.seal.unlock import (
     SealFileContents,
     SealKey,
@@ -247,7 +247,7 @@ class Restorer:
         """Return the cluster with this unlock key alone: others may have been removed since."""
         half = self.unlock_key.half
         keys: tuple[UnlockKeyEntry, ...] = ()
-        if store_format == NEWEST_FORMAT:
+        if store_format >= FORMAT_2:
             same = [key for key in cluster.unlock_keys if key.public_key == half.public_key]
             keys = tuple(same) or (
                 unlock_key_entry(FIRST, half, self.clock.now_s(), LOCAL_ROOT.name),

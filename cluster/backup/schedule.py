@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.reading import OpenBackup, Verification, read_cover
 from strongroom.cluster.config import Config
-from strongroom.cluster.control.operations.upgrade import require_finished
+from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, Requests
 from strongroom.cluster.durable import PART, NewFile
@@ -30,6 +30,7 @@ from strongroom.cluster.hook import launch
 from strongroom.cluster.hook.program import check_directory, check_owned, run_on_file
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed, StorageFull
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import BackupStatus, Kind, ManagerState
 from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import View
@@ -139,7 +140,7 @@ class ScheduledBackups:
             or not self._is_recent(made.at, schedule)
             or not await asyncio.to_thread(made.path.exists)
         ):
-            require_finished(self.requests.store.view, "a schedule of backups")
+            require_format(self.requests.store.view, FORMAT_2, "a schedule of backups")
             made = self._unsent = await self._create(schedule)
             await asyncio.to_thread(self._delete_old, schedule, made)
         if schedule.command:
@@ -206,7 +207,7 @@ class ScheduledBackups:
                 or stored.record.backup == status
             ):
                 return Decision((), {})
-            require_finished(view, "a schedule of backups")
+            require_format(view, FORMAT_2, "a schedule of backups")
             return Decision([Replace(stored, replace(stored.record, backup=status))], {})
 
         resource = Resource(Kind.MANAGER.value, self.manager_id)

@@ -18,7 +18,7 @@ from strongroom.cluster.dispatcher.assignments import is_about
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE, ERROR_LENGTH
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import NOT_ASKED, HealthReport, OnChangeResult, VolumeReport
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import TaskStatusRecord, TaskVolume, task_id
 from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
 from strongroom.cluster.store.view import Stored, View
@@ -105,11 +105,11 @@ class HealthNotes:
         """Return a status with the report's result, or `before` itself if that is nothing new."""
         if isinstance(report, OnChangeResult):
             # Until the upgrade is finished, managers of 0.1.0 would lose the field.
-            if before.on_change_error == report.error or store_format < NEWEST_FORMAT:
+            if before.on_change_error == report.error or store_format < FORMAT_2:
                 return before
             return msgspec.structs.replace(before, on_change_error=report.error)
         if isinstance(report, VolumeReport):
-            volumes = _stored_volumes(report) if store_format == NEWEST_FORMAT else ()
+            volumes = _stored_volumes(report) if store_format >= FORMAT_2 else ()
             if before.volumes == volumes:
                 return before
             return msgspec.structs.replace(before, volumes=volumes)

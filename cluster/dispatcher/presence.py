@@ -34,7 +34,7 @@ from strongroom.cluster.protocol.ids import (
     is_id,
 )
 from strongroom.cluster.protocol.wire import Hello, Managers, VersionKey
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.indexes import nodes_moved
 from strongroom.cluster.store.records import (
     Kind,
@@ -96,7 +96,7 @@ class Presence:
         """Register a session and record that its node is ready."""
         self._sessions.setdefault(session.node_id, []).append(session)
         session.agent = (hello.boot_id, *(key.public_key for key in hello.envelope_keys))
-        is_newest = self.store.keyring.format == NEWEST_FORMAT
+        has_format_2 = self.store.keyring.format >= FORMAT_2
         status = NodeStatusRecord(
             id=session.node_id,
             state=NodeState.READY,
@@ -108,13 +108,13 @@ class Presence:
             mounts=hello.mounts[:16],
             strength=hello.strength[:16],
             boot_id=hello.boot_id[:64],
-            agent=_digest(session.agent) if is_newest else "",
-            serial=session.serial if is_newest else "",
+            agent=_digest(session.agent) if has_format_2 else "",
+            serial=session.serial if has_format_2 else "",
         )
 
         def decide(view: View) -> Write:
             before = view.node_statuses.get(status.id)
-            if self.store.keyring.format < NEWEST_FORMAT:
+            if self.store.keyring.format < FORMAT_2:
                 return _write(before, status)
             seen = before.record if before is not None else None
             lost = lost_versions(view, hello, self.store.incarnation, seen)
@@ -185,7 +185,7 @@ class Presence:
     async def record_rival(self, session: "AgentSession") -> None:
         """Record a session as the node's rival, after it answered although a newer one is open."""
         log.warning("node.two_agents", node_id=session.node_id, address=session.address)
-        if self.store.keyring.format < NEWEST_FORMAT:
+        if self.store.keyring.format < FORMAT_2:
             return
 
         def decide(view: View) -> Write | None:

@@ -39,7 +39,7 @@ from strongroom.cluster.protocol.wire import (
     ServiceResult,
     VersionKey,
 )
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.indexes import Steps, StoredReceipt, without_results
 from strongroom.cluster.store.records import (
     AuditEntry,
@@ -225,7 +225,7 @@ class Receipts:
 
         def decide(view: View) -> Write | None:
             outcomes[:] = [None] * len(wanted)
-            together = view.format == NEWEST_FORMAT
+            together = view.format >= FORMAT_2
             required: dict[tuple[Kind, str], Step] = {}
             issued: list[tuple[ReceiptRecord, ...]] = []
             shares: list[Share] = []
@@ -407,7 +407,7 @@ class Receipts:
             error=result.error[:ERROR_LENGTH],
             at=now,
             # Managers of 0.1.0 would lose the field.
-            warning=result.warning[:ERROR_LENGTH] if view.format == NEWEST_FORMAT else "",
+            warning=result.warning[:ERROR_LENGTH] if view.format >= FORMAT_2 else "",
         )
         status = with_health(status, before)
         if before is not None:
@@ -485,7 +485,7 @@ def _pieces(view: View, node_id: NodeId, assignment: ServiceAssignment) -> Itera
     keys = _unissued(view, node_id, assignment)
     for start in range(0, len(keys), KEYS_PER_WRITE):
         piece = tuple(keys[start : start + KEYS_PER_WRITE])
-        together = view.format == NEWEST_FORMAT
+        together = view.format >= FORMAT_2
         yield _Wanted(node_id, ServiceId(assignment.service_id), piece, together)
 
 

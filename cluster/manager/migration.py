@@ -52,7 +52,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.ids import Incarnation, ManagerId
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT, Keyring
+from strongroom.cluster.seal.keyring import FORMAT_2, Keyring
 from strongroom.cluster.seal.unlock import SealFileContents
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.migration import (
@@ -103,7 +103,7 @@ class NewIncarnation:
         self, store: SealedStore, write: Callable[[View, list[Step]], Write]
     ) -> Incarnation:
         """Do the same in a store that `open` returned; it has this manager's record."""
-        skips = not self.is_complete and store.keyring.format == NEWEST_FORMAT
+        skips = not self.is_complete and store.keyring.format >= FORMAT_2
         await store.update(lambda view: write(view, self._steps(view, skips=skips)))
         await store.barrier()
         return store.incarnation
@@ -140,7 +140,7 @@ class NewIncarnation:
             if skips
             else cluster.record.first_version,
             previous_incarnation=(
-                str(cluster.record.incarnation) if view.format == NEWEST_FORMAT else ""
+                str(cluster.record.incarnation) if view.format >= FORMAT_2 else ""
             ),
         )
         moved = msgspec.structs.replace(manager.record, peer_address=self.peer_address)

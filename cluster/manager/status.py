@@ -48,7 +48,7 @@ from strongroom.cluster.engine.interface import EngineStatus
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.unlocking import KeySource, key_source, protection
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FORMAT_2, NEWEST_FORMAT
 from strongroom.cluster.store.records import ManagerRecord, ManagerState, NodeState, RolloutState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import iso_time
@@ -188,7 +188,7 @@ class ClusterStatus:
         `strongroom upgrade finish`."""
         if record.id == self.presence.manager_id:
             return key_source(self.config).value
-        if self.store.keyring.format < NEWEST_FORMAT:
+        if self.store.keyring.format < FORMAT_2:
             return ""
         return record.unlocked_by or KeySource.OPERATOR.value
 

@@ -38,7 +38,7 @@ from strongroom.cluster.protocol.written_files import (
     credential,
     read_credential_file,
 )
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.seal.unlock import (
     SealFileContents,
     SealKey,
@@ -131,7 +131,7 @@ class UnlockKeyFollower:
 
     async def look(self) -> None:
         """Take over the list if it was changed, and report the keys that open the seal file."""
-        if self._store.keyring.format < NEWEST_FORMAT:
+        if self._store.keyring.format < FORMAT_2:
             return
         if not self._store.cluster.unlock_keys:
             await self._store.update(self._record_first)

@@ -6,10 +6,10 @@ change. Source: docs/explanation/keys.md.
 
     engine key   HMAC("kind|" kind)[:16] | HMAC("id|" kind "|" id)      48 bytes
     stream key   HMAC("stream|" stream)[:16] | sequence u64             24 bytes, sort by sequence
-    wrapped      format u8 = 1 or 2 | salt 32 | nonce 12 | ciphertext | tag 16
+    wrapped      format u8 = 1 to 3 | salt 32 | nonce 12 | ciphertext | tag 16
 
-The format applies to the whole store. Releases that support only format 1 cannot unwrap a keyring
-of format 2, so they cannot serve a store that has records or fields unknown to them.
+The format applies to the whole store. A release cannot unwrap a keyring of a format later than its
+own, so it cannot serve a store that has records or fields unknown to it.
 """
 
 from collections.abc import Mapping
@@ -81,8 +81,16 @@ MAX_SEQUENCE = 2**64 - 1
 
 FIRST_FORMAT = 1
 """The format that release 0.1.0 reads."""
-NEWEST_FORMAT = 2
-"""The format of new stores, and of others after `strongroom upgrade finish`."""
+FORMAT_2 = 2
+"""The format that release 0.2.0 introduced."""
+FORMAT_3 = 3
+"""The format that release 0.3.0 introduced."""
+NEWEST_FORMAT = FORMAT_3
+"""The format of new stores, and of others after `strongroom upgrade finish`.
+
+A feature never depends on it, but on the format that introduced the feature: otherwise the next
+format would disable that feature during an upgrade.
+"""
 
 _WRAP_LABEL = b"strongroom keyring 1"
 _ID_INFO = b"strongroom root key id 1"

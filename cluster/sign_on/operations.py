@@ -22,7 +22,7 @@ from strongroom.cluster.control.issuing import (
 )
 from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import REPLY_KEPT, same_join
-from strongroom.cluster.control.operations.upgrade import require_finished
+from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import (
     JSON,
@@ -40,6 +40,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.ids import TokenId
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.sign_on.login_address import LoginAddress
 from strongroom.cluster.sign_on.provider import https_target, tls_context
 from strongroom.cluster.sign_on.provider_keys import ProviderKeys
@@ -96,7 +97,7 @@ class SignOn:
             raise InvalidRequest(error.message) from None
 
         def decide(view: View) -> Decision:
-            require_finished(view, "single sign-on")
+            require_format(view, FORMAT_2, "single sign-on")
             before = view.sign_on.get(SIGN_ON_ID)
             step = Create(sign_on) if before is None else Replace(before, sign_on)
             return Decision([step], _shown(view, sign_on))

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.control.callers import serial_text
 from strongroom.cluster.control.issuing import get_cluster
-from strongroom.cluster.control.operations.upgrade import live_managers, require_finished
+from strongroom.cluster.control.operations.upgrade import live_managers, require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.authorities import (
@@ -27,6 +27,7 @@ from strongroom.cluster.control.rules.authorities import (
 )
 from strongroom.cluster.pki.ca import Authority, new_intermediate, trust_anchor
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import AuthorityRecord, AuthorityStep, Kind, OperatorRecord
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Entropy, iso_time
@@ -55,7 +56,7 @@ class Authorities:
             running = find_rotation(view, role)
             if running is not None:
                 return Decision((), {"id": running.record.id, "role": role, "started": False})
-            require_finished(view, "the rotation of an authority")
+            require_format(view, FORMAT_2, "the rotation of an authority")
             signing = next((one for one in authorities_of(view, role) if one.record.active), None)
             if signing is None:
                 raise Conflict(f"the cluster has no active {role} authority to replace")

@@ -16,7 +16,7 @@ from strongroom.cluster.control.operations.contents import (
     check_size,
     creation,
 )
-from strongroom.cluster.control.operations.upgrade import require_finished
+from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext
 from strongroom.cluster.control.rules.holders import referring_services
@@ -32,6 +32,7 @@ from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.templates import names_in, parse
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import ConfigRecord, Kind
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time
@@ -98,7 +99,7 @@ class Configs(Contents[ConfigRecord]):
         def decide(view: View) -> Decision:
             check_name_free(view, Kind.CONFIG, name)
             if is_template:
-                require_finished(view, "a template")
+                require_format(view, FORMAT_2, "a template")
             now_s = self._requests.clock.now_s()
             by, request_id = context.principal.name, context.request_id
             version = first_version(len(content), now_s, by, request_id=request_id)

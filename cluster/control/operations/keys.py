@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from strongroom.cluster.control.operations.upgrade import require_finished
+from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.protocol.errors import (
@@ -28,6 +28,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKeyHalf
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
@@ -91,7 +92,7 @@ class RootKey:
             stored = view.cluster.rows[CLUSTER_ID]
             if stored.record.root_rotation is not None:
                 return Decision((), {"started": False, **_shown(view)})
-            require_finished(view, "a rotation of the root key")
+            require_format(view, FORMAT_2, "a rotation of the root key")
             ended_s = self._requests.clock.now_s() - stored.record.root_key_at
             if ended_s < REPEATED_S and not again:
                 return Decision((), {"started": False, **_shown(view)})
@@ -265,7 +266,7 @@ class UnlockKeys:
         status: int = 200,
     ) -> Answer:
         def decide(view: View) -> Decision:
-            require_finished(view, "a change of the unlock keys")
+            require_format(view, FORMAT_2, "a change of the unlock keys")
             stored = _cluster(view)
             if not stored.record.unlock_keys:
                 raise Unavailable("no manager has recorded the present unlock key yet; try again")

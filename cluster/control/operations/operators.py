@@ -16,7 +16,7 @@ from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import pending_join, same_join
 from strongroom.cluster.control.operations.teams import without_member
 from strongroom.cluster.control.operations.tokens import find_token, new_token, spend
-from strongroom.cluster.control.operations.upgrade import require_finished
+from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.pki.join_token import JoinToken
@@ -30,6 +30,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.labels import check_labels
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import (
     JoinTokenRecord,
     Kind,
@@ -75,7 +76,7 @@ class Operators:
         def decide(view: View) -> Decision:
             check_name_free(view, Kind.OPERATOR, name)
             if role in {OperatorRole.BACKUP, OperatorRole.MEMBER}:
-                require_finished(view, f"the role `{role.value}`")
+                require_format(view, FORMAT_2, f"the role `{role.value}`")
             now = self._requests.clock.now()
             token, token_record = new_token(
                 view,

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.operations.secrets import SECRETS
-from strongroom.cluster.control.operations.upgrade import require_finished
+from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import (
     Action,
     Principal,
@@ -33,6 +33,7 @@ from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import Conflict, HookFailed, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import (
     RotationRecord,
     RotationSchedule,
@@ -252,7 +253,7 @@ class Scheduled:
         """
         if not is_format(generator):
             return
-        require_finished(view, "a rotation with a format")
+        require_format(view, FORMAT_2, "a rotation with a format")
         kinds = {name: kind for name, kind, _ in self._hooks.listed()} if hook else {}
         if hook and kinds.get(hook) not in OWN_HOOKS:
             raise InvalidRequest(

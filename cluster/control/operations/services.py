@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.operations.upgrade import require_finished
+from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.pages import WHOLE, Listed, Paging, page_of, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
@@ -59,7 +59,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import ServiceId, check_service_name
 from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.protocol.service_ids import IdRange
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
     KeptName,
@@ -102,7 +102,7 @@ def check_name_free(view: View, principal: Principal, name: str) -> None:
 def claim_name(view: View, principal: Principal, name: str, service_id: ServiceId) -> Step:
     """Return the step that gives a new service its name; `check_name_free` has checked it."""
     claim = view.names.get(name_id(Kind.SERVICE, name))
-    counts_for = principal.name if view.format == NEWEST_FORMAT else ""
+    counts_for = principal.name if view.format >= FORMAT_2 else ""
     record = NameRecord(id=name_id(Kind.SERVICE, name), owner=service_id, taken_by=counts_for)
     return Create(record) if claim is None else Replace(claim, record)
 
@@ -117,7 +117,7 @@ def reserve_name(
     claim = view.names.get(name_id(Kind.SERVICE, service.name))
     if claim is None:
         return []
-    if kept_since is None or view.format < NEWEST_FORMAT:
+    if kept_since is None or view.format < FORMAT_2:
         return [Remove(claim)]
     kept = msgspec.structs.replace(
         claim.record,
@@ -201,7 +201,7 @@ class ServiceIds:
         def decide(view: View) -> Decision:
             if ids == range_of(view):
                 return Decision((), _shown_ids(ids))
-            require_finished(view, "another range of ids")
+            require_format(view, FORMAT_2, "another range of ids")
             stored = view.cluster.get(CLUSTER_ID)
             if stored is None:
                 raise InvariantViolation("an open store has a cluster record")

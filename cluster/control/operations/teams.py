@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.callers import MOST_TEAMS, TEAM_ROLES, teams_of
-from strongroom.cluster.control.operations.upgrade import require_finished
+from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
 from strongroom.cluster.control.requests import (
     JSON,
@@ -29,6 +29,7 @@ from strongroom.cluster.control.rules.holders import check_team_change
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.labels import check_labels
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.indexes import label_of
 from strongroom.cluster.store.records import Kind, Level, ProjectRecord, TeamRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace
@@ -71,7 +72,7 @@ class Teams:
         _check(change)
 
         def decide(view: View) -> Decision:
-            require_finished(view, "a team")
+            require_format(view, FORMAT_2, "a team")
             if any(name.lower() == known.lower() for known in view.teams):
                 raise AlreadyExists(f"there is already a team named {name!r} (case is ignored)")
             now_s = self._requests.clock.now_s()
@@ -246,7 +247,7 @@ class Projects:
         ((key, value),) = check_labels(label).items()
 
         def decide(view: View) -> Decision:
-            require_finished(view, "a project")
+            require_format(view, FORMAT_2, "a project")
             if any(name.lower() == known.lower() for known in view.projects):
                 raise AlreadyExists(f"there is already a project named {name!r} (case is ignored)")
             same = view.project_use.project_with((key, value))

@@ -13,12 +13,13 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.issuing import trust_bundle
-from strongroom.cluster.control.operations.upgrade import require_finished
+from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, NotFound, TokenRefused
 from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import JoinTokenRecord, Kind, TokenRole
 from strongroom.cluster.store.steps import Create, Remove
 from strongroom.cluster.store.view import Stored, View
@@ -80,7 +81,7 @@ class Tokens:
 
         def decide(view: View) -> Decision:
             if drained:
-                require_finished(view, "a token that admits drained nodes")
+                require_format(view, FORMAT_2, "a token that admits drained nodes")
             token, record = new_token(
                 view,
                 self._entropy,

@@ -16,14 +16,14 @@ from zlib import crc32
 
 import msgspec
 
-from strongroom.cluster.control.operations.upgrade import require_finished
+from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, in_reach
 from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.constraints import check_constraints
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.protocol.service_ids import NOBODY, IdRange, check_id
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
     KeptName,
@@ -211,7 +211,7 @@ def _check(view: View, ids: Ids, before: Ids | None) -> None:
 
 def _are_own(view: View, ids: Ids) -> bool:
     allowed = range_of(view)
-    return view.format == NEWEST_FORMAT and ids.uid in allowed and ids.gid in allowed
+    return view.format >= FORMAT_2 and ids.uid in allowed and ids.gid in allowed
 
 
 def _account(view: View, draft: "ServiceDraft", had: str) -> str:
@@ -222,7 +222,7 @@ def _account(view: View, draft: "ServiceDraft", had: str) -> str:
             raise InvalidRequest("an account is named as in the nodes' passwd, such as postgres")
         if draft.account == "root":
             raise InvalidRequest("a service never runs as root; name another account")
-        require_finished(view, "an account for a service")
+        require_format(view, FORMAT_2, "an account for a service")
     return draft.account
 
 

@@ -1,19 +1,19 @@
 """Encodes and decodes records, and knows which kinds and fields need a newer format of the store.
 
-Managers of release 0.1.0 support only format 1. They skip unknown kinds, and drop unknown fields
-when they rewrite a record, so stored data would be lost. Therefore new kinds and fields are written
-only after `strongroom upgrade finish` has set the store's format to 2, which those managers refuse
-to open. Source: docs/how-to/install.md#upgrade.
+Managers of an earlier release skip unknown kinds, and drop unknown fields when they rewrite a
+record, so stored data would be lost. Therefore new kinds and fields are written only after
+`strongroom upgrade finish` has raised the store's format, which those managers then refuse to open.
+Source: docs/how-to/install.md#upgrade.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
 
 from strongroom.cluster.protocol.errors import InvariantViolation, OpenFailed
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.audit import (
     AuditCheckpointRecord,
     AuditRecord,
@@ -142,6 +142,10 @@ NEW_IN_2: Final = frozenset(
 )
 """Kinds ("name") and fields ("service.spec.account") that format 1 does not have. Structs with such
 fields are declared with `omit_defaults=True`, so that defaults are not written either."""
+NEW_IN_3: Final[frozenset[str]] = frozenset()
+"""Kinds and fields that format 2 does not have."""
+INTRODUCED: Final[Mapping[int, Iterable[str]]] = {FORMAT_2: NEW_IN_2, FORMAT_3: NEW_IN_3}
+"""The kinds and fields that each format introduced."""
 
 
 def encode(record: Record | AuditRecord) -> bytes:
@@ -168,19 +172,23 @@ def decode_audit(plaintext: bytes) -> AuditRecord:
 
 
 def check_writable(
-    kind: Kind, plaintext: bytes, store_format: int, new: Iterable[str] = NEW_IN_2
+    kind: Kind,
+    plaintext: bytes,
+    store_format: int,
+    introduced: Mapping[int, Iterable[str]] = INTRODUCED,
 ) -> None:
     """Raise InvariantViolation for a record that managers of an older release would damage.
 
-    Operations call `cluster.control.operations.upgrade.require_finished` before such a write.
+    Operations call `cluster.control.operations.upgrade.require_format` before such a write.
     """
-    if store_format == NEWEST_FORMAT:
-        return
-    record = msgspec.msgpack.decode(plaintext)
-    for path in new:
-        first, *fields = path.split(".")
-        if first == kind.value and _holds(record, fields):
-            raise InvariantViolation(f"{path} needs format 2 of the store")
+    for needed, paths in introduced.items():
+        if store_format >= needed:
+            continue
+        record = msgspec.msgpack.decode(plaintext)
+        for path in paths:
+            first, *fields = path.split(".")
+            if first == kind.value and _holds(record, fields):
+                raise InvariantViolation(f"{path} needs format {needed} of the store")
 
 
 def _holds(found: object, fields: list[str]) -> bool:

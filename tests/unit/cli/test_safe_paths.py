@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from strongroom import __version__
+
 PACKAGING = Path(__file__).parents[3] / "packaging"
 SCRIPTS = Path(sys.executable).parent
 PROGRAMS = ("strongroom", "strongroom-agent")
@@ -50,7 +52,7 @@ def launched(program: str) -> list[str]:
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_units_import_nothing_of_others(program: str, elsewhere: Path) -> None:
     done = start(started_by_unit(program), elsewhere)
-    assert (done.returncode, done.stdout) == (0, f"{program} 0.1.0\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, f"{program} {__version__}\n"), done.stderr
 
 
 @pytest.mark.threat("T-76")
@@ -58,7 +60,7 @@ def test_units_import_nothing_of_others(program: str, elsewhere: Path) -> None:
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_launchers_import_nothing_of_others(program: str, elsewhere: Path) -> None:
     done = start(launched(program), elsewhere)
-    assert (done.returncode, done.stdout) == (0, f"{program} 0.1.0\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, f"{program} {__version__}\n"), done.stderr
     # Without the launcher's way to start Python.
     shadowed = start([sys.executable, str(PACKAGING / "bin" / program)], elsewhere)
     assert "a module of somebody else ran" in shadowed.stderr

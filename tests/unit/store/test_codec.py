@@ -5,12 +5,12 @@ import msgspec
 import pytest
 
 from strongroom.cluster.protocol.errors import InvariantViolation
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3, NEWEST_FORMAT
 from strongroom.cluster.store.records import RECORD_TYPES, Kind, encode
-from strongroom.cluster.store.records.codec import NEW_IN_2, check_writable
+from strongroom.cluster.store.records.codec import INTRODUCED, check_writable
 from tests.support.stores import node
 
-NEW = {"node.labels.zone", "name.rows.since", "config"}
+NEW = {FORMAT_2: {"node.labels.zone", "name.rows.since", "config"}, FORMAT_3: {"node.later"}}
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,16 @@ def test_new_kinds_and_fields_wait_for_their_format(kind: Kind, record: dict[str
     plaintext = msgspec.msgpack.encode(record)
     with pytest.raises(InvariantViolation):
         check_writable(kind, plaintext, FIRST_FORMAT, NEW)
+    check_writable(kind, plaintext, FORMAT_2, NEW)
     check_writable(kind, plaintext, NEWEST_FORMAT, NEW)
+
+
+@pytest.mark.parametrize("older", [FIRST_FORMAT, FORMAT_2])
+def test_a_field_of_format_3_is_refused_in_every_older_format(older: int) -> None:
+    plaintext = msgspec.msgpack.encode({"later": 1})
+    with pytest.raises(InvariantViolation, match="needs format 3"):
+        check_writable(Kind.NODE, plaintext, older, NEW)
+    check_writable(Kind.NODE, plaintext, FORMAT_3, NEW)
 
 
 def test_a_record_without_what_is_new_is_written_in_every_format() -> None:
@@ -33,7 +42,7 @@ def test_a_record_without_what_is_new_is_written_in_every_format() -> None:
 
 
 def test_what_is_new_is_a_kind_or_a_field_that_exists() -> None:
-    for path in NEW_IN_2:
+    for path in (path for paths in INTRODUCED.values() for path in paths):
         kind, *fields = path.split(".")
         found: object = RECORD_TYPES[Kind(kind)]
         for name in fields:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+import strongroom.cluster
 from strongroom.cluster.backup.creating import RecoveryKeys
 from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.control.operations.authorities import Authorities
@@ -15,12 +16,12 @@ from strongroom.cluster.control.operations.upgrade import (
     Upgrade,
     liveness_value,
     outdated_managers,
-    require_finished,
+    require_format,
 )
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT, Keyring
+from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3, NEWEST_FORMAT, Keyring
 from strongroom.cluster.store.records import ManagerRecord, ManagerState, OperatorRole
 from strongroom.cluster.store.sealed_store import load_wrapped_keyring
 from tests.support.hooks import CredentialIssuer
@@ -31,9 +32,11 @@ OWN = ALIVE_PREFIX + MANAGER
 
 
 @pytest.fixture
-async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
-    """A store as release 0.1.0 leaves it."""
-    async with sqlite_lab(tmp_path, seed, FIRST_FORMAT) as lab:
+async def stores(
+    tmp_path: Path, seed: int, request: pytest.FixtureRequest
+) -> AsyncIterator[StoreLab]:
+    """A store as an earlier release leaves it; by default 0.1.0."""
+    async with sqlite_lab(tmp_path, seed, getattr(request, "param", FIRST_FORMAT)) as lab:
         yield lab
 
 
@@ -52,7 +55,7 @@ async def test_every_manager_learns_that_an_upgrade_is_finished(
 ) -> None:
     await alive(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
-        require_finished(second.view, "an account")
+        require_format(second.view, FORMAT_2, "an account")
     with pytest.raises(Conflict, match="a template needs the upgrade"):
         await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"x"), is_template=True)
     await lab.configs.create(lab.context(), "plain", {}, SecretBytes(b"x"))
@@ -66,16 +69,50 @@ async def test_every_manager_learns_that_an_upgrade_is_finished(
             await change
     with pytest.raises(Conflict, match="the rotation of an authority needs the upgrade"):
         await Authorities(lab.requests, lab.entropy).rotate(lab.context(), "workload")
-    assert await Upgrade(lab.requests).finish(lab.context()) == {"format": 2, "changed": True}
+    assert await Upgrade(lab.requests).finish(lab.context()) == {"format": 3, "changed": True}
     await second.store.barrier()
     assert second.view.format == NEWEST_FORMAT == await stored_format(stores)
-    require_finished(second.view, "an account")
+    require_format(second.view, FORMAT_2, "an account")
     await second.secret("other")
     again = await Upgrade(lab.requests).finish(lab.context())
-    assert again == {"format": 2, "changed": False}
+    assert again == {"format": 3, "changed": False}
 
 
-@pytest.mark.parametrize("sign", ["m2", ""], ids=["runs 0.1.0", "is down"])
+@pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
+async def test_format_2_keeps_its_features_until_the_upgrade_to_3_is_finished(
+    lab: ControlLab, stores: StoreLab
+) -> None:
+    await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"x"), is_template=True)
+    await lab.token(drained=True)
+    await lab.operators.add(lab.context(), "nightly", OperatorRole.BACKUP, {})
+    with pytest.raises(Conflict, match="strongroom upgrade finish"):
+        require_format(lab.view, FORMAT_3, "a feature of format 3")
+    assert await stored_format(stores) == FORMAT_2
+    await alive(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
+    assert await Upgrade(lab.requests).finish(lab.context()) == {"format": 3, "changed": True}
+    require_format(lab.view, FORMAT_3, "a feature of format 3")
+
+
+def test_no_feature_is_gated_by_the_newest_format() -> None:
+    """Such a gate would disable the feature as soon as a later format exists."""
+    root = Path(strongroom.cluster.__file__).parent
+    users = {
+        str(path.relative_to(root))
+        for path in root.rglob("*.py")
+        if "NEWEST_FORMAT" in path.read_text()
+    }
+    assert users == {
+        "api/routes_join.py",  # which format a joining manager reads
+        "manager/admission.py",
+        "manager/joining.py",
+        "control/operations/upgrade.py",  # whether an upgrade is finished
+        "manager/status.py",
+        "seal/keyring.py",  # the format of new stores
+        "store/view.py",
+    }
+
+
+@pytest.mark.parametrize("sign", ["m2", "m2 2", ""], ids=["runs 0.1.0", "runs 0.2.0", "is down"])
 async def test_a_manager_that_may_not_read_the_format_holds_it_up(
     lab: ControlLab, stores: StoreLab, sign: str
 ) -> None:
