@@ -39,6 +39,7 @@ class Parser(argparse.ArgumentParser):
         description: str | None = None,
         epilog: str | None = None,
         add_help: bool = True,
+        **inherited: Any,  # noqa: ANN401  # what argparse passes on to subparsers: since 3.14, `color`
     ) -> None:
         super().__init__(
             prog=prog,
@@ -47,6 +48,7 @@ class Parser(argparse.ArgumentParser):
             add_help=add_help,
             allow_abbrev=False,
             formatter_class=_FixedWidthFormatter,
+            **inherited,
         )
         self._again = False
         self.asked: str | None = None
