@@ -70,7 +70,8 @@ class Client:
         }
         if self.provider.claims_parameter_supported:
             # Some providers put claims into an ID token only if they are asked for by name.
-            asked["claims"] = json.dumps({"id_token": dict.fromkeys(self.claims)})
+            verified = ["email_verified"] if "email" in self.claims else []
+            asked["claims"] = json.dumps({"id_token": dict.fromkeys([*self.claims, *verified])})
         return asked
 
     def ask(self, proof: Mapping[str, str]) -> TokenAnswer:

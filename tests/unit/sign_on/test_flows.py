@@ -76,7 +76,8 @@ def test_a_code_is_worth_something_only_with_its_verifier(provider: SigningProvi
     assert token.reveal() == b"a.b.c"
     asked = dict(parse_qsl(urlsplit(opened[0]).query))
     assert (asked["scope"], asked["nonce"]) == ("openid email", "n" * 64)
-    assert json.loads(asked["claims"]) == {"id_token": {"email": None, "groups": None}}
+    by_name = {"email": None, "groups": None, "email_verified": None}
+    assert json.loads(asked["claims"]) == {"id_token": by_name}
     ((path, sent),) = provider.forms
     assert (path, sent["code"], sent["redirect_uri"]) == ("/token", "c0de", asked["redirect_uri"])
     digest = sha256(sent["code_verifier"].encode()).digest()
