@@ -2,14 +2,13 @@
 must find each.
 
 `python -m tests.faults.mutants [NAME ...]` runs each against the faults that should expose it, and
-the product without it beside, and exits 1 if one survives or a control does not pass. The copy
-stands first on the path; the checkout is never touched. `--record build/faults/mutants.json` keeps
-what was found in `tests/faults/mutants.json`.
+the product without it beside, and exits 1 if one survives or a control does not pass. The
+checkout is never touched. `--record build/faults/mutants.json` stores the results in
+`tests/faults/mutants.json`.
 """
 
+import compileall
 import json
-import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -27,9 +26,8 @@ from tests.faults.mutant_runs import (
     Trials,
     record,
 )
+from tests.support.planted import COPIED, ROOT, Replacement, plant_tree
 
-ROOT: Final = Path(__file__).resolve().parents[2]
-COPIED: Final = ("cluster", "agent", "tests/faults", "tests/support", "tests/bench")
 SEEDS: Final = (1, 2)
 """A planted bug that no seed finds counts as missed."""
 
@@ -40,8 +38,7 @@ class Mutant:
 
     name: str
     stands_for: str
-    edits: tuple[tuple[str, str, str], ...]
-    """File, text, replacement."""
+    edits: tuple[Replacement, ...]
     faults: str
     minutes: float = 0.75
 
@@ -398,26 +395,18 @@ MUTANTS: Final = (
 )
 
 
-def plant(mutant: Mutant | None, source: Path, place: Path) -> None:
-    """Copy the product in `source` to `place`, and edit it if there is a bug to plant."""
-    for name in COPIED:
-        shutil.copytree(source / name, place / name, ignore=shutil.ignore_patterns("__pycache__"))
-    shutil.copy(source / "tests/__init__.py", place / "tests/__init__.py")
-    (place / ".tools").symlink_to(ROOT / ".tools")
-    for file, old, new in mutant.edits if mutant else ():
-        text = (place / file).read_text()
-        assert text.count(old) == 1, f"{file} has changed; plant the bug anew"
-        (place / file).write_text(text.replace(old, new))
+def plant(mutant: Mutant | None, source: Path, place: Path) -> Path:
+    """Copy the product in `source` to `place`, with a bug or without; return the copy's Python."""
+    return plant_tree(mutant.edits if mutant else (), place, source)
 
 
 def _run(mutant: Mutant | None, source: Path, options: RunOptions) -> Run:
     """Run the harness on a copy, with a bug or without."""
     with tempfile.TemporaryDirectory(prefix="srm-") as directory:
-        plant(mutant, source, Path(directory))
+        python = plant(mutant, source, Path(directory))
         done = subprocess.run(
-            [sys.executable, "-m", "tests.faults", *options.argv()],
+            [python, "-m", "tests.faults", *options.argv()],
             cwd=directory,
-            env={**os.environ, "PYTHONPATH": directory},
             capture_output=True,
             text=True,
             check=False,
@@ -453,6 +442,7 @@ def main(arguments: Sequence[str]) -> int:
         source = Path(directory)  # one state for all, whatever happens to the checkout meanwhile
         commit = _commit()
         plant(None, ROOT, source)
+        compileall.compile_dir(source, quiet=1)  # once, not in each copy
         results = _results(chosen, source, commit)
     missed = [result.name for result in results if not result.found]
     sys.stderr.write(f"{len(results) - len(missed)} of {len(results)} found\n")

@@ -1,0 +1,83 @@
+"""A copy of the checkout with bugs planted in it, whose processes load the copy.
+
+The copy has a virtual environment of its own that shares the checkout's dependencies. PYTHONPATH
+would not do: the agent starts its helper with `python -I`, and hooks get an empty environment.
+"""
+
+import shutil
+import sys
+import sysconfig
+import venv
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).resolve().parents[2]
+COPIED: Final = (
+    "strongroom",
+    "cluster",
+    "agent",
+    "packaging/completion",
+    "lab",
+    "tests",
+    "pyproject.toml",
+)
+PROGRAMS: Final = ("strongroom", "strongroom-agent")
+
+Replacement = tuple[str, str, str]
+"""A file by its path in the checkout, a text that it has exactly once, and the new text."""
+
+
+def stale_replacements(replacements: Iterable[Replacement], source: Path = ROOT) -> list[str]:
+    """Return the files in which a replacement no longer applies, taken in their order."""
+    texts: dict[str, str] = {}
+    stale = []
+    for file, old, new in replacements:
+        if file not in texts:
+            texts[file] = (source / file).read_text() if (source / file).exists() else ""
+        if texts[file].count(old) != 1 or old == new:
+            stale.append(file)
+        texts[file] = texts[file].replace(old, new)
+    return stale
+
+
+def plant_tree(replacements: Iterable[Replacement], place: Path, source: Path = ROOT) -> Path:
+    """Copy `source` to `place` and apply the replacements; return the copy's Python.
+
+    Run it with `cwd=place`. It and the two programs beside it import the copy, and so does every
+    process that they start.
+    """
+    replacements = list(replacements)
+    stale = stale_replacements(replacements, source)
+    assert not stale, f"{', '.join(stale)} has changed; plant the bug again"
+    place.mkdir(parents=True, exist_ok=True)
+    place.chmod(0o755)  # hooks and services run as other users
+    for name in COPIED:
+        if (source / name).is_dir():
+            shutil.copytree(source / name, place / name, symlinks=True)
+        else:
+            shutil.copy2(source / name, place / name)
+    (place / ".tools").symlink_to(ROOT / ".tools")
+    for file, old, new in replacements:
+        path = place / file
+        path.write_text(path.read_text().replace(old, new))
+        for bytecode in path.parent.glob(f"__pycache__/{path.stem}.*"):
+            bytecode.unlink()
+    return _create_environment(place)
+
+
+def _create_environment(place: Path) -> Path:
+    environment = place / ".venv"
+    venv.create(environment, symlinks=True)
+    python = environment / "bin/python"
+    packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(environment)}))
+    # Python does not read the .pth files of a directory that a .pth file names, so the one that
+    # leads to the checkout has no effect here.
+    dependencies = [entry for entry in sys.path if entry.endswith("-packages")]
+    (packages / "planted.pth").write_text("\n".join([str(place), *dependencies]) + "\n")
+    for name in PROGRAMS:
+        _, body = Path(sys.executable).with_name(name).read_text().split("\n", 1)
+        program = python.with_name(name)
+        program.write_text(f"#!{python}\n{body}")
+        program.chmod(0o755)
+    return python
