@@ -1,9 +1,9 @@
 """Coverage-guided fuzzing of the decoders: `python -m tests.fuzz [TARGET ...] --seconds 20`.
 
-Each target runs in a process of its own under libFuzzer (atheris), with branches of `cluster` and
-`agent` instrumented, a limit of memory and one of time for each input. What it learnt is kept in
+Each target runs in a process of its own under libFuzzer (atheris), with branches of the package
+`strongroom` instrumented, a limit of memory and one of time for each input. Its corpus is stored in
 build/fuzz/<target>; an input that breaks the property is left in build/fuzz and printed as the
-command that replays it. Ends with 1 if any was found.
+command that replays it. Ends with 1 if any was found, or if a target reached no instrumented code.
 """
 
 import argparse
@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-from tests.fuzz.target import CANARY
+from tests.fuzz.outcome import Outcome
 
 PLACE: Final = Path("build/fuzz")
 MEMORY_MB: Final = 1024
@@ -74,10 +74,10 @@ def run(name: str, seconds: int) -> bool:
     before = set(PLACE.glob(f"{name}-*"))
     command = [sys.executable, "-m", "tests.fuzz", name, "--child", "--seconds", str(seconds)]
     done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
-    last = [line for line in done.stderr.splitlines() if line.startswith(("#", "Done"))][-1:]
-    sys.stdout.write(f"{name:20} {'held' if done.returncode == 0 else 'BROKEN'}  {last}\n")
+    outcome = Outcome.of(done.returncode, done.stderr)
+    sys.stdout.write(f"{name:20} {outcome.describe()}\n")
     sys.stdout.flush()
-    if done.returncode == 0:
+    if outcome.held:
         return True
     sys.stdout.write(f"{done.stdout[-3000:]}\n{done.stderr[-1000:]}\n")
     for found in sorted(set(PLACE.glob(f"{name}-*")) - before):
@@ -88,7 +88,10 @@ def run(name: str, seconds: int) -> bool:
 def fuzz(name: str, seconds: int) -> None:
     """Fuzz one target here; libFuzzer ends the process."""
     atheris = importlib.import_module("atheris")  # of the venv for fuzzing alone
-    with atheris.instrument_imports(include=["cluster", "agent"]):
+    with atheris.instrument_imports(include=["strongroom"]):
+        # Here, not at the top: a module that is imported already stays without instrumentation.
+        from tests.fuzz.target import CANARY
+
         target = target_of(name)
     corpus = PLACE / name
     for number, seed in enumerate(target.seeds):

@@ -262,6 +262,7 @@ TARGETS: Final = (
         "docker-filters",
         text(lambda sent: Filters(sent, ("name", "label"))),
         (b'{"name": ["c4n4ry77"], "label": {"a": true}}',),
+        may_echo=True,  # an unknown filter's name goes back to the operator who typed it
     ),
     Target("vault-path", _vault_path, (b"/v1/secret/data/c4n4ry77?version=1", b"//[?list=true")),
     Target("vault-value", _vault_value, (b'{"a": {"b": "c4n4ry77"}}', b"c4n4ry77", b"\xff")),
