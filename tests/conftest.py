@@ -22,6 +22,8 @@ SKIPS_ALLOWED_IN_CI: tuple[tuple[str, str], ...] = (
     ("tests/unit/hook/test_postgresql.py", "only .ci/run installs the server"),
     ("tests/unit/hook/test_redis.py", "only .ci/run installs the server"),
 )
+NEVER_RERUN = ("tests/unit/", "tests/property/", "tests/fuzz/")
+"""A failure here is a fault, however rare: a second run with other inputs would hide it."""
 
 SEED = int(os.environ.get("SEED") or random.SystemRandom().randrange(2**32))
 EXAMPLES = int(os.environ.get("EXAMPLES") or 40)
@@ -96,11 +98,13 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Skip what needs root for anyone else."""
-    if os.geteuid() == 0:
-        return
+    """Exempt tests from `--reruns`, and skip what needs root for anyone else."""
     for item in items:
-        if item.get_closest_marker("needs_root") is not None:
+        if item.nodeid.startswith(NEVER_RERUN) and item.config.pluginmanager.has_plugin(
+            "rerunfailures"
+        ):
+            item.add_marker(pytest.mark.flaky(reruns=0), append=False)
+        if os.geteuid() != 0 and item.get_closest_marker("needs_root") is not None:
             item.add_marker(pytest.mark.skip(reason="needs root"))
 
 

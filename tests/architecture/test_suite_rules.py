@@ -1,4 +1,4 @@
-"""The suite's own rules hold: skips fail in CI, and a seed replays a run."""
+"""The suite's own rules hold: skips fail in CI, few tests run twice, and a seed replays a run."""
 
 import os
 import re
@@ -91,6 +91,27 @@ def test_seed_replays_the_draws(
 
 def test_failure_names_its_seed(in_ci: tuple[int, str]) -> None:
     assert "replay with SEED=7" in in_ci[1]
+
+
+def test_ci_reruns_only_tests_of_real_processes(root: Path, tmp_path: Path) -> None:
+    """With the options of `.ci/run`, on tests that fail only the first time."""
+    (options,) = re.findall(r'PYTEST_ADDOPTS="(.*)"', (root / ".ci/run").read_text())
+    expected = {"unit": "FAILED", "property": "FAILED", "fuzz": "FAILED", "e2e": "PASSED"}
+    for suite in expected:
+        (tmp_path / "tests" / suite).mkdir(parents=True)
+        (tmp_path / "tests" / suite / f"test_{suite}.py").write_text(
+            "runs = []\ndef test_it():\n    runs.append(1)\n    assert len(runs) > 1\n"
+        )
+    output = subprocess.run(
+        [sys.executable, "-P", "-m", "pytest", "-p", "tests.conftest", "-rA", "."],
+        cwd=tmp_path,
+        env=os.environ | {"PYTHONPATH": str(root), "PYTEST_ADDOPTS": options},
+        capture_output=True,
+        text=True,
+        check=False,
+    ).stdout
+    found = re.findall(r"^(PASSED|FAILED) tests/(\w+)/", output, re.MULTILINE)
+    assert {suite: outcome for outcome, suite in found} == expected, output
 
 
 def test_modules_of_preloaded_programs_are_there() -> None:
