@@ -44,14 +44,45 @@ def test_layers_hold(root: Path) -> None:
     assert result.returncode == 0, result.stdout
 
 
-def test_agent_shares_only_protocol_pki_and_system(modules: Modules) -> None:
+def unshared_imports(module: ast.Module) -> list[str]:
+    """Return what a module imports of the manager's package that the agent may not."""
+    return [
+        name
+        for name in imported_modules(module)
+        if is_within(name, "strongroom.cluster")
+        and not any(is_within(name, shared) for shared in SHARED_WITH_THE_AGENT)
+    ]
+
+
+def test_agent_imports_only_the_shared_modules(modules: Modules) -> None:
+    agent = {path: module for path, module in modules.items() if path.startswith("agent/")}
+    strays = [f"{path}: {name}" for path in agent for name in unshared_imports(agent[path])]
+    assert strays == []
+    imported = {name for module in agent.values() for name in imported_modules(module)}
+    for shared in SHARED_WITH_THE_AGENT:
+        assert any(is_within(name, shared) for name in imported), f"{shared} is not used"
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "from strongroom.cluster.config import Config",
+        "from strongroom.cluster import logs",
+        "import strongroom.cluster.hook.program",
+        "if TYPE_CHECKING:\n    from strongroom.cluster.store import view",
+    ],
+)
+def test_unshared_import_is_seen(source: str) -> None:
+    assert unshared_imports(ast.parse(source))
+
+
+def test_packages_are_imported_through_strongroom(modules: Modules) -> None:
+    """`import cluster` works in a checkout, evades every import rule, and fails when installed."""
     strays = [
         f"{path}: {name}"
         for path, module in modules.items()
-        if path.startswith("agent/")
         for name in imported_modules(module)
-        if is_within(name, "cluster")
-        and not any(is_within(name, shared) for shared in SHARED_WITH_THE_AGENT)
+        if is_within(name, "cluster") or is_within(name, "agent")
     ]
     assert strays == []
 
@@ -111,11 +142,11 @@ def test_only_system_reads_time_and_randomness(modules: Modules) -> None:
 
 @pytest.mark.parametrize("package", ["agent", "cluster"])
 def test_package_names_are_this_distributions(package: str) -> None:
-    """An index has a `cluster` and an `agent` of its own: ours must be what the names mean here."""
-    file = importlib.import_module(package).__file__
+    """The tests import this installation's packages, and no other distribution shares the name."""
+    file = importlib.import_module(f"strongroom.{package}").__file__
     assert file is not None
-    assert Path(file).parents[1] == installed_at(metadata.distribution("strongroom"))
-    others = set(metadata.packages_distributions().get(package, ())) - {"strongroom"}
+    assert Path(file).parents[2] == installed_at(metadata.distribution("strongroom"))
+    others = set(metadata.packages_distributions().get("strongroom", ())) - {"strongroom"}
     assert others == set()
 
 
