@@ -174,15 +174,12 @@ def load() -> dict[str, Mapping[str, Any]]:
 
 
 def record(path: Path) -> None:
-    """Keep the results of a call of `make faults-mutants`; what it did not run stays as it was.
+    """Store the results of `make faults-mutants`, misses too; other bugs' results stay.
 
-    Raises ValueError, and keeps nothing, for a bug that was not found beside a control that passed,
-    and for a product that no commit has.
+    Raises ValueError, and stores nothing, for a product that no commit has.
     """
     results = json.loads(path.read_text())
     for name, result in results.items():
-        if not result["found"] or result["control"] != Control.PASSED:
-            raise ValueError(f"{name} was not found beside a control that passed")
         if result["commit"].endswith(WITH_CHANGES):
-            raise ValueError(f"{name} was found in what no commit has")
+            raise ValueError(f"{name} was planted in what no commit has")
     RECORDED.write_text(json.dumps({**load(), **results}, indent=2, sort_keys=True) + "\n")

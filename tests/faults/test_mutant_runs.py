@@ -103,7 +103,7 @@ def test_a_run_is_read_from_what_it_prints() -> None:
     assert weight("not converged: n1 lacks a file") is Weight.UNREST
 
 
-def test_only_what_was_found_by_a_commit_beside_a_control_is_recorded(
+def test_results_of_a_commit_are_recorded_and_a_miss_replaces_a_find(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kept = tmp_path / "mutants.json"
@@ -111,16 +111,16 @@ def test_only_what_was_found_by_a_commit_beside_a_control_is_recorded(
     monkeypatch.setattr(mutant_runs, "RECORDED", kept)
     good = Trials(Planned({("bug", FIRST): PROMISE, ("", FIRST): PASSES}), "c0ffee1")
     result = good.result("bug", [FIRST]).kept()
-    for refused in (
-        {"found": False},
-        {"control": Control.UNREST.value},
-        {"control": None},
-        {"commit": "c0ffee1 with changes"},
-    ):
-        (tmp_path / "bad.json").write_text(json.dumps({"bug": result | refused}))
-        with pytest.raises(ValueError, match="bug was"):
-            record(tmp_path / "bad.json")
-        assert set(load()) == {"old"}
+    (tmp_path / "bad.json").write_text(
+        json.dumps({"bug": result | {"commit": "c0ffee1 with changes"}})
+    )
+    with pytest.raises(ValueError, match="bug was"):
+        record(tmp_path / "bad.json")
+    assert set(load()) == {"old"}
     (tmp_path / "good.json").write_text(json.dumps({"bug": result}))
     record(tmp_path / "good.json")
     assert set(load()) == {"old", "bug"}
+    missed = Trials(Planned({("bug", FIRST): PASSES}), "c0ffee2").result("bug", [FIRST]).kept()
+    (tmp_path / "missed.json").write_text(json.dumps({"bug": missed}))
+    record(tmp_path / "missed.json")
+    assert load()["bug"]["found"] is False
