@@ -7,9 +7,14 @@ command that replays it. Ends with 1 if any was found, or if a target reached no
 """
 
 import argparse
+import ctypes
 import importlib
-import subprocess
+import io
+import multiprocessing
+import os
 import sys
+import tempfile
+from contextlib import redirect_stderr
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,70 +35,81 @@ def main() -> int:
     parser.add_argument("targets", nargs="*", metavar="TARGET", help="default: all of them")
     parser.add_argument("--seconds", type=int, default=20, help="for each target")
     parser.add_argument("--replay", type=Path, metavar="FILE", help="one input, on one target")
-    parser.add_argument("--child", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--child", action="store_true", help="one target, with libFuzzer's output")
     arguments = parser.parse_args()
-    if arguments.child:
-        fuzz(arguments.targets[0], arguments.seconds)
-    known = names()
+    known = load_targets() if arguments.replay else load_instrumented_targets()
     unknown = set(arguments.targets) - set(known)
     if unknown:
         parser.error(f"there is no target {min(unknown)}; there are {' '.join(known)}")
+    chosen = [known[name] for name in arguments.targets or known]
+    if arguments.child:
+        fuzz(chosen[0], arguments.seconds)
     if arguments.replay is not None:
-        target_of(arguments.targets[0]).check(arguments.replay.read_bytes())
+        chosen[0].check(arguments.replay.read_bytes())
         return 0
-    broken = [name for name in arguments.targets or known if not run(name, arguments.seconds)]
-    sys.stdout.write(f"{len(arguments.targets or known)} targets, broken: {broken or 'none'}\n")
+    broken = [target.name for target in chosen if not run(target, arguments.seconds)]
+    sys.stdout.write(f"{len(chosen)} targets, broken: {broken or 'none'}\n")
     return FOUND if broken else 0
 
 
-def names() -> list[str]:
-    """Return every target's name."""
+def load_targets() -> dict[str, Any]:
+    """Return every target by its name."""
+    # Not at the top: a module that is imported already stays without instrumentation.
     from tests.fuzz import asked, imported, networked, stored
 
-    return [
-        target.name
+    return {
+        target.name: target
         for target in (*networked.TARGETS, *stored.TARGETS, *asked.TARGETS, *imported.TARGETS)
-    ]
+    }
 
 
-def target_of(name: str) -> Any:
-    """Return a target."""
-    from tests.fuzz import asked, imported, networked, stored
-
-    return next(
-        one
-        for one in (*networked.TARGETS, *stored.TARGETS, *asked.TARGETS, *imported.TARGETS)
-        if one.name == name
-    )
+def load_instrumented_targets() -> dict[str, Any]:
+    """Return the targets, with the product instrumented. It takes seconds, so children fork."""
+    atheris = importlib.import_module("atheris")  # of the venv for fuzzing alone
+    module_names = io.StringIO()  # atheris prints a line for each
+    with redirect_stderr(module_names), atheris.instrument_imports(include=["strongroom"]):
+        return load_targets()
 
 
-def run(name: str, seconds: int) -> bool:
+def run(target: Any, seconds: int) -> bool:
     """Fuzz one target in a child; return whether it held."""
+    name = target.name
+    before = set(PLACE.glob(f"{name}-*"))
+    with tempfile.TemporaryFile() as output:
+
+        def fuzz_into_file() -> None:
+            for stream in (sys.stdout, sys.stderr):
+                os.dup2(output.fileno(), stream.fileno())
+            try:
+                fuzz(target, seconds)
+            except SystemExit:  # how atheris ends after it printed an exception
+                # libFuzzer saves the input in a handler of exit(3), which multiprocessing skips.
+                ctypes.CDLL(None).exit(FOUND)
+
+        child = multiprocessing.get_context("fork").Process(target=fuzz_into_file)
+        child.start()
+        child.join()
+        output.seek(0)
+        printed = output.read().decode(errors="replace")
+    assert child.exitcode is not None
+    outcome = Outcome.of(child.exitcode, printed)
+    sys.stdout.write(f"{name:20} {outcome.describe()}\n")
+    if not outcome.held:
+        sys.stdout.write(f"{printed[-4000:]}\n")
+        for found in sorted(set(PLACE.glob(f"{name}-*")) - before):
+            sys.stdout.write(f"  python -m tests.fuzz {name} --replay {found}\n")
+    sys.stdout.flush()
+    return outcome.held
+
+
+def fuzz(target: Any, seconds: int) -> None:
+    """Fuzz one target here; libFuzzer ends the process."""
+    from tests.fuzz.target import CANARY
+
+    atheris = importlib.import_module("atheris")
+    name = target.name
     corpus = PLACE / name
     corpus.mkdir(parents=True, exist_ok=True)
-    before = set(PLACE.glob(f"{name}-*"))
-    command = [sys.executable, "-m", "tests.fuzz", name, "--child", "--seconds", str(seconds)]
-    done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
-    outcome = Outcome.of(done.returncode, done.stderr)
-    sys.stdout.write(f"{name:20} {outcome.describe()}\n")
-    sys.stdout.flush()
-    if outcome.held:
-        return True
-    sys.stdout.write(f"{done.stdout[-3000:]}\n{done.stderr[-1000:]}\n")
-    for found in sorted(set(PLACE.glob(f"{name}-*")) - before):
-        sys.stdout.write(f"  python -m tests.fuzz {name} --replay {found}\n")
-    return False
-
-
-def fuzz(name: str, seconds: int) -> None:
-    """Fuzz one target here; libFuzzer ends the process."""
-    atheris = importlib.import_module("atheris")  # of the venv for fuzzing alone
-    with atheris.instrument_imports(include=["strongroom"]):
-        # Here, not at the top: a module that is imported already stays without instrumentation.
-        from tests.fuzz.target import CANARY
-
-        target = target_of(name)
-    corpus = PLACE / name
     for number, seed in enumerate(target.seeds):
         (corpus / f"seed-{number}").write_bytes(seed)
     words = PLACE / f"{name}.dict"

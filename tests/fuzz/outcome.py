@@ -19,12 +19,12 @@ class Outcome:
     warnings: tuple[str, ...]
 
     @classmethod
-    def of(cls, exit_code: int, stderr: str) -> Self:
+    def of(cls, exit_code: int, printed: str) -> Self:
         """Return the outcome by what libFuzzer printed."""
-        inputs, branches = (_PROGRESS.findall(stderr) or [("0", "")])[-1]
+        inputs, branches = (_PROGRESS.findall(printed) or [("0", "")])[-1]
         warnings = tuple(
             line
-            for line in stderr.splitlines()
+            for line in printed.splitlines()
             if line.startswith("WARNING") and not line.startswith(_EXPECTED_WARNING)
         )
         return cls(exit_code, int(inputs), int(branches or 0), warnings)
