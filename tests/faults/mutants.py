@@ -54,7 +54,8 @@ MUTANTS: Final = (
                 "",
             ),
         ),
-        "leader-alone,partition-one-way,pause-manager",
+        "leader-alone,partition-one-way,pause-engine",
+        1.5,
     ),
     Mutant(
         "delivery-without-barrier",
