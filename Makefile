@@ -40,7 +40,7 @@ test-slow: venv tools ## Run the tests marked slow
 	@$(if $(ARGS),,$(PYTEST) -m "slow and alone")
 
 .PHONY: test-release
-test-release: venv tools ## Run release 0.1.0 beside this checkout: old commands, agents and data go on working
+test-release: venv tools ## Run releases 0.1.0 and 0.2.0 beside this checkout: their commands, agents and data keep working
 	@tools/keep_ownership.sh tools/setup_release.sh "$(PYTHON)"
 	@$(PYTEST) tests/release $(ARGS)
 

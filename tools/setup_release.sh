@@ -1,30 +1,33 @@
 #!/usr/bin/env bash
-# Make build/release-0.1.0 from the repository's history: the source that was released, and a .venv of its own
-# from that commit's lock. Does nothing when it is up to date.
+# Make build/release-VERSION for each earlier release from the repository's history: the source that was released,
+# and a .venv of its own from that commit's lock. Does nothing when they are up to date.
 set -euo pipefail
 
 python=${1:-python3}
-release=0.1.0
-commit=74c705ccfadee8ec5819b80f80721353dd7b91f4
-place=build/release-$release
 
 say() { printf '%s\n' "$*" >&2; }
 
-if [[ ! -e $place/.unpacked-$commit ]]; then
-    if ! git rev-parse --git-dir >/dev/null; then
-        say "release $release is unpacked from the repository's history; run this in a clone of it"
-        exit 1
+set_up_release() { # version, commit
+    local release=$1 commit=$2
+    local place=build/release-$release
+    if [[ ! -e $place/.unpacked-$commit ]]; then
+        if ! git rev-parse --git-dir >/dev/null; then
+            say "release $release is unpacked from the repository's history; run this in a clone of it"
+            exit 1
+        fi
+        if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
+            say "this clone's history does not have release $release (commit ${commit:0:7});" \
+                "run: git fetch --unshallow"
+            exit 1
+        fi
+        say "unpacking release $release into $place"
+        rm -rf --one-file-system "$place"
+        mkdir -p "$place"
+        git archive "$commit" | tar -x -C "$place"
+        touch "$place/.unpacked-$commit"
     fi
-    if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
-        say "this clone's history does not have release $release (commit ${commit:0:7});" \
-            "run: git fetch --unshallow"
-        exit 1
-    fi
-    say "unpacking release $release into $place"
-    rm -rf --one-file-system "$place"
-    mkdir -p "$place"
-    git archive "$commit" | tar -x -C "$place"
-    touch "$place/.unpacked-$commit"
-fi
-cd "$place"
-exec tools/setup_venv.sh "$python"
+    (cd "$place" && tools/setup_venv.sh "$python")
+}
+
+set_up_release 0.1.0 74c705ccfadee8ec5819b80f80721353dd7b91f4
+set_up_release 0.2.0 402e434e6913b7629c9a0a38a86eda8ebb064ba9

@@ -1,4 +1,4 @@
-"""What an answer of 0.1.0 had and another lacks: answers may grow, and lose nothing."""
+"""What an earlier release answered and another lacks: answers may grow, and lose nothing."""
 
 import re
 from collections.abc import Iterator

@@ -1,42 +1,63 @@
-"""Clusters of both releases, each founded and filled by typing the story."""
+"""Clusters of every release, each founded and filled by typing the stories."""
 
 import contextlib
+import functools
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from tests.release.releases import NEW, OLD, Release, Site
+from tests.release.releases import NEW, V1, V2, Release, Site
 from tests.release.story import Told, tell
-from tests.support.running import empty_cluster
+from tests.release.third_party import ThirdParty
+from tests.support.running import RunningCluster, empty_cluster
 
 Telling = tuple[Site, list[Told]]
 Tellings = Callable[..., Telling]
 
-_TOLD = [
-    (OLD, OLD, "sqlite"),
-    (NEW, OLD, "sqlite"),
-    (OLD, NEW, "sqlite"),
-    (OLD, OLD, "etcd"),
-    (NEW, NEW, "sqlite"),
-]
+_STORIES = {
+    # manager, commands and agent, engine; in the order in which tests need them
+    (NEW, V1, "sqlite"): (V1,),
+    (V1, NEW, "sqlite"): (V1,),
+    (NEW, V2, "sqlite"): (V1, V2),
+    (V2, NEW, "sqlite"): (V1, V2),
+    (V2, V2, "sqlite"): (V1, V2),
+    (NEW, NEW, "sqlite"): (V1, V2),
+    (V1, V1, "sqlite"): (V1,),
+    (V1, V1, "etcd"): (V1,),
+    (V2, V2, "etcd"): (V2,),
+}
 
 
 @pytest.fixture(scope="session")
-def told() -> Iterator[Tellings]:
+def told(request: pytest.FixtureRequest) -> Iterator[Tellings]:
     """Give what a manager of one release told the commands of another, and the cluster, which has
     an agent of the commands' release.
 
-    The first test that asks has all of them made, two at a time: a command mostly waits.
+    The first test that asks has all of them made, three at a time: a command mostly waits. With
+    `-k`, only those that tests ask for are made.
     """
-    with contextlib.ExitStack() as stack, ThreadPoolExecutor(2) as pool:
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor(3) as pool:
 
-        def telling(manager: Release, commands: Release, engine: str) -> Telling:
-            site = Site.found(stack.enter_context(empty_cluster(engine)), manager, commands)
-            site.add_agent(commands)
-            return site, tell(site)
+        @functools.cache
+        def start(manager: Release, commands: Release, engine: str) -> Future[Telling]:
+            cluster = stack.enter_context(empty_cluster(engine))
+            return pool.submit(_fill, cluster, manager, commands)
 
-        tellings = {one: pool.submit(telling, *one) for one in _TOLD}
-        yield lambda manager, commands, engine="sqlite": tellings[
-            manager, commands, engine
-        ].result()
+        for one in () if request.config.option.keyword else _STORIES:
+            start(*one)
+        yield lambda manager, commands, engine="sqlite": start(manager, commands, engine).result()
+        pool.shutdown(cancel_futures=True)
+
+
+def _fill(cluster: RunningCluster, manager: Release, commands: Release) -> Telling:
+    stories = _STORIES[manager, commands, cluster.engine]
+    if V2 in stories:
+        cluster.manager_flags = ThirdParty(cluster.base).install()
+    # The commands of 0.2.0 meet today's manager during an upgrade, on a store of format 2.
+    founder = V2 if commands is V2 else manager
+    site = Site.found(cluster, founder, commands)
+    site.add_agent(commands)
+    if founder is not manager:
+        site.restart(cluster.managers[0], manager)
+    return site, tell(site, *stories)

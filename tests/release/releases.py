@@ -1,4 +1,4 @@
-"""Release 0.1.0 beside today's checkout: clusters whose processes are each of one or the other."""
+"""Earlier releases beside today's checkout: clusters whose processes are each of one of them."""
 
 import base64
 import json
@@ -29,6 +29,8 @@ class Release:
 
     name: str
     source: Path
+    store_format: int
+    """The format of the stores that it creates."""
 
     @property
     def scripts(self) -> Path:
@@ -47,8 +49,10 @@ class Release:
         return str(path)
 
 
-OLD: Final = Release("0.1.0", REPOSITORY / "build" / "release-0.1.0")
-NEW: Final = Release("today", REPOSITORY)
+V1: Final = Release("0.1.0", REPOSITORY / "build" / "release-0.1.0", 1)
+V2: Final = Release("0.2.0", REPOSITORY / "build" / "release-0.2.0", 2)
+NEW: Final = Release("today", REPOSITORY, 3)
+RELEASED: Final = (V1, V2)
 
 
 class Shell(CommandLine):
@@ -101,6 +105,7 @@ class Site:
         name = f"m{len(self.cluster.managers) + 1}"
         etcd = need_etcd() if self.cluster.engine == "etcd" else None
         manager = ManagerProcess(name, self.cluster.base / name, self.cluster.env, etcd)
+        manager.argv += self.cluster.manager_flags
         of_release(manager, release)
         self.cluster.managers.append(manager)
         manager.start()
@@ -119,9 +124,8 @@ class Site:
         )  # fmt: skip
         return manager
 
-    def add_agent(self, release: Release) -> AgentProcess:
+    def add_agent(self, release: Release, name: str = "n1") -> AgentProcess:
         """Have a node join and wait until it is ready."""
-        name = f"n{len(self.cluster.agents) + 1}"
         agent = AgentProcess(name, self.cluster.base / name, self.cluster.env)
         of_release(agent, release)
         self.cluster.agents.append(agent)
@@ -146,6 +150,12 @@ class Site:
         manager.start()
         said = self.unlock(manager, release)
         assert said.code == 0, said
+
+    def restart(self, manager: ManagerProcess, release: Release) -> None:
+        """Stop a manager, start it as `release`, and wait until the node `n1` is back."""
+        manager.stop()
+        self.start(manager, release)
+        wait_until(lambda: self.node("n1")["state"] == "ready", "the agent is back")
 
     def unlock(self, manager: ManagerProcess, release: Release) -> Done:
         """Unlock a manager that runs as `release` by the command beside it."""

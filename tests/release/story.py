@@ -1,13 +1,11 @@
-"""What operators typed (`story.sh`), command by command, and what each was told."""
+"""What operators typed (`story-VERSION.sh`), command by command, and what each was told."""
 
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.release.releases import Site
+from tests.release.releases import Release, Site
 from tests.support.command_line import RUN_TIMEOUT_S
-
-STORY = Path(__file__).with_name("story.sh")
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,14 +18,14 @@ class Told:
     stderr: str
 
 
-def lines() -> list[str]:
-    """Return what is typed, in order."""
-    text = STORY.read_text().replace("\\\n", "")
+def lines(release: Release) -> list[str]:
+    """Return the commands for what a release introduced, in order."""
+    text = Path(__file__).with_name(f"story-{release}.sh").read_text().replace("\\\n", "")
     return [line for line in text.splitlines() if line and not line.startswith("#")]
 
 
-def tell(site: Site) -> list[Told]:
-    """Type the story in the admin's shell."""
+def tell(site: Site, *stories: Release) -> list[Told]:
+    """Type the stories of some releases in the admin's shell."""
     shell, manager = site.admin, site.cluster.managers[0]
     env = {
         **shell.env,
@@ -35,7 +33,7 @@ def tell(site: Site) -> list[Told]:
         "JOIN": manager.join,
         "SOCKET": str(manager.admin_socket),
     }
-    return [_type(line, env, shell.home) for line in lines()]
+    return [_type(line, env, shell.home) for story in stories for line in lines(story)]
 
 
 def _type(line: str, env: dict[str, str], home: Path) -> Told:

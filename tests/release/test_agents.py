@@ -1,4 +1,4 @@
-"""Agents of one release with a manager of the other: files, acknowledgements, changes, restarts."""
+"""Agents of one release with a manager of another: files, acknowledgements, changes, restarts."""
 
 import stat
 import subprocess
@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.release.conftest import Tellings
-from tests.release.releases import NEW, OLD, Release, Site
+from tests.release.releases import NEW, V1, V2, Release, Site
 from tests.support.running import AgentProcess, Credential, empty_cluster, wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.needs_root]
@@ -15,7 +15,9 @@ pytestmark = [pytest.mark.release, pytest.mark.needs_root]
 UID = 23_201
 
 
-@pytest.mark.parametrize(("manager", "agent"), [(NEW, OLD), (OLD, NEW)], ids=str)
+@pytest.mark.parametrize(
+    ("manager", "agent"), [(NEW, V1), (V1, NEW), (NEW, V2), (V2, NEW)], ids=str
+)
 def test_a_service_gets_its_files_and_their_changes(
     told: Tellings, manager: Release, agent: Release
 ) -> None:
@@ -65,7 +67,7 @@ def _open_directory(path: Path) -> Path:
 def _archive(site: Site, release: Release) -> Path:
     """Return the agent's commands in the one file that applications get."""
     archive = site.cluster.base / "strongroom-agent.pyz"
-    package = "agent" if release is OLD else "strongroom.agent"
+    package = "agent" if release is V1 else "strongroom.agent"
     build = [release.program("python"), "-I", "-m", f"{package}.cli.zipapp", str(archive)]
     subprocess.run(build, check=True)
     archive.chmod(0o755)
@@ -82,11 +84,22 @@ def _inside(node: AgentProcess, *words: str) -> bytes:
     return done.stdout
 
 
-def test_an_older_agent_never_writes_the_text_of_a_template() -> None:
+@pytest.mark.parametrize(("manager", "agent"), [(NEW, V2), (V2, NEW)], ids=str)
+def test_a_template_is_rendered_again_at_a_rotation(
+    told: Tellings, manager: Release, agent: Release
+) -> None:
+    site, _ = told(manager, agent)
+    (node,) = site.cluster.agents
+    assert node.read("blue-web", "blue-conf") == b'password = "it is \\"blue\\""\n'
+    site.admin.ok("--context", "alice", "secret", "rotate", "blue-db", "-", stdin=b"a\\b")
+    assert node.read("blue-web", "blue-conf") == b'password = "a\\\\b"\n'
+
+
+def test_an_agent_of_0_1_0_never_writes_the_text_of_a_template() -> None:
     """It keeps the files that it has, and `service ps` says why."""
     with empty_cluster() as cluster:
         site = Site.found(cluster, NEW, NEW)
-        site.add_agent(OLD)
+        site.add_agent(V1)
         admin, (node,) = site.admin, cluster.agents
         admin.ok("secret", "create", "pw", "-", stdin=b"one")
         admin.ok("config", "create", "app", "-", "--template", stdin=b'{{ secret "pw" }}')
@@ -99,11 +112,11 @@ def test_an_older_agent_never_writes_the_text_of_a_template() -> None:
         assert receipt["held"], "it still has the secret, and operators see that"
 
 
-def test_an_older_agent_follows_the_replacement_of_both_authorities() -> None:
+def test_an_agent_of_0_1_0_follows_the_replacement_of_both_authorities() -> None:
     """It renews only when its certificates are due, and the managers wait for it."""
     with empty_cluster() as cluster:
         site = Site.found(cluster, NEW, NEW, "--node-ttl", "60s", "--service-ttl", "20s")
-        node = site.add_agent(OLD)
+        node = site.add_agent(V1)
         site.admin.ok("secret", "create", "pw", "-", stdin=b"one")
         site.admin.ok("service", "create", "served", "--secret", "pw", "--certificate")
         before = node.read("served", "ca.crt"), Credential.of_node(node.data_dir).control

@@ -1,7 +1,7 @@
 """What operators and their scripts type goes on working, whichever side is upgraded first.
 
-One story is typed with the commands of each release at managers of each release. 0.1.0 by itself
-says what is promised: the exit codes, and every field of the answers in JSON.
+The stories are typed with the commands of each release at managers of each release. An earlier
+release by itself says what it promised: the exit codes, and every field of the answers in JSON.
 """
 
 import json
@@ -12,20 +12,38 @@ import pytest
 
 from tests.release.comparison import COUNTS, WORDS, lost, without_own
 from tests.release.conftest import Tellings
-from tests.release.releases import NEW, OLD, Release
-from tests.release.story import Told
+from tests.release.releases import NEW, RELEASED, V1, V2, Release
+from tests.release.story import Told, lines
 
 pytestmark = pytest.mark.release
 
 
-@pytest.mark.parametrize(("manager", "commands"), [(NEW, OLD), (OLD, NEW), (NEW, NEW)], ids=str)
-def test_every_command_answers_as_0_1_0_did(
-    told: Tellings, manager: Release, commands: Release
+@pytest.mark.parametrize(
+    ("earlier", "manager", "commands"),
+    [(one, *pair) for one in RELEASED for pair in ((NEW, one), (one, NEW), (NEW, NEW))],
+    ids=str,
+)
+def test_every_command_answers_as_an_earlier_release_did(
+    told: Tellings, earlier: Release, manager: Release, commands: Release
 ) -> None:
-    _, promised = told(OLD, OLD)
-    _, given = told(manager, commands)
+    _, promised = told(earlier, earlier)
+    given = told(manager, commands)[1][: len(promised)]
     broken = [one for pair in zip(promised, given, strict=True) for one in _broken(*pair)]
     assert not broken, "\n".join(broken)
+
+
+def test_the_story_of_0_2_0_is_refused_only_where_it_means_to_be(told: Tellings) -> None:
+    """A mistyped line would fail with every release, and so compare as equal."""
+    _, promised = told(V2, V2)
+    refused = [one for one in promised[len(lines(V1)) :] if one.code]
+    assert [(one.line.removeprefix("strongroom "), one.code) for one in refused] == [
+        ("--context alice secret create unlabelled --generate password", 3),
+        ("--context alice secret create over-the-limit --generate hex --label team=blue", 1),
+        ("key unlock verify --unlock-key-file carol.key", 1),
+        ("sign-on show --format json", 1),
+        ("backup verify increment.backup --unlock-key-file bob.key", 1),
+        ("--context nightly secret ls", 3),
+    ], refused
 
 
 def _broken(promised: Told, given: Told) -> list[str]:

@@ -1,4 +1,4 @@
-"""What a running manager of 0.1.0 wrote, today's manager opens whole and goes on with."""
+"""What a manager of an earlier release wrote, today's manager opens whole and goes on with."""
 
 import contextlib
 import sqlite3
@@ -9,25 +9,26 @@ from strongroom.cluster.manager.engine_start import SQLITE_FILE
 from tests.release.comparison import lost
 from tests.release.conftest import Tellings
 from tests.release.everything import OF_THE_MOMENT, everything
-from tests.release.releases import NEW, OLD, of_release
+from tests.release.releases import NEW, RELEASED, V1, V2, Release, of_release
+from tests.release.third_party import ThirdParty
 from tests.support.running import ManagerProcess, wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.needs_root]
 
 
-def test_a_store_on_sqlite_is_taken_over(told: Tellings) -> None:
-    """Every field is as 0.1.0 told it, the audit is whole, and manager and agent go on, the agent
-    after its upgrade too. Once the upgrade is finished, 0.1.0 neither serves the store nor writes a
-    record."""
-    site, _ = told(OLD, OLD)
+@pytest.mark.parametrize("earlier", RELEASED, ids=str)
+def test_a_store_on_sqlite_is_taken_over(told: Tellings, earlier: Release) -> None:
+    """Every field is as the earlier release told it, the audit is whole, and manager and agent go
+    on, the agent after its upgrade too. Once the upgrade is finished, the earlier release neither
+    serves the store nor writes a record."""
+    site, _ = told(earlier, earlier)
+    stories = RELEASED[: RELEASED.index(earlier) + 1]
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
     # 0.1.0 gives it uid 65534, which no new service gets.
     admin.ok("service", "create", "nobody", "--secret", "db-password")
-    before = everything(site)
-    manager.stop()
-    site.start(manager, NEW)
-    wait_until(lambda: site.node("n1")["state"] == "ready", "the agent is back")
-    assert list(lost(before, everything(site), OF_THE_MOMENT)) == []
+    before = everything(site, *stories)
+    site.restart(manager, NEW)
+    assert list(lost(before, everything(site, *stories), OF_THE_MOMENT)) == []
     assert admin.json("audit", "verify")["whole"]
 
     admin.ok("secret", "rotate", "db-password", "-", stdin=b"after the upgrade")
@@ -42,19 +43,49 @@ def test_a_store_on_sqlite_is_taken_over(told: Tellings) -> None:
     admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"both")
     assert agent.read("web", "db-password") == b"both"
 
+    before = everything(site, earlier)
     admin.release = NEW
-    assert admin.json("upgrade", "finish") == {"format": 2, "changed": True}
+    assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": True}
+    admin.release = earlier
+    assert list(lost(before, everything(site, earlier), OF_THE_MOMENT)) == []
+    admin.release = NEW
     manager.stop()
-    of_release(manager, OLD)
+    of_release(manager, earlier)
     manager.start()
     held = _records(manager)
-    assert site.unlock(manager, OLD).code != 0
+    assert site.unlock(manager, earlier).code != 0
     assert admin.run("secret", "ls").code == 5
     manager.stop()
     assert _records(manager) == held
     site.start(manager, NEW)
     admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"and on")
     assert [agent.read(name, "db-password") for name in ("web", "nobody")] == [b"and on"] * 2
+
+
+def test_0_2_0_reads_what_today_wrote_before_the_upgrade_is_finished(told: Tellings) -> None:
+    """Today's manager has served both stories on a store of format 2. Then each release retires a
+    credential whose overlap the other one began, and leaves the longer overlap alone."""
+    site, _ = told(NEW, V2)
+    admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
+    party = ThirdParty(site.cluster.base)
+    in_overlap = {b"initial", agent.read("hooked", "hooked")}
+    before = everything(site, V1, V2)
+    site.restart(manager, V2)
+    now = everything(site, V1, V2)
+    assert list(lost(now, before, OF_THE_MOMENT | {"audit query"})) == []
+    assert admin.json("audit", "verify")["whole"]
+
+    admin.ok(
+        "secret", "create", "brief", "-", "--generate", "password", "--rotate-every", "30d",
+        "--hook", "party", "--overlap", "5s", stdin=b"brief",
+    )  # fmt: skip
+    admin.ok("service", "create", "brief", "--secret", "brief")
+    for following in (NEW, V2):
+        admin.ok("secret", "rotate", "brief", "--generate")
+        site.restart(manager, following)
+        wanted = in_overlap | {agent.read("brief", "brief")}
+        wait_until(lambda wanted=wanted: party.accepted() == wanted, "the old one is retired")
+    site.restart(manager, NEW)
 
 
 def _records(manager: ManagerProcess) -> list[tuple[object, ...]]:

@@ -1,13 +1,15 @@
-"""Nothing that the reference of 0.1.0 lists is gone, and nothing new has to be given."""
+"""Nothing that an earlier release offered is gone, and nothing new has to be given."""
 
+import json
 import re
+import subprocess
 from collections.abc import Iterator
 from typing import Final
 
 import pytest
 
 from tests.release.offered import OFFERED, Offered
-from tests.release.releases import OLD
+from tests.release.releases import V1, V2
 
 pytestmark = pytest.mark.release
 
@@ -38,10 +40,37 @@ def test_what_0_1_0_did_not_ask_for_may_be_left_out(page: str) -> None:
     assert {one for one in now - before if one.place in places} == set()
 
 
+@pytest.fixture(scope="module")
+def offered_by_0_2_0() -> dict[str, dict[Offered, bool]]:
+    """What `offered.py` of that release finds in its code, with whether it has to be given."""
+    program = (
+        "import json, strongroom; from tests.release.offered import OFFERED; "
+        "print(json.dumps([strongroom.__file__, {k: list(f()) for k, f in OFFERED.items()}]))"
+    )
+    done = subprocess.run(
+        [V2.program("python"), "-c", program], cwd=V2.source, capture_output=True, check=True
+    )
+    source, pages = json.loads(done.stdout)
+    assert source.startswith(str(V2.source))
+    return {page: {Offered(*one): needed for one, needed in rows} for page, rows in pages.items()}
+
+
+@pytest.mark.parametrize("page", OFFERED)
+def test_nothing_of_0_2_0_is_gone_and_nothing_more_is_required(
+    offered_by_0_2_0: dict[str, dict[Offered, bool]], page: str
+) -> None:
+    before, now = offered_by_0_2_0[page], dict(OFFERED[page]())
+    places = {one.place for one in before}
+    assert before
+    assert before.keys() - now.keys() == set()
+    required = {one for one, needed in now.items() if needed and one.place in places}
+    assert {one for one in required if not before.get(one)} == set()
+
+
 def _listed(page: str, word: str = "") -> Iterator[Offered]:
     """Yield what a page of 0.1.0 lists in rows that contain `word`."""
     heading = ""
-    for line in (OLD.source / "docs" / "reference" / page).read_text().splitlines():
+    for line in (V1.source / "docs" / "reference" / page).read_text().splitlines():
         if line.startswith("## "):
             heading = line.removeprefix("## ") if page != "api.md" else ""
         row = re.match(_ROWS[page], line)

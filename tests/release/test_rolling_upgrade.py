@@ -1,7 +1,9 @@
-"""An etcd cluster of 0.1.0 becomes today's, manager by manager, and serves all the time.
+"""An etcd cluster of an earlier release becomes today's, manager by manager, and keeps serving.
 
 The tests are the steps of one upgrade and run in their order.
 """
+
+from collections.abc import Iterator
 
 import pytest
 
@@ -9,48 +11,59 @@ from strongroom.cluster.protocol.errors import Unavailable
 from tests.release.comparison import lost
 from tests.release.conftest import Tellings
 from tests.release.everything import OF_THE_MOMENT, everything
-from tests.release.releases import NEW, OLD, Site, of_release
+from tests.release.releases import NEW, RELEASED, V2, Release, Shell, Site, of_release
+from tests.release.third_party import ThirdParty
 from tests.support.running import wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.needs_root]
 
 
+@pytest.fixture(scope="module", params=RELEASED, ids=str)
+def earlier(request: pytest.FixtureRequest) -> Release:
+    """The release from which the cluster is upgraded."""
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def site(told: Tellings) -> Site:
-    """One manager of 0.1.0, filled, with an agent of its release."""
-    return told(OLD, OLD, "etcd")[0]
+def site(told: Tellings, earlier: Release) -> Iterator[Site]:
+    """One manager of the earlier release, filled, with an agent of its release."""
+    site, _ = told(earlier, earlier, "etcd")
+    if earlier is V2:  # Its story alone has filled this cluster.
+        site.cluster.create_secret("db-password", b"first")
+        site.admin.ok("service", "create", "web", "--secret", "db-password")
+    yield site
+    for manager in site.cluster.managers:
+        manager.kill()
 
 
-def test_a_store_on_etcd_is_taken_over_and_given_back(site: Site) -> None:
-    """Every field is there for today's manager, and for 0.1.0's when that returns."""
+def test_a_store_on_etcd_is_taken_over_and_given_back(site: Site, earlier: Release) -> None:
+    """Every field is there for today's manager, and for the earlier one when that returns."""
     (manager,) = site.cluster.managers
-    before = everything(site)
-    manager.stop()
-    site.start(manager, NEW)
-    _agent_is_back(site)
-    assert list(lost(before, everything(site), OF_THE_MOMENT)) == []
+    before = everything(site, earlier)
+    site.restart(manager, NEW)
+    assert list(lost(before, everything(site, earlier), OF_THE_MOMENT)) == []
     assert site.admin.json("audit", "verify")["whole"]
     site.cluster.create_secret("written-by-today", b"x")
-    manager.stop()
-    site.start(manager, OLD)
-    _agent_is_back(site)
-    assert list(lost(before, everything(site), OF_THE_MOMENT | {"secrets"})) == []
+    site.restart(manager, earlier)
+    assert list(lost(before, everything(site, earlier), OF_THE_MOMENT | {"secrets"})) == []
     assert site.admin.json("audit", "verify")["whole"]
 
 
-def test_managers_of_both_releases_serve_one_cluster(site: Site) -> None:
-    """A manager of each joins the one of 0.1.0; then that one is upgraded. What one writes, the
+def test_managers_of_both_releases_serve_one_cluster(site: Site, earlier: Release) -> None:
+    """A manager of each joins the earlier one; then that one is upgraded. What one writes, the
     others answer, and the agent gets it from whomever it asks."""
     first = site.cluster.managers[0]
     site.join_manager(NEW)
-    site.join_manager(OLD)
+    site.join_manager(earlier)
     _work_together(site, "old-new-old")
     first.stop()
     site.start(first, NEW)
     _work_together(site, "new-new-old")
+    if earlier is V2:
+        _use_format_2(site, "mixed")
 
 
-def test_the_upgrade_is_finished_once_every_manager_is_new(site: Site) -> None:
+def test_the_upgrade_is_finished_once_every_manager_is_new(site: Site, earlier: Release) -> None:
     """Until then it is refused with the name of the one that is not."""
     first, second, last = site.cluster.managers
     site.admin.release = NEW
@@ -59,22 +72,27 @@ def test_the_upgrade_is_finished_once_every_manager_is_new(site: Site) -> None:
         said = site.admin.refused(1, "upgrade", "finish")
         return {one.name for one in (first, second, last) if f" {one.name}" in said}
 
-    # What the first one showed as 0.1.0 stands for some seconds after its restart.
+    # What the first one showed before its upgrade stands for some seconds after its restart.
     wait_until(lambda: named() == {last.name}, "the last one alone is named")
     last.stop()
     assert last.name in site.admin.refused(1, "upgrade", "finish")
     site.start(last, NEW)
     wait_until(lambda: site.admin.run("upgrade", "finish").code == 0, "the upgrade is finished")
+    assert site.admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
     _work_together(site, "finished")
+    if earlier is V2:
+        _use_format_2(site, "finished")
 
 
-def test_a_manager_that_returns_as_0_1_0_does_not_serve(site: Site) -> None:
+def test_a_manager_that_returns_as_the_earlier_release_does_not_serve(
+    site: Site, earlier: Release
+) -> None:
     """It would tell too little: it refuses to open the store, and the others go on."""
     last = site.cluster.managers[-1]
     last.stop()
-    of_release(last, OLD)
+    of_release(last, earlier)
     last.start()
-    assert site.unlock(last, OLD).code != 0
+    assert site.unlock(last, earlier).code != 0
     with pytest.raises(Unavailable):
         site.cluster.call("GET", "/v1/secrets", managers=[last])
     site.cluster.rotate("db-password", b"without it")
@@ -84,8 +102,45 @@ def test_a_manager_that_returns_as_0_1_0_does_not_serve(site: Site) -> None:
     assert site.admin.json("audit", "verify")["whole"]
 
 
-def _agent_is_back(site: Site) -> None:
-    wait_until(lambda: site.node("n1")["state"] == "ready", "the agent is back")
+def _use_format_2(site: Site, stage: str) -> None:
+    """Use the features of format 2 on the first manager, and read the result on every manager."""
+    admin, cluster = site.admin, site.cluster
+    first, (agent,) = cluster.managers[0], cluster.agents
+    admin.ok("context", "use", "default", "--manager", first.api)
+    label = f"team={stage}"
+    admin.ok("team", "create", stage, "--member", "alice", "--grant", f"{label}:control")
+    admin.ok("project", "create", stage, "--label", label, "--max-secrets", "5")
+    admin.ok(
+        "secret", "create", stage, "-", "--label", label, "--generate", "password",
+        "--rotate-every", "30d", "--hook", "party", "--overlap", "1d", stdin=stage.encode(),
+    )  # fmt: skip
+    template = b'<{{ secret "%s" }}>' % stage.encode()
+    admin.ok(
+        "config", "create", f"{stage}.conf", "-", "--template", "--label", label, stdin=template
+    )
+    admin.ok(
+        "--context", "alice", "service", "create", stage, "--label", label,
+        "--secret", stage, "--config", f"{stage}.conf",
+    )  # fmt: skip
+    admin.ok("secret", "rotate", stage, "--generate")
+    value = agent.read(stage, stage)
+    assert agent.read(stage, f"{stage}.conf") == b"<%s>" % value
+    assert {value, b"initial"} <= ThirdParty(cluster.base).accepted()
+
+    admin.ok("key", "unlock", "add", stage, "--output", f"{stage}.key")
+    admin.ok("backup", "key", "create", "--output", f"{stage}-recovery.key")
+    admin.ok("key", "rotate", "--root")
+    admin.ok("backup", "create", f"{stage}.backup")
+    for key in (f"--unlock-key-file={stage}.key", f"--recovery-key-file={stage}-recovery.key"):
+        admin.ok("backup", "verify", f"{stage}.backup", key)
+    readable = Shell(admin.home, V2).run("backup", "verify", f"{stage}.backup", key).code == 0
+    assert readable == (stage == "mixed"), "0.2.0 reads backups until the upgrade is finished"
+
+    cluster.create_secret(f"{stage}-last", b"x")  # Later requests wait for its revision.
+    for path in (f"/v1/teams/{stage}", f"/v1/configs/{stage}.conf", f"/v1/services/{stage}"):
+        *others, last = (cluster.call("GET", path, managers=[one]) for one in cluster.managers)
+        assert last.status == 200, last.body
+        assert [what for one in others for what in lost(last.body, one.body)] == []
 
 
 def _work_together(site: Site, stage: str) -> None:

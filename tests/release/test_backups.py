@@ -1,0 +1,69 @@
+"""Backups that 0.2.0 created are verified and restored by today's release."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.release.comparison import lost
+from tests.release.conftest import Tellings
+from tests.release.releases import NEW, V2, Shell, Site
+from tests.support.running import empty_cluster
+
+pytestmark = [pytest.mark.release, pytest.mark.needs_root]
+
+CASES = {
+    "full, by an unlock key": (
+        ["full.backup"], "--unlock-key-file=bob.key", b"in the full backup\n",
+    ),
+    "incremental, by the recovery key": (
+        ["full.backup", "increment.backup"], "--recovery-key-file=recovery.key",
+        b"\xff\x00 in the increment",
+    ),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("files", "key", "value"), CASES.values(), ids=CASES)
+def test_a_backup_of_0_2_0_is_restored_with_the_same_bytes(
+    told: Tellings, files: list[str], key: str, value: bytes
+) -> None:
+    """Given, generated and rendered values reach a new node, and the upgrade can be finished."""
+    source, _ = told(V2, V2)
+    (source_agent,) = source.cluster.agents
+    home = source.admin.home
+    promised, given = (Shell(home, one).json("backup", "verify", *files, key) for one in (V2, NEW))
+    assert list(lost(promised, given)) == []
+
+    with empty_cluster() as cluster:
+        admin = Shell(cluster.base / "admin", NEW)
+        for name in (*files, key.partition("=")[2]):
+            _copy_private(home / name, admin.home / name)
+        by_recovery_key = "recovery" in key
+        site = Site(cluster, admin, admin.home / ("new.key" if by_recovery_key else "bob.key"))
+        manager = site.add_manager(NEW)
+        admin.ok(
+            "backup", "restore", *files, key, "--engine", "sqlite",
+            "--admin-socket", str(manager.admin_socket),
+            *(["--new-unlock-key-file", "new.key"] if by_recovery_key else []),
+        )  # fmt: skip
+        agent = site.add_agent(NEW, "after")
+        admin.ok(
+            "service", "create", "restored", "--constraint", "node.name==after",
+            "--secret", "backed-up", "--secret", "hooked", "--secret", "blue-db",
+            "--config", "blue-conf",
+        )  # fmt: skip
+        assert agent.read("restored", "backed-up") == value
+        for service, name in (("hooked", "hooked"), ("blue-web", "blue-conf")):
+            assert agent.read("restored", name) == source_agent.read(service, name) is not None
+        assert admin.json("team", "inspect", "blue")["name"] == "blue"
+        assert admin.json("audit", "verify")["whole"]
+
+        assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": True}
+        manager.stop()
+        site.start(manager, NEW)
+        admin.ok("secret", "rotate", "backed-up", "-", "--timeout", "60s", stdin=b"and on")
+        assert agent.read("restored", "backed-up") == b"and on"
+
+
+def _copy_private(source: Path, target: Path) -> None:
+    target.touch(0o600)
+    target.write_bytes(source.read_bytes())

@@ -1,0 +1,49 @@
+"""A custom hook, written against the contract of 0.2.0, and the credentials that it accepts."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+_PROGRAM: Final = """#!/usr/bin/python3 -I
+import base64, json, pathlib, sys
+
+call = json.load(sys.stdin)
+accepted = pathlib.Path(__file__).parent.with_name("accepted")
+
+
+def entry(version):
+    return accepted / base64.b64decode(version["value"]).hex()
+
+
+if call["action"] == "prepare":
+    entry(call).touch()
+elif call["action"] == "confirm":
+    sys.exit(not entry(call).exists())
+elif call["action"] == "retire":
+    entry(call["previous"]).unlink(missing_ok=True)
+elif call["action"] == "rollback":
+    entry(call).unlink(missing_ok=True)
+elif call["action"] != "test":
+    sys.exit("unknown action")
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class ThirdParty:
+    """The hook `party` of a cluster's managers."""
+
+    base: Path
+
+    def install(self) -> tuple[str, ...]:
+        """Write the hook, accept the credential `initial`, and return the managers' flags."""
+        hooks = self.base / "hooks"
+        hooks.mkdir(0o700)
+        (hooks / "party").touch(0o700)
+        (hooks / "party").write_text(_PROGRAM)
+        (self.base / "accepted").mkdir()
+        (self.base / "accepted" / b"initial".hex()).touch()
+        return "--hook-directory", str(hooks)
+
+    def accepted(self) -> set[bytes]:
+        """Return the credentials that are valid now."""
+        return {bytes.fromhex(path.name) for path in (self.base / "accepted").iterdir()}
