@@ -49,6 +49,10 @@ class AgentConfig:
     size_bytes: int = _DEFAULT_SIZE_BYTES
     """Of each kernel mount. An update needs space for the old and the new files together."""
     inodes: int = _DEFAULT_INODES
+    budget_bytes: int | None = None
+    """The most memory for the files of all services together. None: what the memory of the machine,
+    or of the agent's control group, allows.
+    """
     metrics_listen: str | None = None
     """A loopback HOST:PORT for /metrics, which every local user can read. None: no metrics."""
     service_ids: IdRange | None = None
@@ -70,6 +74,8 @@ class AgentConfig:
             raise InvalidRequest("volumes for containers need --mounts kernel")
         if self.size_bytes <= 0 or self.inodes <= 0:
             raise InvalidRequest("size_bytes and inodes must be positive")
+        if self.budget_bytes is not None and self.budget_bytes <= 0:
+            raise InvalidRequest("budget_bytes must be positive; leave it out for the default")
         if self.metrics_listen is not None:
             loopback(self.metrics_listen)
 
@@ -88,6 +94,7 @@ class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     managers: tuple[str, ...] | None = None
     size_bytes: int | None = None
     inodes: int | None = None
+    budget_bytes: int | None = None
     metrics_listen: str | None = None
     service_ids: str | None = None
     docker_plugin: str | None = None
@@ -134,6 +141,7 @@ def load(overrides: Overrides, file: Path | None = None) -> AgentConfig:
         managers=overrides.managers or _managers(stored.managers or ()),
         size_bytes=default.size_bytes if stored.size_bytes is None else stored.size_bytes,
         inodes=default.inodes if stored.inodes is None else stored.inodes,
+        budget_bytes=stored.budget_bytes,
         metrics_listen=overrides.metrics_listen or stored.metrics_listen,
         service_ids=None if service_ids is None else IdRange.parse(service_ids),
         docker_plugin=overrides.docker_plugin or _path("docker_plugin", stored.docker_plugin),

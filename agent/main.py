@@ -43,6 +43,7 @@ from strongroom.cluster.pki.renewal import renew_at
 from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol.errors import ClusterError, Evicted
 from strongroom.cluster.protocol.wire import (
+    DEFERRED,
     Certificate,
     FileSpec,
     ServiceCertificate,
@@ -169,7 +170,12 @@ class Agent:
             await self._sockets.adopt(self._table.mounted)
             await self._plugin.start(self._plugin_socket)
             suites = [key.suite for key in self._envelope_keys.public_keys()]
-            log.info("agent.started", node_id=self._links.identity.id.subject, envelope=suites)
+            log.info(
+                "agent.started",
+                node_id=self._links.identity.id.subject,
+                envelope=suites,
+                budget_bytes=self._table.limits.files_bytes,
+            )
             self._links.open()
             self._serves = True
             while not stop.is_set():
@@ -198,8 +204,7 @@ class Agent:
         self._links.end_expired()
         if self._clock.now() >= self._renew_at and self._session.is_synced:
             await self._renew(now_s)
-        if self._ids.has_late_answer:
-            await self._carry_out(self._session.on_node_change(now_s))
+        await self._follow_node(now_s)
         self._health.begin_due()
         if (link := self._session.synced_link) is not None:
             for report in self._health.reports(link):
@@ -212,6 +217,13 @@ class Agent:
             self._certificates.replace_early(self._clock.now(), now_s)
             for request in self._certificates.due(now_s):
                 await self._links.send(link, request)
+
+    async def _follow_node(self, now_s: float) -> None:
+        """Apply again if a change on the node itself may let a failed service succeed."""
+        if self._ids.has_late_answer:
+            await self._carry_out(self._session.on_node_change(now_s))
+        if relieved := self._table.take_relieved():
+            await self._carry_out(self._session.on_space_freed(relieved, now_s))
 
     def _take_in(self, event: Event, now_s: float) -> list[effects.Effect]:
         match event:
@@ -296,7 +308,9 @@ class Agent:
                 assert_never(effect)
 
     async def _apply(self, work: effects.Apply) -> None:
-        services = await self._ids.check(work.services, self._table.mounted.keys())
+        active = [service for service in work.services if not service.fault]
+        checked = await self._ids.check(active, self._table.mounted.keys())
+        services = (*checked, *(service for service in work.services if service.fault))
         self._certificates.follow(work.services, self._clock.boottime_s())
         await self._sockets.leave({service.service_id for service in work.services})
         began_s = self._clock.monotonic_s()
@@ -309,7 +323,7 @@ class Agent:
             "assignments.applied",
             revision=work.revision.number,
             services=len(outcome.results),
-            failed=[r.service_id for r in outcome.results if r.error],
+            failed=[r.service_id for r in outcome.results if r.error and r.spec_number != DEFERRED],
             request_ids=work.request_ids,
         )
         for service in outcome.changed:
@@ -317,7 +331,12 @@ class Agent:
         now_s = self._clock.boottime_s()
         await self._carry_out(
             self._session.on_applied(
-                work.revision, outcome.results, outcome.dropped, now_s, outcome.unopened
+                work.revision,
+                outcome.results,
+                outcome.dropped,
+                now_s,
+                outcome.unopened,
+                lasting=outcome.lasting,
             )
         )
 
@@ -380,6 +399,9 @@ class Agent:
             mounts=self._config.mounts.value,
             strength=self._table.probe().value,
             envelope_keys=self._envelope_keys.public_keys(),
+            size_bytes=self._table.size_bytes,
+            assignments_bytes=self._table.limits.assignments_bytes,
+            staged_bytes=self._table.limits.staged_bytes,
         )
         return Session(
             facts,

@@ -185,6 +185,12 @@ class ServiceMount:
         return os.fstat(self._directory).st_dev
 
     @property
+    def size_bytes(self) -> int:
+        """The size of the tmpfs; 0 if it has no limit."""
+        found = os.fstatvfs(self._directory)
+        return found.f_blocks * found.f_frsize
+
+    @property
     def has_superseded(self) -> bool:
         """Whether older files stay for programs that read them."""
         return self._held_generations().has_superseded()
@@ -192,6 +198,15 @@ class ServiceMount:
     def held(self) -> tuple[str, ...]:
         """Return the targets of the published files, sorted."""
         return self._held_generations().held()
+
+    def file_sizes(self) -> list[int]:
+        """Return the sizes of the published files."""
+        return [(self.files / name).stat().st_size for name in self.held()]
+
+    def check_fits(self, content_bytes: int) -> None:
+        """Raise StorageFull if files of this total size do not fit even into the empty mount."""
+        if 0 < self.size_bytes < content_bytes:
+            raise StorageFull(self._full_message())
 
     def manifest(self) -> bytes | None:
         """Return the manifest of the last `publish`, also after a restart of the agent."""
@@ -238,7 +253,7 @@ class ServiceMount:
 
     def warning(self) -> str:
         """Return why the next versions of the files will not fit, or "" if they will."""
-        if 2 * self._content_bytes <= self._size_bytes():
+        if 2 * self._content_bytes <= self.size_bytes:
             return ""
         return f"the tmpfs is too small for the next versions; {self._larger()}"
 
@@ -279,9 +294,8 @@ class ServiceMount:
         self._directory, self._detached, self._generations = -1, None, None
 
     def _adopt_files(self) -> None:
-        held = self._held_generations()
-        held.adopt()
-        self._content_bytes = sum((self.files / name).stat().st_size for name in held.held())
+        self._held_generations().adopt()
+        self._content_bytes = sum(self.file_sizes())
 
     def _held_generations(self) -> Generations:
         if self._generations is None:
@@ -351,16 +365,12 @@ class ServiceMount:
         own = all((file.uid, file.gid) == (self._owner.uid, self._owner.gid) for file in files)
         return 0o750 if own else 0o751
 
-    def _size_bytes(self) -> int:
-        found = os.fstatvfs(self._directory)
-        return found.f_blocks * found.f_frsize
-
     def _full_message(self) -> str:
         return f"the tmpfs of service {self.service} is full; {self._larger()}"
 
     def _larger(self) -> str:
         """Return how to make this mount larger, with the settings' present values."""
-        size, inodes = self._size_bytes(), os.fstatvfs(self._directory).f_files
+        size, inodes = self.size_bytes, os.fstatvfs(self._directory).f_files
         how = f"raise size= or nr_inodes= of its volume (now {size // 1024}k and {inodes})"
         if self.kind is MountKind.KERNEL:
             how = (

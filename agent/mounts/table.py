@@ -7,9 +7,9 @@ docs/explanation/tmpfs.md, ADR 0012.
 
 import errno
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -24,22 +24,25 @@ from strongroom.agent.certificates.certificates import (
     wipe,
 )
 from strongroom.agent.config import AgentConfig
-from strongroom.agent.mounts.mounts import (
-    DEFAULT_FILE_MODE,
-    File,
-    MountKind,
-    ServiceMount,
-    attached_services,
+from strongroom.agent.mounts.budget import MemoryBudget, NodeLimits, memory_of
+from strongroom.agent.mounts.file_sets import build_set, check_certificate, publish_set, write_set
+from strongroom.agent.mounts.mounts import MountKind, ServiceMount, attached_services
+from strongroom.agent.mounts.shortages import Shortages
+from strongroom.agent.session.assignments import (
+    Action,
+    Mount,
+    Publish,
+    Remove,
+    plan,
+    share_inserts,
+    version_key,
 )
-from strongroom.agent.mounts.rendering import contents_of, texts_of
-from strongroom.agent.session.assignments import Action, Mount, Publish, Remove, plan, version_key
 from strongroom.cluster.pki.node_envelope import NodeKeys, OpenValue, SealedValue
 from strongroom.cluster.protocol.checks import Strength
 from strongroom.cluster.protocol.errors import ClusterError, MountRefused, OpenFailed, StorageFull
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import (
-    KEY_TARGET,
     FileSpec,
     ServiceAssignment,
     ServiceResult,
@@ -47,47 +50,6 @@ from strongroom.cluster.protocol.wire import (
 )
 
 log = structlog.get_logger(__name__)
-
-
-def _certificate_mode(mount: ServiceMount, target: str) -> int:
-    """Return a mode that PostgreSQL accepts: it refuses a key that its group can read.
-
-    On a given volume the agent owns the files, and the service reads them as their group.
-    """
-    is_own_key = target == KEY_TARGET and mount.kind is MountKind.KERNEL
-    return 0o400 if is_own_key else DEFAULT_FILE_MODE
-
-
-def publish_set(
-    mount: ServiceMount,
-    service: ServiceAssignment,
-    values: Mapping[VersionKey, SecretBytes],
-    certificate: CertificateFiles,
-) -> None:
-    """Replace a service's files atomically: secrets, rendered templates, certificate and manifest.
-
-    Raises MountRefused if its certificate is missing or a template cannot be rendered, and what
-    `ServiceMount.publish` raises. Then the old files stay.
-    """
-    if service.certificate and not certificate:
-        raise MountRefused("the service's certificate is missing; the agent requests it again")
-    files = [
-        File(target, content, mode=_certificate_mode(mount, target))
-        for target, content in certificate.items()
-    ]
-    texts = texts_of(service.files, values)
-    manifest = msgspec.msgpack.encode(msgspec.structs.replace(service, templates=texts))
-    with contents_of(service.files, values) as contents:
-        files += [
-            File(file.target, contents[file.target], file.uid, file.gid, file.mode)
-            for file in service.files
-        ]
-        try:
-            mount.publish(files, manifest)
-        except StorageFull:
-            # Superseded generations stay for slow readers only while there is space for new files.
-            mount.drop_superseded()
-            mount.publish(files, manifest, link_unchanged=True)
 
 
 def read_manifest(mount: ServiceMount) -> ServiceAssignment | None:
@@ -124,7 +86,8 @@ class AvailableValues:
     """The values for a change of mounts: sealed ones from a manager, and ones read from mounts.
 
     A sealed value is opened only while its service's files are written, and wiped afterwards
-    (ADR 0012). `resting`: the values read from mounts; the caller wipes them.
+    (ADR 0012). So is one that `read_mounted` returns. `resting`: values that were read from mounts
+    before; the caller wipes them.
     """
 
     def __init__(
@@ -132,7 +95,9 @@ class AvailableValues:
         sealed: Mapping[VersionKey, SealedValue],
         open_value: OpenValue,
         resting: Mapping[VersionKey, SecretBytes],
+        read_mounted: Callable[[VersionKey], SecretBytes | None] = lambda _key: None,
     ) -> None:
+        self._read_mounted = read_mounted
         self._sealed = sealed
         self._open_value = open_value
         self._resting = resting
@@ -168,6 +133,8 @@ class AvailableValues:
 
     def _opened(self, key: VersionKey, name: str) -> SecretBytes:
         if key not in self._sealed:
+            if (mounted := self._read_mounted(key)) is not None:
+                return mounted
             raise MountRefused(
                 f"the value of {name} has not arrived yet; the agent requests it again"
             )
@@ -193,6 +160,8 @@ class Outcome:
     """Services that were mounted before and whose files changed."""
     unopened: tuple[VersionKey, ...] = ()
     """Versions whose sealed value did not open."""
+    lasting: frozenset[str] = frozenset()
+    """Services that fail again until they change, or until `MountTable.take_relieved` has them."""
 
 
 @dataclass(slots=True)
@@ -211,6 +180,19 @@ class MountTable:
         self.certificate_faults: dict[str, str] = {}
         """By service id: why it does not get its first or next certificate."""
         self._strength = Strength.SECURE
+        self.limits = NodeLimits.measure(config.budget_bytes)
+        self._budget = MemoryBudget(self.limits)
+        self._shortages = Shortages(self._budget)
+        self._lasting: set[str] = set()
+        """The services whose failure in the current `apply` lasts."""
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the largest kernel mount, also of future ones; 0 for given volumes."""
+        if self._config.mounts is MountKind.GIVEN:
+            return 0
+        # An adopted mount that holds more than the configured size keeps its old size.
+        return max((self._config.size_bytes, *(e.mount.size_bytes for e in self._entries.values())))
 
     @property
     def mounted(self) -> Mapping[str, ServiceAssignment]:
@@ -252,21 +234,34 @@ class MountTable:
         made = plan(self._plannable(wanted, waiting), self.mounted, share_uid=self._shares_uids())
         errors = dict(made.refused)
         errors |= {i: self.certificate_faults[i] for i in waiting & self.certificate_faults.keys()}
+        holders = self._find_holders(made.actions, values.keys())
         # Before any removal: a needed value may exist only in a mount that is removed now.
-        resting = self._read_missing(made.actions, values.keys())
+        resting = self._read_leaving(made.actions, holders)
+        self._lasting = set()
+        self._shortages.keep_only(wanted.keys())
         certificates = self._certificates_at_hand(made.actions)
         dropped: list[str] = []
         changed: list[ServiceAssignment] = []
         with keys.opening() as open_value:
-            at_hand = AvailableValues(values, open_value, resting)
+            at_hand = AvailableValues(
+                values,
+                open_value,
+                resting,
+                lambda key: self._read_mounted(key, holders.get(key, ())),
+            )
             for action in made.actions:
                 service_id = action.service.service_id
                 try:
                     self._carry_out(action, at_hand, certificates.get(service_id, {}))
-                except (ClusterError, OSError) as error:
+                except (ClusterError, OSError, MemoryError) as error:
                     errors[service_id] = reason = _short(error)
                     log.warning("mount.failed", service=action.service.name, reason=reason)
                     continue
+                finally:
+                    # A service that is mounted again with other ids keeps its share until then.
+                    is_moving = isinstance(action, Remove) and service_id in wanted
+                    if service_id not in self._entries and not is_moving:
+                        self._budget.release(service_id)
                 if isinstance(action, Remove) and service_id not in wanted:
                     dropped.append(service_id)
                 if isinstance(action, Publish) and action.changed:
@@ -282,7 +277,12 @@ class MountTable:
         results = tuple(
             self._result(i, self._reported(i, wanted, waiting), errors) for i in touched
         )
-        return Outcome(results, tuple(dropped), tuple(changed), at_hand.unopened)
+        lasting = frozenset(self._lasting)
+        return Outcome(results, tuple(dropped), tuple(changed), at_hand.unopened, lasting)
+
+    def take_relieved(self) -> list[str]:
+        """Return, once, the services that failed for lack of space and may fit now."""
+        return self._shortages.take_relieved()
 
     def wipe_lapsed(self, services: Iterable[ServiceAssignment]) -> None:
         """Remove all other files of these services, and their older generations, at once."""
@@ -299,7 +299,9 @@ class MountTable:
         failures: list[Exception] = []
         self._staged.keep_only(())
         self.certificate_faults.clear()
+        self._shortages.keep_only(())
         for service_id in list(self._entries):
+            self._budget.release(service_id)
             try:
                 self._entries.pop(service_id).mount.revoke()
             except OSError as error:
@@ -332,8 +334,9 @@ class MountTable:
 
     def sweep(self, now_s: float) -> None:
         """Drop generations superseded a minute ago. `now_s`: seconds of a monotonic clock."""
-        for entry in self._entries.values():
-            entry.mount.sweep(now_s)
+        for service_id, entry in self._entries.items():
+            if not entry.mount.sweep(now_s):
+                self._budget.forget_superseded(service_id)
 
     def read(self, service_id: str, file: FileSpec) -> SecretBytes:
         """Return the content of a mounted file. Raises OSError if it is missing."""
@@ -365,20 +368,57 @@ class MountTable:
                 return
             case Publish(service):
                 entry = self._entries[service.service_id]
-                with at_hand.of(service.files) as values:
-                    publish_set(entry.mount, service, values, certificate)
+                self._publish(entry.mount, service, at_hand, certificate)
                 entry.service = service
             case Mount(service):
                 self._mount(service, at_hand, certificate)
         self._staged.settle(service.service_id)
+        for service_id in self._budget.take_surplus():
+            if service_id in self._entries:
+                self._entries[service_id].mount.drop_superseded()
+
+    def _publish(
+        self,
+        mount: ServiceMount,
+        service: ServiceAssignment,
+        at_hand: AvailableValues,
+        certificate: CertificateFiles,
+    ) -> None:
+        """Write a service's files within the node's budget; record a failure that lasts."""
+        service_id = service.service_id
+        self._shortages.forget(service_id)
+        check_certificate(service, certificate)
+        with ExitStack() as stack:
+            values = stack.enter_context(at_hand.of(service.files))
+            try:
+                file_set = stack.enter_context(build_set(mount, service, values, certificate))
+            except (MountRefused, StorageFull) as error:
+                self._record_lasting(service_id, mount, is_full=isinstance(error, StorageFull))
+                raise
+            size = memory_of(file_set.sizes)
+            if refusal := self._budget.find_refusal(service_id, size):
+                self._record_lasting(service_id, mount, is_full=False)
+                self._shortages.await_budget(service_id, size)
+                raise StorageFull(refusal)
+            try:
+                write_set(mount, file_set)
+            except StorageFull:
+                self._record_lasting(service_id, mount, is_full=True)
+                raise
+        self._budget.record(service_id, size)
+
+    def _record_lasting(self, service_id: str, mount: ServiceMount, *, is_full: bool) -> None:
+        self._lasting.add(service_id)
+        # A kernel mount that was never attached cannot get more space.
+        if is_full and (service_id in self._entries or mount.kind is MountKind.GIVEN):
+            self._shortages.await_space(service_id, mount.path)
 
     def _mount(
         self, service: ServiceAssignment, at_hand: AvailableValues, certificate: CertificateFiles
     ) -> None:
         mount = self._new_mount(service)
         try:
-            with at_hand.of(service.files) as values:
-                publish_set(mount, service, values, certificate)
+            self._publish(mount, service, at_hand, certificate)
         except BaseException:
             mount.close()
             raise
@@ -449,23 +489,53 @@ class MountTable:
             return self._entries[service_id].service
         return wanted.get(service_id)
 
-    def _read_missing(
+    def _find_holders(
         self, actions: Iterable[Action], sent: AbstractSet[VersionKey]
-    ) -> dict[VersionKey, SecretBytes]:
-        """Return the needed values that a manager did not send because they are in a mount."""
+    ) -> dict[VersionKey, list[str]]:
+        """Return the needed versions that a manager did not send, with the services that have them
+        in their mounts.
+        """
         needed = {
             version_key(file)
             for action in actions
             if not isinstance(action, Remove)
             for file in action.service.files
         } - sent
-        found: dict[VersionKey, SecretBytes] = {}
-        for entry in self._entries.values():
+        holders: dict[VersionKey, list[str]] = {}
+        for service_id, entry in self._entries.items():
+            for key in needed.intersection(map(version_key, entry.service.files)):
+                holders.setdefault(key, []).append(service_id)
+        return holders
+
+    def _read_mounted(self, key: VersionKey, holders: Iterable[str]) -> SecretBytes | None:
+        """Return a version's value from the mount of one of `holders`; None if none has it now."""
+        for entry in filter(None, map(self._entries.get, holders)):
             for file in entry.service.files:
-                key = version_key(file)
-                if key in needed and key not in found:
+                if version_key(file) == key:
                     with suppress(OSError):  # then it counts as missing, and is requested
-                        found[key] = _value_in(entry.mount, file)
+                        return _value_in(entry.mount, file)
+        return None
+
+    def _read_leaving(
+        self, actions: Iterable[Action], holders: Mapping[VersionKey, list[str]]
+    ) -> dict[VersionKey, SecretBytes]:
+        """Return the needed values that `actions` remove from all mounts that have them.
+
+        Those that exceed the memory for staged values are left out, and requested again.
+        """
+        retained: dict[str, set[VersionKey]] = {}
+        for action in actions:
+            if not isinstance(action, Mount):
+                files = action.service.files if isinstance(action, Publish) else ()
+                retained[action.service.service_id] = set(map(version_key, files))
+        found: dict[VersionKey, SecretBytes] = {}
+        left = self.limits.staged_bytes
+        for key, service_ids in holders.items():
+            is_leaving = all(i in retained and key not in retained[i] for i in service_ids)
+            value = self._read_mounted(key, service_ids) if is_leaving and left > 0 else None
+            if value is not None:
+                found[key] = value
+                left -= len(value)
         return found
 
     def _result(
@@ -499,7 +569,9 @@ class MountTable:
         self._strength = max(self._strength, mount.proof.strength, key=_STRENGTHS.index)
         service = read_manifest(mount)
         if service is not None and service.name == name and service.service_id not in self._entries:
-            service = msgspec.structs.replace(service, templates=())
+            service = share_inserts(msgspec.structs.replace(service, templates=()))
+            sizes = (*mount.file_sizes(), len(mount.manifest() or b""))
+            self._budget.record(service.service_id, memory_of(sizes))
             self._entries[service.service_id] = _Entry(service, mount)
             return
         mount.revoke()
@@ -546,4 +618,6 @@ def _short(error: Exception) -> str:
     """Return a short reason without secret data, for results and logs."""
     if isinstance(error, ClusterError):
         return error.message
+    if isinstance(error, MemoryError):
+        return "the agent has no memory for its files; raise the agent's memory limit"
     return (getattr(error, "strerror", None) or type(error).__name__).lower()

@@ -7,11 +7,14 @@ any IO. Source: docs/explanation/sessions.md#what-the-agent-accepts.
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+import msgspec
+
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.protocol.ids import check_service_name, check_target
 from strongroom.cluster.protocol.wire import (
     CERTIFICATE_TARGETS,
     FileSpec,
+    Inserted,
     ServiceAssignment,
     VersionKey,
 )
@@ -57,6 +60,22 @@ class Plan:
 def version_key(file: FileSpec) -> VersionKey:
     """Return the secret version that a file holds."""
     return VersionKey(file.secret_id, file.version)
+
+
+def share_inserts(service: ServiceAssignment) -> ServiceAssignment:
+    """Return an equal assignment whose templates share their equal inserts, to save memory."""
+    if not any(file.template for file in service.files):
+        return service
+    shared: dict[Inserted, Inserted] = {}
+    files = tuple(
+        msgspec.structs.replace(
+            file, template=tuple(shared.setdefault(one, one) for one in file.template)
+        )
+        if file.template
+        else file
+        for file in service.files
+    )
+    return msgspec.structs.replace(service, files=files)
 
 
 def plan(

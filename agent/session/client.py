@@ -36,7 +36,8 @@ CLOSE_TIMEOUT_S = 2.0
 PING_PERIOD_S = 10.0
 EARLY_PAUSE_S = 60.0
 """The pause between renewals of a certificate that is not valid yet."""
-_QUEUE_LENGTH = 16
+_QUEUE_LENGTH = 4
+"""Of events, and of frames for each link: each can take a megabyte or more."""
 
 _SILENT = logging.getLogger("strongroom.silent")
 """For the library, which logs the content of frames, so secret values, at debug level."""
@@ -276,6 +277,7 @@ class Links:
             ssl=self._context(identity),
             compression=None,  # frame sizes would reveal how well a value compresses
             max_size=wire.MAX_MESSAGE_BYTES,
+            max_queue=_QUEUE_LENGTH,
             open_timeout=OPEN_TIMEOUT_S,
             close_timeout=CLOSE_TIMEOUT_S,
             ping_interval=PING_PERIOD_S,

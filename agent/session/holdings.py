@@ -3,6 +3,10 @@
 Ensures that a node never returns to an older revision. Values stay sealed here: `stage` adds them,
 `work` passes them on, and `settle` drops them once they are in a mount. Must not open a value or do
 any IO. `agent.session.session` has the theory of operation. Source: ADR 0006.
+
+A *suspended* service keeps its files and reports its failure, but needs no values and is not tried.
+A service is suspended if a manager sent a placeholder for it; after a failure that lasts until its
+assignment changes or space is freed; and while values of it that were dropped are not requested.
 """
 
 import math
@@ -12,8 +16,9 @@ from itertools import islice
 
 import msgspec
 
-from strongroom.agent.session.assignments import version_key
+from strongroom.agent.session.assignments import share_inserts, version_key
 from strongroom.agent.session.effects import Apply
+from strongroom.agent.session.staging import StagedValues
 from strongroom.cluster.pki.node_envelope import SealedValue
 from strongroom.cluster.protocol.ids import Incarnation, is_id
 from strongroom.cluster.protocol.wire import (
@@ -41,12 +46,25 @@ class Verdict(Enum):
 class AssignmentState:
     """What the node should have, and what it has."""
 
-    def __init__(self, highest: RevisionPair | None, mounted: Iterable[ServiceAssignment]) -> None:
+    def __init__(
+        self,
+        highest: RevisionPair | None,
+        mounted: Iterable[ServiceAssignment],
+        staged_bytes: int = 0,
+        size_bytes: int = 0,
+    ) -> None:
+        """`staged_bytes` limits the staged values, `size_bytes` a service's; 0: no limit."""
         self.highest = highest
         """The highest revision that was ever accepted."""
         self.desired: Mapping[str, ServiceAssignment] = {s.service_id: s for s in mounted}
         self._mounted = {i: version_keys((s,)) for i, s in self.desired.items()}
-        self._values: dict[VersionKey, SealedValue] = {}
+        self._leased = _with_leases(self.desired.values())
+        self._staged = StagedValues(staged_bytes)
+        self._service_bytes = min(filter(None, (staged_bytes, size_bytes)), default=math.inf)
+        self._failed: dict[str, tuple[ServiceAssignment, str]] = {}
+        """By service id: the assignment whose failure lasts, and the reason."""
+        self._retries: dict[str, int] = {}
+        """By service id: how often its dropped values were requested again."""
         self._request_ids: tuple[str, ...] = ()
         """The requests that caused changes which are not in place yet."""
 
@@ -63,16 +81,24 @@ class AssignmentState:
 
     def stage(self, values: Mapping[VersionKey, SealedValue]) -> None:
         """Keep sealed values until the manifest that needs them is applied."""
-        self._values = {**values, **self._values}
+        self._staged.add(values)
+        if self._staged.dropped:
+            # A manager that sends a mounted version again does not make it a missing one.
+            for mounted in self._mounted.values():
+                self._staged.want_again(self._staged.dropped.keys() & mounted)
+
+    def compact(self, service: ServiceAssignment) -> ServiceAssignment:
+        """Return an assignment that equals a received one, and takes little more memory."""
+        known = self.desired.get(service.service_id)
+        return known if known is not None and known == service else share_inserts(service)
 
     def discard(self, keys: Iterable[VersionKey]) -> None:
         """Drop staged values, for example those that do not open, so that they are sent again."""
-        for key in keys:
-            self._values.pop(key, None)
+        self._staged.discard(keys)
 
     def held(self) -> tuple[VersionKey, ...]:
         """Return the versions that the manager need not send: they are mounted or staged."""
-        keys = set(self._values).union(*self._mounted.values())
+        keys = set(self._staged.values).union(*self._mounted.values())
         return tuple(sorted(keys, key=lambda key: (key.secret_id, key.version)))
 
     def names(self) -> dict[str, str]:
@@ -82,7 +108,8 @@ class AssignmentState:
 
     def lacks(self, services: Iterable[ServiceAssignment], covers: Covers) -> bool:
         """Return whether a value that `services` need is missing."""
-        return not version_keys(under_lease(services, covers)) <= set(self.held())
+        active = (service for service in services if not self._find_suspension(service))
+        return not version_keys(under_lease(active, covers)) <= set(self.held())
 
     def accept(
         self,
@@ -95,34 +122,76 @@ class AssignmentState:
         Call it after `judge`. Malformed and surplus request ids are left out.
         """
         raised = revision != self.highest
-        self.highest, self.desired = revision, desired
+        self.highest = revision
+        self.desired = {i: self._with_known_files(service) for i, service in desired.items()}
+        self._leased = _with_leases(self.desired.values())
+        self._retries = {i: count for i, count in self._retries.items() if i in desired}
+        self._failed = {
+            i: failure
+            for i, failure in self._failed.items()
+            if i in desired and (desired[i].fault or desired[i] == failure[0])
+        }
         known = dict.fromkeys((*filter(is_id, request_ids), *self._request_ids))
         self._request_ids = tuple(islice(known, REQUEST_IDS))
-        self._drop_values(keep=version_keys(desired.values()))
+        self._drop_values(keep=version_keys(self.desired.values()))
         return raised
 
     def work(self, revision: RevisionPair, covers: Covers) -> Apply:
         """Return the effect that updates the mounts, without files whose lease has ended."""
-        services = under_lease(self.desired.values(), covers)
-        return Apply(revision, services, dict(self._values), self._request_ids)
+        services = (
+            msgspec.structs.replace(service, fault=self._find_suspension(service))
+            for service in self.desired.values()
+        )
+        values = dict(self._staged.values)
+        return Apply(revision, under_lease(services, covers), values, self._request_ids)
 
-    def settle(self, results: Collection[ServiceResult], *, complete: bool) -> None:
-        """Record what is mounted now, and drop the staged values of those files.
+    def settle(
+        self, results: Collection[ServiceResult], lasting: Collection[str] = (), *, complete: bool
+    ) -> None:
+        """Record what is mounted now; drop the values of those files and of suspended services.
 
-        `complete`: no file was left out because its lease has ended. Only then are all requests
-        done.
+        `lasting`: the services whose failure lasts. `complete`: no file was left out because its
+        lease has ended. Only then are all requests done.
         """
         if complete and not any(result.error for result in results):
             self._request_ids = ()
         self._mounted = {r.service_id: frozenset(r.mounted) for r in results if r.mounted}
         mounted = frozenset[VersionKey]().union(*self._mounted.values())
         self._drop_values(keep=version_keys(self.desired.values()) - mounted)
+        for result in results:
+            if result.service_id in lasting and result.service_id in self.desired:
+                self._failed[result.service_id] = self.desired[result.service_id], result.error
+        active = (one for one in self.desired.values() if not self._find_suspension(one))
+        self._staged.set_aside(version_keys(self.desired.values()) - version_keys(active) - mounted)
+
+    def may_heal(self, service_id: str) -> bool:
+        """Return whether a failed service is worth another attempt without any change."""
+        service = self.desired.get(service_id)
+        if service is None or not self._find_suspension(service):
+            return True
+        return not service.fault and self._awaits_dropped(service)
+
+    def resume(self, service_ids: Iterable[str]) -> None:
+        """End the suspension of failed services, for which there is space now."""
+        failed = (self._failed.pop(i)[0] for i in service_ids if i in self._failed)
+        self._staged.want_again(version_keys(failed))
+
+    def resume_dropped(self) -> None:
+        """End the suspension of as many services with dropped values as fit into memory at once."""
+        waiting = [s for s in self.desired.values() if not s.fault and self._awaits_dropped(s)]
+        sizes = {service.service_id: self._unmounted_bytes(service) for service in waiting}
+        left = self._staged.limit_bytes or math.inf
+        for service_id in sorted(sizes, key=lambda i: (self._retries.get(i, 0), sizes[i])):
+            if sizes[service_id] <= left:
+                left -= sizes[service_id]
+                self._retries[service_id] = self._retries.get(service_id, 0) + 1
+                self._staged.want_again(version_keys((self.desired[service_id],)))
 
     def uncovered(self, covers: Covers) -> frozenset[tuple[str, str]]:
         """Return the files whose lease has ended, as pairs of service id and target."""
         return frozenset(
             (service.service_id, file.target)
-            for service in self.desired.values()
+            for service in self._leased
             for file in service.files
             if not covers(file)
         )
@@ -131,7 +200,7 @@ class AssignmentState:
         """Drop the files whose lease has ended; return the affected services with the files that
         remain.
         """
-        lapsed = [s for s in self.desired.values() if not all(map(covers, s.files))]
+        lapsed = [s for s in self._leased if not all(map(covers, s.files))]
         kept = under_lease(lapsed, covers)
         for service in kept:
             mounted = self._mounted.pop(service.service_id, frozenset())
@@ -141,17 +210,69 @@ class AssignmentState:
 
     def shortest_lease_s(self) -> float:
         """Return the shortest lease of a file with its own; infinity if there is none."""
-        files = (file for service in self.desired.values() for file in service.files)
+        files = (file for service in self._leased for file in service.files)
         leases = (f.lease_s for f in files if f.wipe_on_lease_loss and f.lease_s is not None)
         return min(leases, default=math.inf)
 
     def clear(self) -> None:
         """Drop everything except the highest revision."""
         self.desired, self._mounted, self._request_ids = {}, {}, ()
+        self._leased, self._failed, self._retries = (), {}, {}
         self._drop_values(keep=frozenset())
 
     def _drop_values(self, keep: frozenset[VersionKey]) -> None:
-        self.discard(self._values.keys() - keep)
+        self._staged.keep_only(keep)
+
+    def _with_known_files(self, service: ServiceAssignment) -> ServiceAssignment:
+        """Return a placeholder with the files that the service had, so that their leases apply."""
+        known = self.desired.get(service.service_id)
+        if known is None or not service.fault:
+            return service
+        return msgspec.structs.replace(service, files=known.files)
+
+    def _find_suspension(self, service: ServiceAssignment) -> str:
+        """Return why a service is suspended; empty if it is not."""
+        if reason := service.fault or self._find_failure(service):
+            return reason
+        if not self._has_dropped(service):
+            return ""
+        if (size := self._unmounted_bytes(service)) > self._service_bytes:
+            return (
+                f"its files need {size} bytes, and this node takes {self._service_bytes} for a "
+                "service; raise size_bytes or the memory limit of the agent, and restart it"
+            )
+        return "the agent had no memory for the values of all services; it requests these again"
+
+    def _find_failure(self, service: ServiceAssignment) -> str:
+        failed, reason = self._failed.get(service.service_id, (None, ""))
+        return reason if failed == service else ""
+
+    def _has_dropped(self, service: ServiceAssignment) -> bool:
+        dropped = self._staged.dropped
+        return bool(dropped) and any(version_key(file) in dropped for file in service.files)
+
+    def _awaits_dropped(self, service: ServiceAssignment) -> bool:
+        """Return whether a service is suspended only until its dropped values arrive again."""
+        return (
+            self._has_dropped(service)
+            and not self._find_failure(service)
+            and self._unmounted_bytes(service) <= self._service_bytes
+        )
+
+    def _unmounted_bytes(self, service: ServiceAssignment) -> int:
+        return sum(map(self._staged.size_of, version_keys((service,))))
+
+
+def _with_leases(services: Iterable[ServiceAssignment]) -> tuple[ServiceAssignment, ...]:
+    """Return the services that have a file that ends with a lease."""
+    return tuple(
+        service
+        for service in services
+        if any(
+            file.wipe_on_lease_loss or any(one.wipe_on_lease_loss for one in file.template or ())
+            for file in service.files
+        )
+    )
 
 
 def version_keys(services: Iterable[ServiceAssignment]) -> frozenset[VersionKey]:

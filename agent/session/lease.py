@@ -45,11 +45,9 @@ class Lease:
         the secrets in it.
         """
         held: tuple[FileSpec | Inserted, ...] = (file, *(file.template or ()))
-        return all(self._lasts(one, now_s) for one in held)
+        return all(self._lasts(one, now_s) for one in held if one.wipe_on_lease_loss)
 
     def _lasts(self, held: FileSpec | Inserted, now_s: float) -> bool:
-        if not held.wipe_on_lease_loss:
-            return True
         if self._granted is None:
             return False
         lease_s = self._granted.lease_s if held.lease_s is None else held.lease_s

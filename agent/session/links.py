@@ -5,13 +5,21 @@ the messages and has the theory of operation. Must not read a clock, draw random
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
 from strongroom.agent.session import effects
 from strongroom.agent.session.lease import Lease
-from strongroom.cluster.protocol.wire import FORMAT, EnvelopeKey, Hello, RevisionPair, VersionKey
+from strongroom.cluster.protocol.wire import (
+    FORMAT,
+    PARTS,
+    EnvelopeKey,
+    Held,
+    Hello,
+    RevisionPair,
+    ServiceAssignment,
+)
 
 EVICTED_RETRY_S: Final = 60.0
 _FIRST_S: Final = 0.1
@@ -44,6 +52,10 @@ class Link:
     resyncs: int = 0
     on_change_results: bool = False
     """Whether the manager accepts OnChangeResult."""
+    held_parts: tuple[Held, ...] = ()
+    """What did not fit into the Hello, until the Welcome."""
+    parts: list[tuple[ServiceAssignment, ...]] = field(default_factory=list)
+    """The services in each ManifestPart since the last manifest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,24 +67,30 @@ class HelloFacts:
     mounts: str
     strength: str
     envelope_keys: tuple[EnvelopeKey, ...]
+    size_bytes: int = 0
+    assignments_bytes: int = 0
+    staged_bytes: int = 0
+    """The agent's memory for values that are not in a mount yet; 0: no limit."""
 
-    def hello(
-        self, held: tuple[VersionKey, ...], highest: RevisionPair | None, names: dict[str, str]
-    ) -> Hello:
-        """Return the message that opens a session."""
+    def hello(self, held: Held, highest: RevisionPair | None, held_parts: int) -> Hello:
+        """Return the message that opens a session; `held_parts` messages may continue `held`."""
         return Hello(
             formats=(FORMAT,),
             agent_version=self.agent_version,
             boot_id=self.boot_id,
             mounts=self.mounts,
             strength=self.strength,
-            held=held,
+            held=held.held,
             highest=highest,
             envelope_keys=self.envelope_keys,
             knows_ids=True,
             renders=True,
             renews_early=True,
-            names=names,
+            names=held.names,
+            capabilities=(PARTS,),
+            held_parts=held_parts,
+            size_bytes=self.size_bytes,
+            assignments_bytes=self.assignments_bytes,
         )
 
 
@@ -150,13 +168,14 @@ class SessionLinks:
         """Return all links, the oldest first."""
         return list(self._links.values())
 
-    def opened(self, number: int, now_s: float) -> None:
-        """Add a link that was just opened, as the current link or as its successor."""
+    def opened(self, number: int, now_s: float) -> Link:
+        """Add and return a link that was just opened, as the current link or as its successor."""
         self._links[number] = Link(number, Phase.OPENING, now_s + ANSWER_LIMIT_S)
         if self._number is None:
             self._number = number
         else:
             self.renewal.successor, self.renewal.successor_at_s = number, None
+        return self._links[number]
 
     def closed(self, number: int | None, now_s: float) -> _Todo:
         """Handle the end of a link, or (None) a failed attempt to open one."""

@@ -26,7 +26,9 @@ an older revision.
 Values arrive before the manifest that needs them. They stay sealed here, are passed on with Apply,
 and are dropped when they are in a mount or do not open. A new manifest drops all staged values that
 it does not need. If values are missing, the agent sends Resync with the versions it has; if they
-are still missing in the answer, it closes the link.
+are still missing in the answer, it closes the link. A large manifest arrives in parts, which are
+collected in the link; nothing of it is accepted unless all have arrived. Services that do not fit
+are suspended (`agent.session.holdings`), and their values do not count as missing.
 
 Leases. A file with `wipe_on_lease_loss` is published only during a lease, its own or the node's
 (`agent.session.lease`). When the lease ends, the file is wiped and left out of every Apply until a
@@ -39,7 +41,7 @@ The loop carries out all effects of one event, in order, before the next event, 
 ADR 0006; the messages are in `cluster.protocol.wire`.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, ClassVar, Final
 
 from strongroom.agent.session import effects
@@ -56,10 +58,12 @@ from strongroom.agent.session.links import (
 from strongroom.cluster.pki.node_envelope import staged
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import Evicted, StoreRolledBack, Unavailable, error_of
+from strongroom.cluster.protocol.message_parts import split_ack, split_held
 from strongroom.cluster.protocol.wire import RevisionPair, ServiceAssignment, ServiceResult
 
 RETRY_FAILED_S: Final = 15.0
 RENEWAL_RETRY_S: Final = 30.0
+_INCOMPLETE: Final = "a manifest is incomplete"
 
 _Todo = list[effects.Effect]
 # Any: each handler takes its own message type.
@@ -78,7 +82,7 @@ class Session:
         draw: Callable[[], float],
     ) -> None:
         self._facts = facts
-        self._holdings = AssignmentState(highest, mounted)
+        self._holdings = AssignmentState(highest, mounted, facts.staged_bytes, facts.size_bytes)
         self._failed_since_s: float | None = None
         self._lease = Lease(granted)
         self._links = SessionLinks(self._lease, draw)
@@ -137,10 +141,11 @@ class Session:
 
     def on_connected(self, link: int, now_s: float) -> _Todo:
         """Send Hello over a link that was just opened."""
-        self._links.opened(link, now_s)
         holdings = self._holdings
-        hello = self._facts.hello(holdings.held(), holdings.highest, holdings.names())
-        return [effects.Send(link, hello)]
+        first, *others = split_held(holdings.held(), holdings.names())
+        parts = tuple(others[: wire.MAX_HELD_PARTS])
+        self._links.opened(link, now_s).held_parts = parts
+        return [effects.Send(link, self._facts.hello(first, holdings.highest, len(parts)))]
 
     def on_closed(self, link: int | None, now_s: float) -> _Todo:
         """Handle the end of a link, or (None) a failed attempt to open one."""
@@ -172,6 +177,7 @@ class Session:
         since_s = self._failed_since_s
         if since_s is not None and now_s >= since_s + RETRY_FAILED_S:
             self._failed_since_s = now_s
+            self._holdings.resume_dropped()
             todo += self._apply_again(now_s)
         return todo
 
@@ -182,17 +188,30 @@ class Session:
         dropped: tuple[str, ...],
         now_s: float,
         unopened: tuple[wire.VersionKey, ...] = (),
+        *,
+        lasting: Collection[str] = (),
     ) -> _Todo:
         """Handle the result of an Apply: acknowledge it, and drop staged values that are now in
         mounts or could not be opened.
+
+        `lasting`: services whose failure lasts until they change, or until `on_space_freed`.
         """
-        self._holdings.settle(results, complete=not self._wiped)
+        self._holdings.settle(results, lasting, complete=not self._wiped)
         self._holdings.discard(unopened)
-        self._failed_since_s = now_s if any(r.error for r in results) else None
+        if not any(r.error and self._holdings.may_heal(r.service_id) for r in results):
+            self._failed_since_s = None
+        elif self._failed_since_s is None:
+            self._failed_since_s = now_s
         link = self._links.current
         if link is None or link.received != revision:
             return []
-        return [effects.Send(link.number, wire.Ack(revision, results, dropped))]
+        acks = split_ack(wire.Ack(revision, results, dropped))
+        return [effects.Send(link.number, ack) for ack in acks]
+
+    def on_space_freed(self, service_ids: Collection[str], now_s: float) -> _Todo:
+        """Try services again that failed for lack of space."""
+        self._holdings.resume(service_ids)
+        return self._apply_again(now_s)
 
     def on_renewal_due(self, csr: bytes, now_s: float) -> _Todo:
         """Request a new certificate for the node over the current link."""
@@ -219,7 +238,10 @@ class Session:
         link.manager_id = message.manager_id
         link.session_id, link.suite = message.session_id, message.suite
         link.on_change_results = message.on_change_results
+        held = link.held_parts if wire.PARTS in message.capabilities else ()
+        link.held_parts = ()
         return [
+            *(effects.Send(link.number, part) for part in held),
             effects.StoreManagers(message.managers, message.join_addresses),
             self._ask_lease(link, now_s),
         ]
@@ -227,15 +249,35 @@ class Session:
     def _managers(self, _link: Link, message: wire.Managers, _now_s: float) -> _Todo:
         return [effects.StoreManagers(message.managers, message.join_addresses)]
 
-    def _stage(self, link: Link, message: wire.Values, _now_s: float) -> _Todo:
+    def _stage(self, link: Link, message: wire.Values, now_s: float) -> _Todo:
+        link.waits_until_s = now_s + ANSWER_LIMIT_S
         self._holdings.stage(staged(message, link.suite, link.session_id))
         return []
 
+    def _collect_part(self, link: Link, message: wire.ManifestPart, now_s: float) -> _Todo:
+        if message.number != len(link.parts):
+            return self._links.leave(link, _INCOMPLETE, now_s)
+        link.waits_until_s = now_s + ANSWER_LIMIT_S
+        link.parts.append(tuple(map(self._holdings.compact, message.services)))
+        return []
+
+    def _take_services(
+        self, link: Link, last: Iterable[ServiceAssignment]
+    ) -> dict[str, ServiceAssignment]:
+        """Return the services of a manifest by id: those in the collected parts, and `last`."""
+        parts, link.parts = [*link.parts, tuple(map(self._holdings.compact, last))], []
+        return {service.service_id: service for part in parts for service in part}
+
     def _snapshot(self, link: Link, message: wire.Snapshot, now_s: float) -> _Todo:
-        desired = {service.service_id: service for service in message.services}
+        if message.parts != len(link.parts):
+            return self._links.leave(link, _INCOMPLETE, now_s)
+        desired = self._take_services(link, message.services)
         return self._accept(link, message, desired, now_s)
 
     def _delta(self, link: Link, message: wire.Delta, now_s: float) -> _Todo:
+        if message.parts != len(link.parts):
+            return self._links.leave(link, _INCOMPLETE, now_s)
+        changed = self._take_services(link, message.changed)
         if not self._links.is_current(link) or message.revision == link.received:
             return []
         verdict = self._holdings.judge(message.revision)
@@ -243,14 +285,14 @@ class Session:
             return self._decline(link, verdict, now_s)
         if message.base != link.received:
             return self._resync(link, now_s)
-        desired = dict(self._holdings.desired)
-        desired.update((service.service_id, service) for service in message.changed)
+        desired = {**self._holdings.desired, **changed}
         for service_id in message.removed:
             desired.pop(service_id, None)
         return self._accept(link, message, desired, now_s)
 
-    def _skip(self, _link: Link, _message: wire.Delta, _now_s: float) -> _Todo:
+    def _skip(self, link: Link, _message: wire.Delta, _now_s: float) -> _Todo:
         """Ignore a Delta that arrives before the awaited Snapshot, which includes it."""
+        link.parts = []
         return []
 
     def _grant(self, link: Link, message: wire.Lease, now_s: float) -> _Todo:
@@ -402,6 +444,7 @@ class Session:
         **_ALWAYS,
         wire.Managers: _managers,
         wire.Values: _stage,
+        wire.ManifestPart: _collect_part,
         wire.Snapshot: _snapshot,
         wire.Lease: _grant,
         wire.LogRequest: _read_logs,

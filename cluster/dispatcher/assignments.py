@@ -203,9 +203,16 @@ def _source(
 
 def _computed(service: ServiceRecord, held: HeldSpec | None, sources: Sources) -> ServiceAssignment:
     spec = held.spec if held is not None else service.spec
-    files = [
-        msgspec.structs.replace(file, template=_inserted(spec.references, sources, secret))
+    # Computed once for each template, however many targets it has.
+    templates = {
+        secret.id: secret
+        for secret, _ in sources
         if isinstance(secret, ConfigRecord) and secret.template is not None
+    }
+    inserted = {str(i): _inserted(spec.references, sources, one) for i, one in templates.items()}
+    files = [
+        msgspec.structs.replace(file, template=inserted[file.secret_id])
+        if file.secret_id in inserted
         else file
         for reference, (secret, wanted) in zip(spec.references, sources, strict=True)
         for file in _files(reference, secret, wanted)

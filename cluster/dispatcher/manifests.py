@@ -30,6 +30,7 @@ from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.protocol.wire import (
+    DEFERRED,
     NOT_ASKED,
     REQUEST_IDS,
     Ack,
@@ -51,6 +52,7 @@ _NO_ID: Final = -1
 _ALWAYS_HEALTHY: Final = ("true",)
 _NO_ACCOUNTS: Final = "this agent cannot run a service as an account of the node; upgrade the agent"
 _NO_TEMPLATES: Final = "this agent cannot render the service's templates; upgrade the agent"
+_FOLLOWS: Final = "its assignment follows"
 _NO_CHECK: Final = (
     f"{NOT_ASKED}its uid or gid is outside the range for services, and this agent cannot check "
     "who uses it; upgrade the agent"
@@ -156,12 +158,13 @@ class AgentAbilities:
     """Whether it renders templates."""
     renews_early: bool = False
     """Whether it renews services' certificates when a manager asks."""
+    capabilities: frozenset[str] = frozenset()
 
     @classmethod
     def of(cls, hello: Hello) -> Self:
         """Return the abilities that an agent declares in its Hello."""
         is_blind = hello.mounts != "given" and not hello.knows_ids
-        return cls(is_blind=is_blind, renders=hello.renders, renews_early=hello.renews_early)
+        return cls(is_blind, hello.renders, hello.renews_early, frozenset(hello.capabilities))
 
     def assigned(
         self, assignments: dict[str, ServiceAssignment], allowed: IdRange
@@ -174,15 +177,16 @@ class AgentAbilities:
         return {i: _safe_assignment(service, allowed) for i, service in assignments.items()}
 
     def acked(self, ack: Ack, sent: Mapping[str, ServiceAssignment]) -> Ack:
-        """Return the ack, with the reason for each service that the agent was made to refuse."""
+        """Return the ack, with the reason for each service that the agent was made to refuse, and
+        without the services that were deferred: they have not failed.
+        """
         refused = {
             i: service.fault or _NO_ACCOUNTS for i, service in sent.items() if service.uid == _NO_ID
         }
-        if not refused:
-            return ack
         results = tuple(
             msgspec.structs.replace(one, error=refused.get(one.service_id, one.error))
             for one in ack.services
+            if one.spec_number != DEFERRED
         )
         return msgspec.structs.replace(ack, services=results)
 
@@ -195,10 +199,31 @@ class AgentAbilities:
         return msgspec.structs.replace(report, detail=_NO_CHECK)
 
 
+def placeholder(service: ServiceAssignment, reason: str) -> ServiceAssignment:
+    """Return a short assignment that agents of all releases refuse, so that its files stay."""
+    is_replaced_check = service.health is not None and service.health.command == _ALWAYS_HEALTHY
+    return ServiceAssignment(
+        service_id=service.service_id,
+        name=service.name,
+        uid=_NO_ID,
+        gid=service.gid,
+        spec_number=service.spec_number,
+        files=(),
+        health=service.health if is_replaced_check else None,  # for `AgentAbilities.reported`
+        certificate=service.certificate,
+        fault=reason,
+    )
+
+
+def deferred(service: ServiceAssignment) -> ServiceAssignment:
+    """Return the placeholder of a service whose assignment follows in a later Delta."""
+    return msgspec.structs.replace(placeholder(service, _FOLLOWS), spec_number=DEFERRED)
+
+
 def _without_templates(service: ServiceAssignment) -> ServiceAssignment:
     if all(file.template is None for file in service.files):
         return service
-    return msgspec.structs.replace(service, uid=_NO_ID, files=(), fault=_NO_TEMPLATES)
+    return placeholder(service, _NO_TEMPLATES)
 
 
 def _safe_assignment(service: ServiceAssignment, allowed: IdRange) -> ServiceAssignment:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import structlog
 
+from strongroom.cluster.dispatcher.unacknowledged import AckWatch
 from strongroom.cluster.engine.interface import Compare
 from strongroom.cluster.protocol.errors import ClusterError, InvalidName
 from strongroom.cluster.protocol.ids import (
@@ -91,10 +92,15 @@ class Presence:
     _gone_since: dict[NodeId, float] = field(default_factory=dict)
     _later: dict[NodeId, Incarnation] = field(default_factory=dict)
     """The incarnations that nodes say they obey, where this manager's is not later."""
+    acks: AckWatch = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.acks = AckWatch(self.store, self.clock, self.manager_id)
 
     async def opened(self, session: "AgentSession", hello: Hello) -> None:
         """Register a session and record that its node is ready."""
         self._sessions.setdefault(session.node_id, []).append(session)
+        self.acks.note_sent(session.node_id)
         session.agent = (hello.boot_id, *(key.public_key for key in hello.envelope_keys))
         has_format_2 = self.store.keyring.format >= FORMAT_2
         status = NodeStatusRecord(
@@ -118,7 +124,19 @@ class Presence:
                 return _write(before, status)
             seen = before.record if before is not None else None
             lost = lost_versions(view, hello, self.store.incarnation, seen)
-            return _write(before, msgspec.structs.replace(status, lost=lost))
+            # A new session does not show that the node applies anything.
+            since = seen.unacknowledged_since if seen and seen.state is NodeState.READY else 0.0
+            after = msgspec.structs.replace(status, lost=lost, unacknowledged_since=since)
+            return _write(before, after)
+
+        await self.store.update(decide)
+
+    async def advance_revision(self, node_id: NodeId) -> None:
+        """Write a node's status again, unchanged, so that its next manifest has a new revision."""
+
+        def decide(view: View) -> Write | None:
+            stored = view.node_statuses.get(node_id)
+            return None if stored is None else _write(stored, stored.record)
 
         await self.store.update(decide)
 
@@ -241,6 +259,7 @@ class Presence:
             try:
                 await self._sweep()
                 await self._settle_rivals()
+                await self.acks.write_changes(self._sessions.keys())
             except ClusterError as error:
                 log.warning("presence.sweep_postponed", code=error.code)
 

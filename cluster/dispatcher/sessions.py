@@ -12,19 +12,24 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 import structlog
 
 from strongroom.cluster.dispatcher.assignments import (
     Assigned,
+    Assignments,
+    Difference,
     assignments_of,
     difference,
     versions_of,
 )
+from strongroom.cluster.dispatcher.capacity import Capacity
 from strongroom.cluster.dispatcher.health_notes import HealthNotes, Report
 from strongroom.cluster.dispatcher.log_calls import Link, LogCalls
 from strongroom.cluster.dispatcher.manifests import AgentAbilities, manifest_of, sealed_values
-from strongroom.cluster.dispatcher.presence import Presence, managers_of
+from strongroom.cluster.dispatcher.presence import MAX_LOST, Presence, lost_versions, managers_of
 from strongroom.cluster.dispatcher.receipts import Receipts
+from strongroom.cluster.dispatcher.rounds import Round, Rounds
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import (
@@ -44,6 +49,7 @@ from strongroom.cluster.protocol.ids import (
     ServiceId,
     VersionNumber,
 )
+from strongroom.cluster.protocol.message_parts import split_manifest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import Clock, Entropy
@@ -111,6 +117,9 @@ class AgentSession:
     """The key that values are sealed to; chosen from the Hello."""
     _abilities: AgentAbilities = field(init=False)
     """What the agent can find out about ids on its node, by its Hello."""
+    _capacity: Capacity = field(init=False)
+    _rounds: Rounds = field(init=False)
+    _acked_revision: wire.RevisionPair | None = None
     _wake: asyncio.Event = field(default_factory=asyncio.Event)
     _wiped: asyncio.Event = field(default_factory=asyncio.Event)
     _renewals: int = 0
@@ -186,7 +195,8 @@ class AgentSession:
             await self.parts.store.catch_up(highest)
         self.session_id = self.parts.entropy.id()
         self._recipient = Recipient.choose(hello.envelope_keys, self.node_id, self.session_id)
-        self._held, self._abilities = set(hello.held), AgentAbilities.of(hello)
+        self._abilities, self._capacity = AgentAbilities.of(hello), Capacity.of(hello)
+        self._rounds = Rounds(self._capacity.accepts_parts)
         cluster = self.parts.store.cluster
         managers = self._managers = managers_of(self.parts.store.view)
         await self.link.send(
@@ -199,10 +209,38 @@ class AgentSession:
                 join_addresses=managers.join_addresses,
                 suite=self._recipient.suite,
                 on_change_results=True,
+                capabilities=(wire.PARTS,),
             )
         )
+        hello = await self._receive_held(hello)
+        self._held = set(hello.held)
         log.info("session.opened", session_id=self.session_id, node_id=self.node_id)
         return hello
+
+    async def _receive_held(self, hello: wire.Hello) -> wire.Hello:
+        """Return the Hello with the versions in the Held messages that continue it.
+
+        Only assigned and lost versions are taken, so that a node cannot fill the manager's memory.
+        """
+        if hello.held_parts <= 0:
+            return hello
+        store = self.parts.store
+        assignments = assignments_of(store.view, self.node_id, self.parts.assigned)
+        assigned = {key for one in assignments.values() for key in versions_of(one)}
+        held, names, lost_left = dict.fromkeys(hello.held), dict(hello.names), MAX_LOST
+        for _ in range(min(hello.held_parts, wire.MAX_HELD_PARTS)):
+            try:
+                part = await asyncio.wait_for(self.link.receive(), HELLO_TIMEOUT_S)
+            except TimeoutError:
+                raise SessionExpired("the agent did not complete its hello in time") from None
+            if not isinstance(part, wire.Held):
+                raise SessionExpired("the agent did not complete its hello")
+            held |= dict.fromkeys(assigned.intersection(part.held))
+            continued = msgspec.structs.replace(hello, held=part.held, names=part.names)
+            for lost in lost_versions(store.view, continued, store.incarnation, None)[:lost_left]:
+                held[wire.VersionKey(lost.secret_id, lost.version)] = None
+                names[lost.secret_id], lost_left = lost.name, lost_left - 1
+        return msgspec.structs.replace(hello, held=tuple(held), names=names)
 
     # --- reader ---
 
@@ -220,7 +258,7 @@ class AgentSession:
                     await self._renew(csr)
                 case wire.LeaseRequest(number=number):
                     await self._prolong(number)
-                case wire.Hello():
+                case wire.Hello() | wire.Held():
                     raise SessionExpired("the agent sent a second hello")
                 case wire.HealthReport() | wire.OnChangeResult() | wire.VolumeReport() as report:
                     self._note(report)
@@ -247,11 +285,23 @@ class AgentSession:
         for result in ack.services:
             if (assignment := self._sent.get(result.service_id)) is not None:
                 self._held |= versions_of(assignment).intersection(result.mounted)
+        self._note_progress(ack.revision)
         if self.parts.presence.is_contested(self.node_id):
             return
         async with self._settling:
             explained = self._abilities.acked(ack, self._sent)
             await self.parts.receipts.acknowledge(self.node_id, explained, self._sent, self._base)
+
+    def _note_progress(self, revision: wire.RevisionPair) -> None:
+        """Record that the agent has applied a manifest, and begin the next round after the last."""
+        is_last = revision == self._base
+        if is_last or revision != self._acked_revision:
+            self.parts.presence.acks.note_ack(self.node_id, is_last=is_last)
+        self._acked_revision = revision
+        if is_last:
+            self._rounds.unacknowledged_bytes = 0
+            if self._rounds.has_more:
+                self.wake()
 
     async def _renew(self, csr: bytes) -> None:
         self._renewals += 1
@@ -318,13 +368,15 @@ class AgentSession:
             self._require_admitted()
             await self._tell_managers()
             await self._ask_renewals()
-            desired = self._desired()
+            desired = self._plan_round(self._desired()).assignments
             plan = difference(self._sent, desired)
             if not (plan or self._snapshot_due or self._manifest_due):
                 return
             assignments = tuple(desired.values()) if self._snapshot_due else plan.changed
             begun, resyncs = self.parts.store.moment(), self._resyncs
             self._manifest_due = True
+            if self._needs_revision(plan, self.parts.store.view.revision):
+                await self.parts.presence.advance_revision(self.node_id)
             await self.parts.receipts.ensure(self.node_id, assignments)
             async with self._settling:
                 pass  # wait for a running ack here, so that the barrier below is still recent
@@ -364,31 +416,49 @@ class AgentSession:
         if self._settling.locked():
             return False
         self._require_admitted()
-        desired = self._desired()
+        whole = self._desired()
+        desired, size_bytes = self._plan_round(whole)
         plan = difference(self._sent, desired)
         assignments = tuple(desired.values()) if self._snapshot_due else plan.changed
         if self.parts.receipts.missing(self.node_id, assignments):
             return False
         revision = self._pair(max(number, self.parts.store.view.revision))
+        if self._needs_revision(plan, revision.number):
+            return False
         needed = {key for assignment in assignments for key in versions_of(assignment)} - self._held
         messages = self._seal(sorted(needed, key=lambda key: (key.secret_id, key.version)))
         base = None if self._snapshot_due else self._base
         view, node_id = self.parts.store.view, self.node_id
         manifest = manifest_of(view, node_id, (base, revision), desired, plan, self._sent)
+        if base != revision:  # else the agent ignores it
+            self.parts.presence.acks.note_sent(self.node_id)
+        self._rounds.unacknowledged_bytes += size_bytes
         self._sent, self._base = desired, revision
         self._snapshot_due = self._manifest_due = False
         # The agent drops all other versions; if assigned again, they must be sent again.
-        self._held &= {key for one in desired.values() for key in versions_of(one)}
-        for message in messages:
+        self._held &= {key for one in whole.values() for key in versions_of(one)}
+        *parts, last = split_manifest(manifest) if self._capacity.accepts_parts else (manifest,)
+        for message in (*messages, *parts):
             await self.link.send(message)
             self._require_admitted()  # an eviction stops a delivery between two messages
-        await self.link.send(manifest)
+        await self.link.send(last)
         return True
+
+    def _needs_revision(self, plan: Difference, number: int) -> bool:
+        """Return whether a Delta would have the revision of the last manifest, as a later round
+        can. Agents take that for a repetition.
+        """
+        return bool(plan) and not self._snapshot_due and self._base == self._pair(number)
+
+    def _plan_round(self, desired: Assignments) -> Round:
+        sent = None if self._snapshot_due else self._sent
+        return self._rounds.plan(self.parts.store.view, desired, sent, self._held)
 
     def _desired(self) -> dict[str, wire.ServiceAssignment]:
         view = self.parts.store.view
         assigned = assignments_of(view, self.node_id, self.parts.assigned)
-        return self._abilities.assigned(assigned, self.parts.store.cluster.service_ids)
+        adapted = self._abilities.assigned(assigned, self.parts.store.cluster.service_ids)
+        return self._capacity.refuse_excess(view, self.node_id, adapted, self._held)
 
     def _seal(self, needed: Iterable[wire.VersionKey]) -> list[wire.Values]:
         def open_value(key: wire.VersionKey) -> SecretBytes:

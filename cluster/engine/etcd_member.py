@@ -27,6 +27,7 @@ import structlog
 
 from strongroom.cluster.engine import etcd_launch
 from strongroom.cluster.protocol.errors import InvariantViolation, Unavailable
+from strongroom.cluster.protocol.memory import usable_memory
 
 log = structlog.get_logger()
 
@@ -106,25 +107,6 @@ def environment(machine: str, memory_bytes: int) -> dict[str, str]:
 
 def _environment() -> dict[str, str]:
     return environment(os.uname().machine, usable_memory())
-
-
-def usable_memory(root: Path = Path("/")) -> int:
-    """Return the bytes of this machine's memory, or the lowest limit of this process's control
-    groups. Source: cgroups(7)."""
-    found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    groups, own_groups = root / "sys/fs/cgroup", root / "proc/self/cgroup"
-    for line in own_groups.read_text().splitlines() if own_groups.exists() else ():
-        _, controllers, group = line.split(":", 2)
-        if not controllers:
-            own, limit = groups / group[1:], "memory.max"
-        elif controllers == "memory":  # version 1
-            own, limit = groups / "memory" / group[1:], "memory.limit_in_bytes"
-        else:
-            continue
-        for directory in (own, *own.parents):  # a container may see its own group as the root
-            with contextlib.suppress(OSError, ValueError):  # no such file, or "max"
-                found.append(int((directory / limit).read_text()))
-    return min(found)
 
 
 def find_etcd(configured: Path | None = None) -> Path:

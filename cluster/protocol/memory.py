@@ -1,8 +1,9 @@
-"""Keeps memory out of swap: locks it where that is safe, and names the active swap areas.
+"""The memory of a process: its limit, locking it where that is safe, and the active swap areas.
 
 For both programs; standard library only. Sources: mlockall(2), proc_swaps(5), user_namespaces(7).
 """
 
+import contextlib
 import ctypes
 import errno
 import os
@@ -22,6 +23,25 @@ def active_swaps() -> tuple[str, ...]:
     except FileNotFoundError:  # a kernel without swap, or gVisor
         return ()
     return tuple(line.split()[0] for line in lines[1:])
+
+
+def usable_memory(root: Path = Path("/")) -> int:
+    """Return the bytes of this machine's memory, or the lowest limit of this process's control
+    groups. Source: cgroups(7)."""
+    found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    groups, own_groups = root / "sys/fs/cgroup", root / "proc/self/cgroup"
+    for line in own_groups.read_text().splitlines() if own_groups.exists() else ():
+        _, controllers, group = line.split(":", 2)
+        if not controllers:
+            own, limit = groups / group[1:], "memory.max"
+        elif controllers == "memory":  # version 1
+            own, limit = groups / "memory" / group[1:], "memory.limit_in_bytes"
+        else:
+            continue
+        for directory in (own, *own.parents):  # a container may see its own group as the root
+            with contextlib.suppress(OSError, ValueError):  # no such file, or "max"
+                found.append(int((directory / limit).read_text()))
+    return min(found)
 
 
 def lock_refusal() -> str:

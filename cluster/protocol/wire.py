@@ -4,7 +4,8 @@ The agent sends Hello. The manager answers with Welcome, then Values and a Snaps
 change Values and a Delta. The agent acks each manifest. Values are always in envelopes, and sent
 before the manifest that needs them. If the `base` of a Delta is not the revision that the agent
 applied last, the agent sends Resync and gets a Snapshot. The order of fields is part of the format;
-`FORMAT` is its number, and the Hello lists the formats of the agent. Reference:
+`FORMAT` is its number, and the Hello lists the formats of the agent. A message that an older peer
+does not know is sent only if that peer's Hello or Welcome lists a capability for it. Reference:
 docs/reference/formats.md#session.
 """
 
@@ -31,6 +32,12 @@ NOT_ASKED: Final = "not asked: "
 """Prefix of a health report's detail if the node may not run the service's check."""
 REQUEST_IDS: Final = 128
 """Limit of the request ids in one manifest."""
+PARTS: Final = "parts"
+"""Capability: an agent accepts ManifestPart, a manager accepts Held."""
+MAX_HELD_PARTS: Final = 64
+"""Limit of the Held messages after a Hello."""
+DEFERRED: Final = -1
+"""The `spec_number` of a placeholder whose assignment follows in a later Delta."""
 
 
 class RevisionPair(msgspec.Struct, frozen=True, array_like=True):
@@ -125,7 +132,8 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     """Whether uid and gid were assigned to this service alone. Then an account of the node with the
     same ids is a conflict. False: older ids, with which the files are mounted in any case."""
     fault: str = ""
-    """Why the node refuses the service. Set by the node itself if its ids are in use."""
+    """Why the node refuses the service, which keeps the files that it has. Set by the node itself,
+    or by a manager in a placeholder without files."""
     templates: tuple[TemplateText, ...] = ()
     """Only in the manifest that the node keeps in a mount, where the files are rendered."""
 
@@ -163,6 +171,21 @@ class Hello(msgspec.Struct, frozen=True, tag="hello"):
     """Whether the agent accepts RenewEarly; others would end the session."""
     names: dict[str, str] = msgspec.field(default_factory=dict)
     """The names of the secrets in `held`, by id. Configs have none. 0.1.0 ignores it."""
+    capabilities: tuple[str, ...] = ()
+    """What the agent supports beyond 0.2.0; a manager ignores names that it does not know."""
+    held_parts: int = 0
+    """How many Held messages follow a Welcome that lists `PARTS`."""
+    size_bytes: int = 0
+    """The size of a service's mount; 0: each has its own, as given volumes do."""
+    assignments_bytes: int = 0
+    """The agent's memory for the assignments themselves, without values; 0: not known."""
+
+
+class Held(msgspec.Struct, frozen=True, tag="held"):
+    """Continues `held` and `names` of a Hello for which they are too large."""
+
+    held: tuple[VersionKey, ...]
+    names: dict[str, str]
 
 
 class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
@@ -298,6 +321,8 @@ class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
     """The suite of the envelope key from the Hello that values are sealed to."""
     on_change_results: bool = False
     """Whether the manager accepts OnChangeResult and VolumeReport."""
+    capabilities: tuple[str, ...] = ()
+    """What the manager supports beyond 0.2.0; an agent ignores names that it does not know."""
 
 
 class Managers(msgspec.Struct, frozen=True, tag="managers"):
@@ -326,6 +351,14 @@ class Values(msgspec.Struct, frozen=True, tag="values"):
     """The message key, sealed by HPKE to the node's key."""
 
 
+class ManifestPart(msgspec.Struct, frozen=True, tag="part"):
+    """Services of the next Snapshot or Delta; nothing is applied before that has arrived."""
+
+    number: int
+    """Counts from 0 for each manifest."""
+    services: tuple[ServiceAssignment, ...]
+
+
 class Snapshot(msgspec.Struct, frozen=True, tag="snapshot", omit_defaults=True):
     """All assignments of the node at `revision`; the agent removes everything else."""
 
@@ -333,6 +366,8 @@ class Snapshot(msgspec.Struct, frozen=True, tag="snapshot", omit_defaults=True):
     services: tuple[ServiceAssignment, ...]
     request_ids: tuple[str, ...] = ()
     """Ids of the requests that caused the changes; only for the node's log."""
+    parts: int = 0
+    """How many ManifestParts before it have the other services."""
 
 
 class Delta(msgspec.Struct, frozen=True, tag="delta", omit_defaults=True):
@@ -343,6 +378,8 @@ class Delta(msgspec.Struct, frozen=True, tag="delta", omit_defaults=True):
     changed: tuple[ServiceAssignment, ...]
     removed: tuple[str, ...]
     request_ids: tuple[str, ...] = ()
+    """As in Snapshot."""
+    parts: int = 0
     """As in Snapshot."""
 
 
@@ -416,6 +453,7 @@ class Refusal(msgspec.Struct, frozen=True, tag="refusal"):
 
 FromAgent = (
     Hello
+    | Held
     | Ack
     | Resync
     | SigningRequest
@@ -430,6 +468,7 @@ FromManager = (
     Welcome
     | Managers
     | Values
+    | ManifestPart
     | Snapshot
     | Delta
     | Certificate

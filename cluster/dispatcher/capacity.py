@@ -1,0 +1,141 @@
+"""Refuses the services that an agent cannot hold, before any of their values is sent.
+
+A refused service is sent as a placeholder: the agent keeps the files that it has and reports a
+failure, which `service ps` shows with the reason. If not all services fit, those that have their
+files come first, then the smallest. Source: docs/explanation/sessions.md#large-assignments.
+"""
+
+from collections.abc import Callable, Iterator
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
+from typing import Final, Self
+
+from strongroom.cluster.dispatcher.assignments import Assignments, versions_of
+from strongroom.cluster.dispatcher.manifests import placeholder
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
+from strongroom.cluster.protocol.wire import ServiceAssignment, VersionKey
+from strongroom.cluster.store.records import task_id
+from strongroom.cluster.store.view import View
+
+# Upper bounds of the agent's memory for an assignment, with the longest names.
+_SERVICE_MEMORY: Final = 2_048
+_FILE_MEMORY: Final = 600
+_INSERTED_MEMORY: Final = 350
+_POINTER_MEMORY: Final = 8
+_MOST_INSERTED: Final = 128
+"""Distinct inserts of a service, which its templates share: each reference by two names."""
+
+# Upper bounds of what an agent writes into an Ack and a Hello.
+_REPORT_BYTES: Final = wire.MAX_AGENT_MESSAGE_BYTES - 16 * 1024
+_RESULT_BYTES: Final = 40
+_REASON_BYTES: Final = 200
+_VERSION_BYTES: Final = 32
+
+_NO_MEMORY: Final = (
+    "the agent has no memory for more services; move some to other nodes, or raise its memory "
+    "limit and restart it"
+)
+_NO_PARTS: Final = "this agent cannot report on so many files in one message; upgrade the agent"
+
+
+@dataclass(frozen=True, slots=True)
+class Capacity:
+    """The limits that an agent declares in its Hello; 0: not known."""
+
+    accepts_parts: bool
+    size_bytes: int
+    assignments_bytes: int
+
+    @classmethod
+    def of(cls, hello: wire.Hello) -> Self:
+        """Return the limits of the agent that sent `hello`."""
+        return cls(wire.PARTS in hello.capabilities, hello.size_bytes, hello.assignments_bytes)
+
+    def refuse_excess(
+        self, view: View, node_id: NodeId, assignments: Assignments, held: AbstractSet[VersionKey]
+    ) -> dict[str, ServiceAssignment]:
+        """Return the assignments, with placeholders for the services that do not fit.
+
+        `held`: the versions that the agent has.
+        """
+
+        def has_files(service: ServiceAssignment) -> bool:
+            status = view.task_statuses.get(task_id(ServiceId(service.service_id), node_id))
+            return status is not None and bool(status.record.mounted)
+
+        fitting = {i: self._check_size(view, one, held) for i, one in assignments.items()}
+        services = [one for one in fitting.values() if not one.fault]
+        if not self.accepts_parts:
+            excess, reason = _beyond_reports(services, len(fitting), has_files), _NO_PARTS
+        else:
+            excess, reason = self._beyond_memory(services, has_files), _NO_MEMORY
+        return fitting | {one.service_id: placeholder(one, reason) for one in excess}
+
+    def _check_size(
+        self, view: View, service: ServiceAssignment, held: AbstractSet[VersionKey]
+    ) -> ServiceAssignment:
+        if self.size_bytes <= 0 or versions_of(service) <= held:
+            return service
+        # Only the node knows the size of a rendered template, but it stores the text too.
+        size = sum(value_bytes(view, VersionKey(f.secret_id, f.version)) for f in service.files)
+        if size <= self.size_bytes:
+            return service
+        return placeholder(
+            service,
+            f"its files need {size} bytes, and size_bytes of this node is {self.size_bytes}; raise "
+            "it in the agent's configuration file and restart the agent",
+        )
+
+    def _beyond_memory(
+        self, services: list[ServiceAssignment], has_files: Callable[[ServiceAssignment], bool]
+    ) -> Iterator[ServiceAssignment]:
+        left = self.assignments_bytes
+        if left <= 0 or sum(map(_memory_bytes, services)) <= left:
+            return
+        for service in sorted(services, key=lambda s: (not has_files(s), _memory_bytes(s), s.name)):
+            left -= _memory_bytes(service)
+            if left < 0:
+                yield service
+
+
+def value_bytes(view: View, key: VersionKey) -> int:
+    """Return the size of a version's value; 0 if the store does not have it."""
+    source = view.source(SecretId(key.secret_id))
+    versions = source.record.versions if source is not None else ()
+    return next((one.size for one in versions if one.number == key.version), 0)
+
+
+def _memory_bytes(service: ServiceAssignment) -> int:
+    inserts = sum(len(file.template or ()) for file in service.files)
+    check = (*service.health.command, service.health.url) if service.health else ()
+    return (
+        _SERVICE_MEMORY
+        + sum(map(len, (*service.on_change_command, *check)))
+        + _FILE_MEMORY * len(service.files)
+        + _POINTER_MEMORY * inserts
+        + _INSERTED_MEMORY * min(inserts, _MOST_INSERTED)
+    )
+
+
+def _beyond_reports(
+    services: list[ServiceAssignment], count: int, has_files: Callable[[ServiceAssignment], bool]
+) -> Iterator[ServiceAssignment]:
+    """Yield the services with which the one Ack or Hello of an older agent would be too large.
+
+    `count`: of all services in the Ack, also refused ones.
+    """
+    ack_left = _REPORT_BYTES - _RESULT_BYTES * count
+    # Those without files may each have a reason. They must not displace those with files.
+    reasons = _REASON_BYTES * (count - sum(map(has_files, services)))
+    hello_left = _REPORT_BYTES
+    named: set[VersionKey] = set()
+    for service in sorted(services, key=lambda s: (not has_files(s), len(s.files), s.name)):
+        names = {VersionKey(f.secret_id, f.version): f.name for f in service.files}
+        ack = _VERSION_BYTES * len(names)
+        hello = sum(2 * _VERSION_BYTES + len(names[key]) for key in names.keys() - named)
+        if ack + (0 if has_files(service) else reasons) > ack_left or hello > hello_left:
+            yield service
+            continue
+        ack_left, hello_left = ack_left - ack, hello_left - hello
+        named.update(names)

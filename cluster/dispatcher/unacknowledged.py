@@ -1,0 +1,115 @@
+"""Finds nodes that are ready but acknowledge nothing, and names them for `strongroom status`.
+
+The wait for an ack begins when a session opens or a manifest is sent. Only an ack ends it, a new
+session does not: so it also finds a node whose sessions all break. The manager with the node's
+session writes the result to the node's status, where every manager reads it. Before format 3 of the
+store, only that manager reports it.
+"""
+
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.protocol.ids import ManagerId, NodeId
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import NodeState, NodeStatusRecord
+from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
+from strongroom.cluster.store.view import View
+from strongroom.cluster.system import Clock, iso_time
+
+OVERDUE_S: Final = 15.0
+"""A node is reported after it has acknowledged nothing for this long."""
+ELSEWHERE_S: Final = 30.0
+"""A wait ends after the node has used only other managers for this long."""
+NAMED: Final = 10
+"""The most nodes that `status` names."""
+
+
+@dataclass(slots=True)
+class _Wait:
+    began_at: float
+    """Unix seconds, for operators."""
+    began_s: float
+    active_s: float
+    """When the node last had a session on this manager. Both by the monotonic clock."""
+
+
+@dataclass(slots=True)
+class AckWatch:
+    """The acks that one manager waits for, by node."""
+
+    store: SealedStore
+    clock: Clock
+    manager_id: ManagerId
+    _waits: dict[NodeId, _Wait] = field(default_factory=dict)
+    _acked: set[NodeId] = field(default_factory=set)
+    """Nodes that have acknowledged since the last `write_changes`."""
+
+    def note_sent(self, node_id: NodeId) -> None:
+        """Wait for a node's ack, unless an earlier wait continues."""
+        now_s = self.clock.monotonic_s()
+        self._waits.setdefault(node_id, _Wait(self.clock.now_s(), now_s, now_s)).active_s = now_s
+
+    def note_ack(self, node_id: NodeId, *, is_last: bool) -> None:
+        """End the wait for a node; begin another unless the ack is of the last manifest."""
+        self._waits.pop(node_id, None)
+        self._acked.add(node_id)
+        if not is_last:
+            self.note_sent(node_id)
+
+    def overdue_since(self, status: NodeStatusRecord) -> float:
+        """Return since when a ready node has acknowledged nothing, in Unix seconds; else 0."""
+        if status.state is not NodeState.READY or status.id in self._acked:
+            return 0.0
+        wait = self._waits.get(NodeId(status.id)) if status.manager_id == self.manager_id else None
+        if wait is not None and self.clock.monotonic_s() - wait.began_s >= OVERDUE_S:
+            return status.unacknowledged_since or wait.began_at
+        return status.unacknowledged_since
+
+    async def write_changes(self, connected: Collection[NodeId]) -> None:
+        """Write to the nodes' statuses which of them became overdue, and which have acknowledged.
+
+        `connected`: the nodes with a session on this manager. Raises what the store raises.
+        """
+        now_s = self.clock.monotonic_s()
+        for node_id, wait in list(self._waits.items()):
+            if node_id in connected:
+                wait.active_s = now_s
+            elif now_s - wait.active_s >= ELSEWHERE_S or self._is_down(node_id):
+                del self._waits[node_id]
+        for node_id in self._waits.keys() | self._acked:
+            if self._decide(self.store.view, node_id) is not None:
+                await self.store.update(lambda view, i=node_id: self._decide(view, i))  # type: ignore[misc]  # mypy cannot infer a lambda with a default
+            self._acked.discard(node_id)
+
+    def _is_down(self, node_id: NodeId) -> bool:
+        stored = self.store.view.node_statuses.get(node_id)
+        return stored is None or stored.record.state is not NodeState.READY
+
+    def _decide(self, view: View, node_id: NodeId) -> Write | None:
+        stored = view.node_statuses.get(node_id)
+        if stored is None or view.format < FORMAT_3:
+            return None
+        since = self.overdue_since(stored.record)
+        if since == stored.record.unacknowledged_since:
+            return None
+        changed = msgspec.structs.replace(stored.record, unacknowledged_since=since)
+        return Write(steps=(Replace(stored, changed),))
+
+
+def findings(view: View, watch: AckWatch) -> Iterator[str]:
+    """Yield what `status` says of nodes that acknowledge nothing."""
+    overdue: list[str] = []
+    for status in view.node_statuses.values():
+        since = watch.overdue_since(status.record)
+        node = view.nodes.get(status.record.id) if since else None
+        if node is not None and node.record.revoked_at is None:
+            overdue.append(f"{node.record.name} (since {iso_time(since)})")
+    if overdue:
+        more = f" and {len(overdue) - NAMED} more" if len(overdue) > NAMED else ""
+        yield (
+            "nodes that are ready but acknowledge nothing, so their files may be outdated: "
+            f"{', '.join(sorted(overdue)[:NAMED])}{more}; read the agent's log there, or restart it"
+        )
