@@ -37,9 +37,17 @@ MODULES = (
 """What programs import, by name: as statements they are unused imports, which ruff removes."""
 _READ_AT_START = ("LANG", "LC_ALL", "LD_PRELOAD", "PYTHONIOENCODING", "PYTHONUTF8", "TZ")
 _context = multiprocessing.get_context("forkserver")
-_context.set_forkserver_preload(["tests.support.preloaded_modules"])
+_PRELOAD = "tests.support.preloaded_modules"
+_context.set_forkserver_preload([_PRELOAD])
+_outside_tests = threading.Event()
 _one_at_a_time = threading.Lock()
 """Two threads that ask for ended processes at the same time would lose an exit code."""
+
+
+def use_outside_tests(*modules):
+    """Preload the programs of a run that is no pytest, with `modules` imported too."""
+    _context.set_forkserver_preload([_PRELOAD, *modules])
+    _outside_tests.set()
 
 
 def can_run(argv, env):
@@ -47,7 +55,7 @@ def can_run(argv, env):
 
     Benchmarks and fault runs start programs as users do.
     """
-    if "PYTEST_CURRENT_TEST" not in os.environ:
+    if "PYTEST_CURRENT_TEST" not in os.environ and not _outside_tests.is_set():
         return False
     program = Path(argv[0])
     ours = program.parent == Path(sys.executable).parent and program.name in MAINS

@@ -1,0 +1,1 @@
+"""Random sequences of operator actions on a real cluster, checked against a model."""

@@ -1,0 +1,270 @@
+"""What the operators did, and so what they may expect. Pure.
+
+The model predicts only what the manual promises. What the managers decide by themselves (a
+generated value, the moment of a scheduled rotation) it learns from an observation, in `follow`.
+`promises.py` compares the two.
+"""
+
+import copy
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+MINUTE: Final = 60.0
+HOUR: Final = 3_600.0
+NODES: Final = ("n1", "n2", "n3")
+MEMBERS: Final = {"blue": "alice", "red": "bob"}
+LEVELS: Final = ("none", "view", "use", "control")
+PREVIOUS: Final = ".previous"
+
+
+@dataclass
+class Version:
+    value: str | None
+    """None for a generated value that no file has shown."""
+    valid_until: float = 0.0
+    """Once replaced, it must go on working until then."""
+    ends_at: float = math.inf
+    """It must be out of use from then on, unless a service pins it."""
+    owed: bool = False
+    """A rotation with the hook replaced it, so the managers have to revoke it."""
+    given_up: bool = False
+    """An operator ended the attempts; reporting the revocation is then enough."""
+
+
+@dataclass
+class Secret:
+    name: str
+    team: str
+    versions: dict[int, Version]
+    hook: bool = False
+    """Whether it is the password of the Redis account of the same name."""
+    period_s: float = 0.0
+    overlap_s: float | None = None
+    has_previous_file: bool = False
+    primary: int = 1
+    before: int | None = None
+    """The version that the file `NAME.previous` may have."""
+    next_at: float = math.inf
+    """When the managers last said that the schedule rotates it."""
+    requests: list[float | None] = field(default_factory=list)
+    """The overlap of each requested rotation that may still happen; None: the secret's own."""
+    queued: bool = False
+    """A rotation must happen as soon as no overlap runs."""
+    failing: bool = False
+    """A rotation was requested while Redis is stopped."""
+    exposed: set[str] = field(default_factory=set)
+    """Values that a node had when it was evicted."""
+    revoked: set[str] = field(default_factory=set)
+    """Passwords that Redis was seen to refuse."""
+    unmanaged: set[str] = field(default_factory=set)
+    """Passwords that an operator added or replaced without the hook."""
+    unnoticed: set[str] = field(default_factory=set)
+    """Those of them that no `retire` has had a chance to notice."""
+
+    @property
+    def value(self) -> str | None:
+        return self.versions[self.primary].value
+
+    def known_values(self) -> set[str]:
+        return {one.value for one in self.versions.values() if one.value} | self.unmanaged
+
+    def overlap_may_run(self, now: float) -> bool:
+        """Return whether a rotation with the hook may still wait for its overlap to end."""
+        return any(one.owed and now < one.ends_at for one in self.versions.values())
+
+    def overlap_must_run(self, now: float) -> bool:
+        """Return whether the latest rotation certainly waits for its overlap to end."""
+        left = self.versions.get(self.before or 0)
+        return left is not None and left.owed and now < left.valid_until
+
+    def replace_primary(
+        self, number: int, overlaps: list[float | None], earliest: float, latest: float
+    ) -> Version:
+        """Make a version primary and return the one that it replaces.
+
+        `overlaps`: one of these applies. The change happened between `earliest` and `latest`.
+        """
+        left = self.versions[self.primary]
+        lengths = [self.overlap_s if one is None else one for one in overlaps]
+        is_exposed = left.value in self.exposed
+        left.valid_until = 0.0 if is_exposed else earliest + min(one or 0.0 for one in lengths)
+        # Without an overlap, `previous` holds a version until the next rotation.
+        unset = math.inf if self.has_previous_file else 0.0
+        left.ends_at = latest + max(unset if one is None else one for one in lengths)
+        self.versions[number] = Version(self.versions[number].value)
+        self.before, self.primary, self.queued, self.failing = self.primary, number, False, False
+        return left
+
+    def set_by_hand(
+        self, number: int, value: str, overlap_s: float | None, earliest: float, latest: float
+    ) -> None:
+        """Note a typed value or a rollback. The hook is not called: the operator tells Redis."""
+        self.versions[number] = Version(value)
+        left = self.replace_primary(number, [overlap_s], earliest, latest)
+        if overlap_s == 0:
+            self.cut_overlaps(latest, certainly=False)
+        self.revoked.discard(value)
+        if self.hook and left.value:
+            self.add_unmanaged(left.value)
+
+    def add_unmanaged(self, password: str) -> None:
+        self.unmanaged.add(password)
+        self.unnoticed.add(password)
+
+    def cut_overlaps(self, now: float, *, certainly: bool) -> None:
+        """Note that running overlaps may end now, or `certainly` do."""
+        for number, version in self.versions.items():
+            version.valid_until = 0.0
+            if certainly and number != self.primary:
+                version.ends_at = min(version.ends_at, now)
+
+
+@dataclass
+class Service:
+    """A global service. Each reference is a secret with its pinned version, or None."""
+
+    team: str
+    nodes: tuple[str, ...]
+    references: dict[str, int | None]
+    previous_references: dict[str, int | None] = field(default_factory=dict)
+    with_previous: tuple[str, ...] = ()
+
+
+@dataclass
+class Node:
+    drained: bool = False
+    evicted: bool = False
+    had: set[tuple[str, str]] = field(default_factory=set)
+    """Each secret and value that was seen in its files."""
+
+
+@dataclass(frozen=True)
+class SecretReport:
+    """What the managers say of a secret."""
+
+    primary: int
+    versions: tuple[int, ...]
+    destroyed: frozenset[int] = frozenset()
+    must_rotate: bool = False
+    step: str = ""
+    """Of the latest rotation."""
+    failing: bool = False
+    next_at: float = math.inf
+    deadlines: tuple[float, ...] = ()
+    """When overlaps end and when the schedule is due."""
+
+
+@dataclass(frozen=True)
+class Observation:
+    """The cluster from outside."""
+
+    now: float
+    files: Mapping[tuple[str, str, str], str]
+    """Content by node, service and file name."""
+    logins: Mapping[str, frozenset[str]]
+    """The passwords that Redis accepts, by account."""
+    visible: Mapping[str, frozenset[str]]
+    """The secrets that each member of a team can list."""
+    admitted: frozenset[str]
+    """The evicted nodes whose certificates still open a session."""
+    secrets: Mapping[str, SecretReport]
+    findings: tuple[str, ...]
+    """Of `strongroom status`."""
+    ready_nodes: int
+
+
+@dataclass
+class Model:
+    now: float
+    """When the current step began, or the calendar was last moved."""
+    secrets: dict[str, Secret]
+    services: dict[str, Service]
+    nodes: dict[str, Node] = field(default_factory=lambda: {name: Node() for name in NODES})
+    grants: dict[tuple[str, str], str] = field(default_factory=dict)
+    """The level of a team on the other team's objects."""
+    removed_members: set[str] = field(default_factory=set)
+    unhealthy_services: set[str] = field(default_factory=set)
+    redis_runs: bool = True
+
+    def allows(self, operator: str, level: str, team: str) -> bool:
+        """Return whether an operator has `level` on the objects of `team`."""
+        if operator == "admin":
+            return True
+        if operator in self.removed_members:
+            return False
+        (own,) = (name for name, member in MEMBERS.items() if member == operator)
+        granted = "control" if own == team else self.grants.get((own, team), "none")
+        return LEVELS.index(granted) >= LEVELS.index(level)
+
+    def nodes_of(self, service: Service) -> list[str]:
+        nodes = ((name, self.nodes[name]) for name in service.nodes)
+        return [name for name, node in nodes if not node.drained and not node.evicted]
+
+    def references(self) -> Iterator[tuple[str, str, Secret, int | None]]:
+        """Yield node, service, secret and pinned version of every file that must exist."""
+        for name, service in self.services.items():
+            for node in self.nodes_of(service):
+                for secret, pin in service.references.items():
+                    yield node, name, self.secrets[secret], pin
+
+    def pins(self, secret: Secret, *, previous_too: bool) -> set[int]:
+        """Return the versions that present specs pin, and previous ones."""
+        specs = [service.references for service in self.services.values()]
+        if previous_too:
+            specs += [service.previous_references for service in self.services.values()]
+        return {pin for spec in specs if (pin := spec.get(secret.name)) is not None}
+
+    def is_hook_down(self, secret: Secret) -> bool:
+        return secret.hook and not self.redis_runs
+
+    def follow(self, seen: Observation) -> "Model":
+        """Return a copy that has learned what the managers were free to do."""
+        model = copy.deepcopy(self)
+        for secret in model.secrets.values():
+            model._follow_rotations(secret, seen)
+            model._learn_value(secret, seen)
+            if secret.hook:
+                _follow_revocations(secret, seen.logins[secret.name])
+        for (node, _, file), content in seen.files.items():
+            model.nodes[node].had.add((file.removesuffix(PREVIOUS), content))
+        return model
+
+    def _follow_rotations(self, secret: Secret, seen: Observation) -> None:
+        report = seen.secrets[secret.name]
+        is_due = secret.next_at <= seen.now
+        overlaps = [*secret.requests, *([None] if is_due else [])]
+        secret.queued = (secret.queued or is_due) and not self.is_hook_down(secret)
+        newest = max(secret.versions)
+        for number in sorted(report.versions):
+            if overlaps and newest < number <= report.primary:
+                if secret.value in secret.exposed:
+                    secret.cut_overlaps(seen.now, certainly=False)
+                secret.versions[number] = Version(None)
+                secret.replace_primary(number, overlaps, self.now, seen.now).owed = secret.hook
+        secret.next_at = report.next_at
+        can_wait = secret.overlap_may_run(seen.now) or self.is_hook_down(secret)
+        if not can_wait or (secret.primary > newest and len(overlaps) == 1):
+            secret.requests.clear()
+
+    def _learn_value(self, secret: Secret, seen: Observation) -> None:
+        """Take a generated value from a file, if it is one that the secret never had."""
+        for node, service, referred, pin in self.references():
+            if referred is secret and pin is None and secret.value is None:
+                content = seen.files.get((node, service, secret.name))
+                if content and content not in secret.known_values():
+                    secret.versions[secret.primary].value = content
+
+
+def _follow_revocations(secret: Secret, accepted: frozenset[str]) -> None:
+    for version in secret.versions.values():
+        if version.owed and version.value and version.value not in accepted | secret.revoked:
+            secret.unnoticed.clear()
+
+
+def note_refused_passwords(model: Model, seen: Observation) -> None:
+    """Remember what Redis refuses. Only for an observation in which every promise holds."""
+    for secret in model.secrets.values():
+        if secret.hook:
+            secret.revoked |= secret.known_values() - seen.logins[secret.name]

@@ -1,0 +1,175 @@
+"""What must hold once the cluster is at rest: each check yields its violations. Pure."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from tests.stories.model import MEMBERS, MINUTE, PREVIOUS, Model, Observation, Secret
+
+OVERDUE_S: Final = 20 * MINUTE
+"""A schedule that is so late must be in `status`."""
+_RESTING_STEPS: Final = ("", "retire", "done", "failed")
+
+
+@dataclass(frozen=True)
+class Violation:
+    kind: str
+    """The promise that is broken; failures of one kind count as the same."""
+    detail: str
+    waits_for_timer: bool = False
+    """A manager's timer may end it, so moving the calendar a little saves waiting."""
+
+
+def find_violations(model: Model, seen: Observation) -> list[Violation]:
+    """Return every difference between a model that has followed `seen`, and `seen`."""
+    found = [*_check_access(model, seen), *_check_services(model, seen)]
+    for secret in model.secrets.values():
+        found += _check_rotation(model, secret, seen)
+        found += _check_exposure(model, secret, seen)
+        if secret.hook:
+            found += _check_needed_passwords(model, secret, seen)
+            found += _check_old_passwords(model, secret, seen)
+    return [*found, *_check_files(model, seen)]
+
+
+def names(finding: str, name: str) -> bool:
+    """Return whether a finding has the name of an object as a word."""
+    return re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", finding) is not None
+
+
+def is_reported(secret: Secret, seen: Observation, subject: str) -> bool:
+    """Return whether `status` has a finding that matches `subject` and leads to the secret.
+
+    It names the secret, or counts failing rotations, among which `secret ls` names it.
+    """
+    if any(names(one, secret.name) and re.search(subject, one) for one in seen.findings):
+        return True
+    counted = any("rotation" in one and "secret ls" in one for one in seen.findings)
+    return counted and seen.secrets[secret.name].failing
+
+
+def _check_files(model: Model, seen: Observation) -> Iterator[Violation]:
+    allowed: dict[tuple[str, str, str], set[str | None]] = {}
+    for node, service, secret, pin in model.references():
+        value = secret.versions[pin or secret.primary].value
+        allowed[node, service, secret.name] = {value or "a new value"}
+        if secret.name in model.services[service].with_previous:
+            place = node, service, secret.name + PREVIOUS
+            allowed[place] = _previous_contents(model, secret, seen.now, seen.files.get(place))
+    for place in sorted(allowed.keys() | seen.files.keys()):
+        content, expected = seen.files.get(place), allowed.get(place, {None})
+        if content not in expected:
+            wanted = " or ".join(sorted(one or "no file" for one in expected))
+            kind = "wrong-previous-file" if place[2].endswith(PREVIOUS) else "wrong-file"
+            yield Violation(kind, f"{'/'.join(place)}: {content or 'no file'}, expected {wanted}")
+
+
+def _previous_contents(
+    model: Model, secret: Secret, now: float, content: str | None
+) -> set[str | None]:
+    if secret.before is None:
+        return {None}
+    version = secret.versions[secret.before]
+    value = version.value or content
+    if now < version.valid_until:
+        return {value}
+    if now < version.ends_at or secret.before in model.pins(secret, previous_too=True):
+        return {value, None}
+    return {None}
+
+
+def _check_needed_passwords(model: Model, secret: Secret, seen: Observation) -> Iterator[Violation]:
+    accepted = seen.logins[secret.name]
+    pins = model.pins(secret, previous_too=False)
+    for number, version in secret.versions.items():
+        if version.value is None or version.value in accepted:
+            continue
+        what = f"Redis refuses version {number} of {secret.name}"
+        if number == secret.primary:
+            yield Violation("locked-out", f"{what}, which is primary")
+        elif version.value not in secret.revoked | secret.exposed:
+            if number in pins:
+                yield Violation("revoked-early", f"{what}, which a service pins")
+            elif seen.now < version.valid_until:
+                yield Violation("revoked-early", f"{what} during its overlap")
+
+
+def _check_old_passwords(model: Model, secret: Secret, seen: Observation) -> Iterator[Violation]:
+    pins = model.pins(secret, previous_too=True)
+    pinned = {secret.versions[number].value for number in pins}
+    current = [one.value for one in secret.versions.values() if seen.now < one.ends_at]
+    unknown = sorted(seen.logins[secret.name] - secret.known_values())
+    excused = {*current, *unknown[: current.count(None)]}
+    for password in sorted(seen.logins[secret.name] - excused):
+        versions = {n: one for n, one in secret.versions.items() if one.value == password}
+        which = f"version {max(versions)}" if versions else password
+        what = f"Redis accepts {which} of {secret.name}"
+        owed = [one for one in versions.values() if one.owed]
+        is_possible = model.redis_runs and password not in pinned
+        if password in secret.revoked:
+            yield Violation("revoked-password-returns", f"{what} again")
+        elif owed and is_possible and not any(one.given_up for one in owed):
+            yield Violation("not-revoked", f"{what} after its overlap", waits_for_timer=True)
+        elif not owed and (password in secret.unnoticed or password in pinned):
+            continue
+        elif not is_reported(secret, seen, "accept|revo[kc]|retire"):
+            kind = "revocation-not-reported" if owed else "other-password-not-reported"
+            yield Violation(kind, f"{what}, and status does not say so", waits_for_timer=True)
+
+
+def _check_rotation(model: Model, secret: Secret, seen: Observation) -> Iterator[Violation]:
+    report, name = seen.secrets[secret.name], secret.name
+    is_down = model.is_hook_down(secret)
+    is_overdue = report.next_at + OVERDUE_S < seen.now and not secret.requests
+    if report.primary != secret.primary:
+        detail = f"version {report.primary} of {name} is primary, expected {secret.primary}"
+        yield Violation("wrong-primary", detail)
+    if report.step not in _RESTING_STEPS and not is_down:
+        detail = f"the rotation of {name} stays in step {report.step}"
+        yield Violation("rotation-stuck", detail, waits_for_timer=report.failing)
+    elif not is_down and not secret.overlap_may_run(seen.now):
+        if secret.queued or report.next_at <= seen.now:
+            detail = f"a rotation of {name} is due and does not happen"
+            yield Violation("rotation-not-started", detail, waits_for_timer=True)
+    elif is_overdue and not is_reported(secret, seen, "overdue"):
+        detail = f"the schedule of {name} is overdue, and status does not say so"
+        yield Violation("overdue-not-reported", detail, waits_for_timer=True)
+    if secret.period_s and report.next_at > seen.now + secret.period_s + MINUTE:
+        yield Violation("schedule-lost", f"{name} has no rotation within its period")
+    if secret.failing and not is_reported(secret, seen, "fail|revo[kc]"):
+        detail = f"the rotation of {name} cannot reach Redis, and status does not say so"
+        yield Violation("failure-not-reported", detail)
+
+
+def _check_exposure(model: Model, secret: Secret, seen: Observation) -> Iterator[Violation]:
+    is_marked = seen.secrets[secret.name].must_rotate
+    in_use = {secret.primary, *model.pins(secret, previous_too=False)}
+    exposed = sorted(n for n in in_use if secret.versions[n].value in secret.exposed)
+    if exposed and not (is_marked and any("evicted" in one for one in seen.findings)):
+        detail = f"an evicted node had the value of version {exposed[0]} of {secret.name}"
+        yield Violation("exposure-not-reported", f"{detail}, and status does not say so")
+    if is_marked and not secret.exposed:
+        yield Violation("false-exposure", f"{secret.name} is marked, but no evicted node had it")
+
+
+def _check_access(model: Model, seen: Observation) -> Iterator[Violation]:
+    for member in MEMBERS.values():
+        secrets = model.secrets.values()
+        expected = {one.name for one in secrets if model.allows(member, "view", one.team)}
+        if seen.visible[member] != expected:
+            detail = f"{member} sees {sorted(seen.visible[member])}, expected {sorted(expected)}"
+            yield Violation("wrong-access", detail)
+    for node in sorted(seen.admitted):
+        yield Violation("evicted-node-admitted", f"the old certificate of {node} opens a session")
+    expected_nodes = sum(not node.evicted for node in model.nodes.values())
+    if seen.ready_nodes != expected_nodes:
+        detail = f"{seen.ready_nodes} nodes are ready and connected, expected {expected_nodes}"
+        yield Violation("node-not-ready", detail)
+
+
+def _check_services(model: Model, seen: Observation) -> Iterator[Violation]:
+    for service in sorted(model.unhealthy_services):
+        if not any(names(one, service) for one in seen.findings):
+            detail = f"the health check of {service} fails, and status does not name it"
+            yield Violation("failing-service-not-named", detail)

@@ -1,0 +1,117 @@
+"""A story in progress: the cluster, its model, and the wait until the two agree."""
+
+import time
+from dataclasses import dataclass, field
+from typing import Final
+
+from tests.stories.model import MINUTE, Model, Observation, note_refused_passwords
+from tests.stories.promises import Violation, find_violations
+from tests.stories.stage import Stage
+from tests.support.command_line import Done
+
+_NEAR_S: Final = 10 * MINUTE
+"""A deadline that is so near is passed at once, so that it does not fall into the next step."""
+_TIMER_STEPS_S: Final = (31, 31, 62, 124, 601)
+"""Moves of the calendar past the spread of overdue rotations and the pauses between attempts."""
+USAGE, DENIED, STILL_WAITING = 2, 3, 4
+
+
+class NotApplicableError(Exception):
+    """The step makes no sense in this state; nothing was changed."""
+
+
+class ViolationError(Exception):
+    def __init__(self, violation: Violation) -> None:
+        super().__init__(violation.detail)
+        self.violation = violation
+
+
+def require(condition: object) -> None:
+    """Skip the step unless `condition` is true."""
+    if not condition:
+        raise NotApplicableError
+
+
+def expect(condition: object, kind: str, detail: str) -> None:
+    """End the story with a violation unless `condition` is true."""
+    if not condition:
+        raise ViolationError(Violation(kind, detail))
+
+
+@dataclass
+class Story:
+    stage: Stage
+    model: Model
+    patience_s: float
+    """How long a command may wait for the nodes, and a difference may last."""
+    is_older_product: bool = False
+    """Whether a usage error means a flag that this release lacks."""
+    short_patience_s: dict[str, float] = field(default_factory=dict)
+    """How long differences of some kinds may last instead."""
+    seen: Observation = field(init=False)
+    """The last observation in which every promise held."""
+    _numbers: int = 0
+
+    def next_number(self) -> int:
+        """Return a number for a new name or value."""
+        self._numbers += 1
+        return self._numbers
+
+    def run(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
+        """Type a command that must exit with one of `codes`, by default 0."""
+        done = self.stage.run(line, by=by, stdin=stdin)
+        if done.code == USAGE and self.is_older_product:
+            self.stage.transcript.pop()
+            raise NotApplicableError
+        codes = codes or (0,)
+        kind = "not-denied" if codes == (DENIED,) else f"exit-{done.code}"
+        said = done.stderr.strip() or done.stdout.strip()
+        expect(done.code in codes, kind, f"exit code {done.code}, expected {codes}: {said}")
+        return done
+
+    def run_and_wait(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
+        """Type a command that waits for the nodes."""
+        return self.run(f"{line} --timeout {self.patience_s:.0f}s", *codes, by=by, stdin=stdin)
+
+    def settle(self) -> None:
+        """Wait until every promise holds. Raises ViolationError if one stays broken."""
+        began, pause_s = time.monotonic(), 0.01
+        timer_steps = iter(_TIMER_STEPS_S)
+        while True:
+            violations = self._compare()
+            if not violations and not self._pass_near_deadline():
+                return
+            limits = [self.short_patience_s.get(one.kind, self.patience_s) for one in violations]
+            if violations and time.monotonic() - began > limits[0]:
+                raise ViolationError(violations[0])
+            waits = violations and all(one.waits_for_timer for one in violations)
+            if waits and pause_s > 0.05 and (seconds := next(timer_steps, 0)):
+                self.stage.pass_time(seconds)
+                pause_s = 0.02
+            time.sleep(pause_s)
+            pause_s = min(1.5 * pause_s, 0.5)
+
+    def _compare(self) -> list[Violation]:
+        """Observe once; if every promise holds, go on from what was seen."""
+        stage = self.stage
+        for process in (stage.manager, *stage.agents.values()):
+            may_end = process is not stage.manager and self.model.nodes[process.name].evicted
+            expect(process.running or may_end, "process-ended", f"{process.name} has ended")
+        try:
+            seen = stage.observe(self.model)
+        except OSError as error:
+            return [Violation("no-response", repr(error))]
+        model = self.model.follow(seen)
+        violations = find_violations(model, seen)
+        if not violations:
+            note_refused_passwords(model, seen)
+            self.model, self.seen = model, seen
+        return violations
+
+    def _pass_near_deadline(self) -> bool:
+        reports = (self.seen.secrets[name] for name in self.model.secrets)
+        left = [at - self.seen.now for report in reports for at in report.deadlines]
+        near = [seconds for seconds in left if 0 < seconds < _NEAR_S]
+        if near:
+            self.stage.pass_time(max(near) + MINUTE)
+        return bool(near)
