@@ -69,6 +69,10 @@ faults: venv tools ## Run a cluster under faults and judge it (MINUTES=60 SEED=7
 faults-mutants: venv tools ## Plant bugs and show that the fault runs find each (ARGS="NAME ...")
 	@tools/keep_ownership.sh $(PY) -m tests.faults.mutants $(ARGS)
 
+.PHONY: stories
+stories: venv tools ## Type random operator actions on a real cluster and check each against a model (MINUTES=30 SEED=7)
+	@tools/keep_ownership.sh $(PY) -m tests.stories --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+
 AGENTS ?= 1000
 SECRETS ?= 10000
 SERVICES ?= 200

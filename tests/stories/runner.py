@@ -29,6 +29,10 @@ class Outcome:
     transcript: list[str] = field(default_factory=list)
     violation: Violation | None = None
 
+    @property
+    def kind(self) -> str:
+        return self.violation.kind if self.violation else "ok"
+
 
 class Runner:
     def __init__(self, options: Namespace) -> None:
@@ -63,13 +67,12 @@ class Runner:
         logs = options.output / f"story-{seed}"
         outcome = self._play(draw_steps(seed, options.without), options.steps, logs)
         self._performed.update(step.action for step in outcome.steps)
-        result = outcome.violation.kind if outcome.violation else "ok"
         elapsed_s = time.monotonic() - self._began
-        _say(f"{elapsed_s:5.0f} s  story {seed}: {len(outcome.steps)} steps, {result}")
+        _say(f"{elapsed_s:5.0f} s  story {seed}: {len(outcome.steps)} steps, {outcome.kind}")
         if outcome.violation is None:
             return
-        is_new = outcome.violation.kind not in self._failures
-        self._failures[outcome.violation.kind] += 1
+        is_new = outcome.kind not in self._failures
+        self._failures[outcome.kind] += 1
         (logs / "steps.txt").write_text(f"{format_steps(outcome.steps)}\n{outcome.violation}\n")
         if is_new:
             _say(f"{_headline(outcome.violation)}\nlogs: {logs}")
@@ -81,16 +84,25 @@ class Runner:
         def replay(steps: Sequence[Step]) -> Sequence[Step] | None:
             nonlocal best
             outcome = self._play(steps)
-            if outcome.violation is None or outcome.violation.kind != failed.violation.kind:
+            if outcome.kind != failed.kind:
                 return None
             best = outcome
             return outcome.steps
 
         shrink(failed.steps, replay, self._options.shrink)
-        return best
+        if best is failed:
+            return failed
+        # On a busy machine, a difference that was about to end can outlast the short patience.
+        confirmed = self._play(best.steps, is_patient=True)
+        return confirmed if confirmed.kind == failed.kind else failed
 
     def _play(
-        self, steps: Iterable[Step], limit: int | None = None, logs: Path | None = None
+        self,
+        steps: Iterable[Step],
+        limit: int | None = None,
+        logs: Path | None = None,
+        *,
+        is_patient: bool = False,
     ) -> Outcome:
         """Perform up to `limit` steps on a new cluster; keep its logs after a violation."""
         options = self._options
@@ -100,7 +112,8 @@ class Runner:
             story = Story(stage, model, options.patience, bool(options.commit))
             try:
                 story.settle()
-                story.short_patience_s = dict.fromkeys(self._failures, SHORT_PATIENCE_S)
+                if not is_patient:
+                    story.short_patience_s = dict.fromkeys(self._failures, SHORT_PATIENCE_S)
                 for step in steps:
                     _perform(story, step, outcome)
                     if len(outcome.steps) == limit:
