@@ -300,8 +300,9 @@ def _summary(service: answers.Answer) -> answers.Answer:
     spec = answers.nested(service, "spec")
     references = answers.rows(spec, "references")
     desired = "global" if spec.get("global") else service.get("tasks_desired")
+    failing = f" ({service['tasks_failing']} failing)" if service.get("tasks_failing") else ""
     return {
-        "tasks": f"{service.get('tasks_running')}/{desired}",
+        "tasks": f"{service.get('tasks_running')}/{desired}{failing}",
         "secrets": [one.get("source") for one in references if not one.get("config")],
         "configs": [one.get("source") for one in references if one.get("config")],
         "constraints": spec.get("constraints"),

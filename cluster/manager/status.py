@@ -3,13 +3,14 @@
 Read-only.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeVar
 
 from strongroom.cluster.backup import lost
 from strongroom.cluster.config import Config
+from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.keys import managers_without_new_key, rotation_of
 from strongroom.cluster.control.operations.upgrade import (
     ALIVE_PREFIX,
@@ -21,6 +22,7 @@ from strongroom.cluster.control.policy import (
     Action,
     Principal,
     Resource,
+    Role,
     in_reach,
     scopes_of,
     sees_all,
@@ -33,25 +35,22 @@ from strongroom.cluster.control.rules.authorities import (
     find_rotation,
 )
 from strongroom.cluster.control.rules.placement import short_of_tasks, shortages
-from strongroom.cluster.control.rules.receipts import must_rotate
 from strongroom.cluster.control.rules.retention import expiring as expiring_of
 from strongroom.cluster.control.rules.retention import expiring_shown, findings
-from strongroom.cluster.control.rules.shown import (
-    failing,
-    failing_rotations,
-    not_notified,
-    without_room,
-)
+from strongroom.cluster.control.rules.shown import failing_rotations
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.engine.etcd_member import UPGRADE_PAGE, may_read_stale
 from strongroom.cluster.engine.interface import EngineStatus
+from strongroom.cluster.manager import object_findings
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.unlocking import KeySource, key_source, protection
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.seal.keyring import FORMAT_2, NEWEST_FORMAT
-from strongroom.cluster.store.records import ManagerRecord, ManagerState, NodeState, RolloutState
+from strongroom.cluster.store.records import ManagerRecord, ManagerState, NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import iso_time
+
+T = TypeVar("T")
 
 QUOTA_WARNING: Final = 0.75
 UNLOCKING_PAGE: Final = "docs/how-to/managers.md#unlock-without-a-person"
@@ -79,46 +78,32 @@ class ClusterStatus:
     async def read(self, principal: Principal) -> dict[str, JSON]:
         """Return the whole status, for an operator."""
         self.check(principal)
-        view = self.store.view
-        # Only the secrets that the caller may see are read, so that one team with many secrets does
-        # not slow the status for all others; for who sees all, those that may expire.
-        scopes = scopes_of(principal)
-        everything = sees_all(principal)
-        stored = (
-            view.secrets_with_deadlines() if everything else view.secrets.by_name(scopes=scopes)
-        )
-        known = (one.record for one in stored)
-        visible = (secret for secret in known if in_reach(principal, secret.labels))
-        expiring = expiring_shown(expiring_of(visible, self.requests.clock.now_s()))
-        services = (stored.record for stored in view.services.by_name(scopes=scopes))
-        reached = (service for service in services if in_reach(principal, service.spec.labels))
-        short = map(_unhealthy, shortages(view, reached))
-        lost_here = map(_unhealthy, lost.findings(view, principal))
-        named = [*short, *findings(expiring), *service_ids.findings(view, principal), *lost_here]
-        return {**await self.summary(named), "expiring": expiring}
+        expiring = _unless_damaged(lambda: self._expiring(principal)) or []
+        return {**await self.summary(principal, findings(expiring)), "expiring": expiring}
 
-    async def summary(self, named: Sequence[dict[str, JSON]] | None = None) -> dict[str, JSON]:
+    async def summary(
+        self, principal: Principal = LOCAL_ROOT, more: Iterable[dict[str, JSON]] = ()
+    ) -> dict[str, JSON]:
         """Return the status without a check of permissions: the caller has made it, or is local
         root.
 
-        `named`: findings that name objects, all of which the client may see. Local root, for whom
-        there are none, learns how many services lack tasks.
+        `more`: further findings. A field that depends on a damaged record is None.
         """
         engine = await self.started.engine.status()
         holders = await self._holders()
         alive = live_managers(holders)
-        managers = [self._manager(record, engine, alive) for record in self._records()]
-        cluster = self.store.cluster
-        nodes = self._nodes()
+        view = self.store.view
+        cluster = _unless_damaged(lambda: self.store.cluster)
+        records = _unless_damaged(self._records) or []
         return {
-            "cluster_id": cluster.cluster_id,
-            "trust_domain": cluster.trust_domain,
-            "incarnation": str(cluster.incarnation),
-            "previous_incarnation": cluster.previous_incarnation,
+            "cluster_id": None if cluster is None else cluster.cluster_id,
+            "trust_domain": None if cluster is None else cluster.trust_domain,
+            "incarnation": None if cluster is None else str(cluster.incarnation),
+            "previous_incarnation": None if cluster is None else cluster.previous_incarnation,
             "manager": self.config.name,
             "lock": "unlocked",
             "leader": engine.leader,
-            "managers": managers,
+            "managers": [self._manager(record, engine, alive) for record in records],
             "engine": {
                 "kind": engine.kind,
                 "version": engine.version,
@@ -128,16 +113,24 @@ class ClusterStatus:
             },
             "key_epoch": self.store.keyring.current,
             "format": self.store.keyring.format,
-            "nodes": nodes,
-            "secrets": len(self.store.view.secrets),
-            "services": len(self.store.view.services),
+            "nodes": _unless_damaged(self._nodes),
+            "secrets": _unless_damaged(lambda: len(view.secrets)),
+            "services": _unless_damaged(lambda: len(view.services)),
             "sessions_here": self.presence.connected(),
-            "findings": [
-                *self._findings(engine, alive, nodes),
-                *self._upgrading(holders),
-                *(self._short() if named is None else named),
-            ],
+            "findings": [*self._findings(principal, engine, holders), *more],
         }
+
+    def _expiring(self, principal: Principal) -> list[dict[str, JSON]]:
+        # Only the secrets that the caller may see are read, so that one team with many secrets does
+        # not slow the status for all others; for who sees all, those that may expire.
+        view = self.store.view
+        stored = (
+            view.secrets_with_deadlines()
+            if sees_all(principal)
+            else view.secrets.by_name(scopes=scopes_of(principal))
+        )
+        visible = (one.record for one in stored if in_reach(principal, one.record.labels))
+        return expiring_shown(expiring_of(visible, self.requests.clock.now_s()))
 
     async def managers(self, principal: Principal) -> list[dict[str, JSON]]:
         """Return every manager."""
@@ -201,13 +194,48 @@ class ClusterStatus:
         return dict(counts)
 
     def _findings(
-        self, engine: EngineStatus, alive: frozenset[str], nodes: dict[str, JSON]
+        self, principal: Principal, engine: EngineStatus, holders: Mapping[str, str]
     ) -> Iterable[dict[str, JSON]]:
         """Yield the findings: what is unhealthy or weak, and why."""
+        view = self.store.view
         if reason := self.why_unwritable():
             yield _unhealthy(f"nothing can be changed or issued: {reason}")
-        yield from self._managers_found(alive, engine.kind)
-        yield from self._backups()
+        # Each source is a generator, so it reads the view only in the loop below.
+        sources: tuple[Iterable[dict[str, JSON]], ...] = (
+            self._damaged(),
+            self._managers_found(live_managers(holders), engine.kind),
+            self._backups(),
+            self._engine_found(engine),
+            self._unlocked_from_disk(),
+            self._continued_elsewhere(),
+            map(_unhealthy, object_findings.exposed_secrets(view, principal)),
+            self._rotating(),
+            self._replacing_authority(),
+            self._replacing_root_key(),
+            map(_unhealthy, object_findings.nodes_down(view, principal)),
+            map(_unhealthy, object_findings.failing_services(view, principal)),
+            map(_unhealthy, object_findings.services_not_notified(view, principal)),
+            map(_unhealthy, object_findings.services_without_room(view, principal)),
+            self._nodes_found(),
+            map(_unhealthy, object_findings.paused_rollouts(view, principal)),
+            self._upgrading(holders),
+            self._short(principal),
+            service_ids.findings(view, principal),
+            map(_unhealthy, lost.findings(view, principal)),
+        )
+        for source in sources:
+            # A damaged record is a finding of its own, and must not hide the other sources.
+            with suppress(IntegrityError):
+                yield from source
+
+    def _damaged(self) -> Iterable[dict[str, JSON]]:
+        for fault in self.store.view.faults:
+            yield _unhealthy(
+                f"stored data of kind {fault.kind} failed its integrity check; "
+                "run `strongroom audit verify`, and see docs/how-to/audit.md#integrity"
+            )
+
+    def _engine_found(self, engine: EngineStatus) -> Iterable[dict[str, JSON]]:
         for alarm in engine.alarms:
             yield _unhealthy(
                 f"the engine raised {alarm}; run `strongroom store recover-space` on a manager, "
@@ -223,24 +251,6 @@ class ClusterStatus:
                 "the engine's data take more than three quarters of its quota; run `strongroom "
                 "store recover-space` as root on one manager after the other"
             )
-        yield from self._unlocked_from_disk()
-        yield from self._continued_elsewhere()
-        for fault in self.store.view.faults:
-            yield _unhealthy(
-                f"stored data of kind {fault.kind} failed its integrity check; "
-                "run `strongroom audit verify`, and see docs/how-to/audit.md#integrity"
-            )
-        yield from self._exposed()
-        yield from self._rotating()
-        yield from self._replacing_authority()
-        yield from self._replacing_root_key()
-        if nodes[NodeState.DOWN.value]:
-            yield _unhealthy(f"nodes down: {nodes[NodeState.DOWN.value]}; see `strongroom node ls`")
-        yield from self._failing()
-        yield from self._not_notified()
-        yield from self._without_room()
-        yield from self._nodes_found()
-        yield from self._paused()
 
     def _managers_found(self, alive: frozenset[str], engine_kind: str) -> Iterable[dict[str, JSON]]:
         active = [r for r in self._records() if r.state is ManagerState.ACTIVE]
@@ -322,14 +332,6 @@ class ClusterStatus:
             then = f"{', '.join(outdated)} do not run this release yet; afterwards {then}"
         yield _weak(f"an upgrade is not finished, so its new features are off: {then}")
 
-    def _exposed(self) -> Iterable[dict[str, JSON]]:
-        exposed = sum(bool(must_rotate(s.record)) for s in self.store.view.secrets_exposed())
-        if exposed:
-            yield _unhealthy(
-                f"secrets to rotate because a node that held them was evicted: {exposed}; see "
-                "`strongroom secret ls`"
-            )
-
     def _rotating(self) -> Iterable[dict[str, JSON]]:
         failing = failing_rotations(self.store.view)
         if failing:
@@ -357,46 +359,14 @@ class ClusterStatus:
                 )
             yield _weak(f"the root key is being replaced; {then}")
 
-    def _not_notified(self) -> Iterable[dict[str, JSON]]:
-        tasks = not_notified(self.store.view)
-        if tasks:
-            yield _unhealthy(
-                f"tasks that run on with old files because on-change failed: {tasks}; see "
-                "`strongroom events --filter type=service` and `strongroom service ps NAME`"
-            )
-
-    def _failing(self) -> Iterable[dict[str, JSON]]:
-        tasks = failing(self.store.view)
-        if tasks:
-            yield _unhealthy(
-                f"tasks whose files or health check failed: {tasks}; see `strongroom service ps "
-                "NAME`"
-            )
-
-    def _without_room(self) -> Iterable[dict[str, JSON]]:
-        tasks = without_room(self.store.view)
-        if tasks:
-            yield _unhealthy(
-                f"tasks whose tmpfs is too small for the next versions: {tasks}; "
-                "see `strongroom service ps NAME`"
-            )
-
-    def _short(self) -> Iterable[dict[str, JSON]]:
+    def _short(self, principal: Principal) -> Iterable[dict[str, JSON]]:
         view = self.store.view
-        short = sum(short_of_tasks(view, stored.record) for stored in view.services.values())
-        if short:
+        if principal.role is not Role.LOCAL_ROOT:
+            stored = view.services.by_name(scopes=scopes_of(principal))
+            visible = (one.record for one in stored if in_reach(principal, one.record.spec.labels))
+            yield from map(_unhealthy, shortages(view, visible))
+        elif short := sum(short_of_tasks(view, one.record) for one in view.services.values()):
             yield _unhealthy(f"services that lack tasks: {short}; see `strongroom service ls`")
-
-    def _paused(self) -> Iterable[dict[str, JSON]]:
-        # A count without names, because this finding covers all objects and every operator sees it.
-        # Records that fail their check are a finding of their own.
-        with suppress(IntegrityError):
-            rollouts = self.store.view.rollouts.values()
-            paused = sum(one.record.state is RolloutState.PAUSED for one in rollouts)
-            if paused:
-                yield _unhealthy(
-                    f"{paused} rollouts wait for a decision; see `strongroom rollout ls`"
-                )
 
     def _nodes_found(self) -> Iterable[dict[str, JSON]]:
         for stored in self.store.view.node_statuses.values():
@@ -413,6 +383,13 @@ class ClusterStatus:
                     f"the tmpfs mounts of node {node.record.name} are weakly protected; "
                     "run `strongroom-agent doctor` there"
                 )
+
+
+def _unless_damaged(read: Callable[[], T]) -> T | None:
+    """Return what `read` returns, or None if it needs a damaged record."""
+    with suppress(IntegrityError):
+        return read()
+    return None
 
 
 def _weak(why: str) -> dict[str, JSON]:

@@ -45,7 +45,7 @@ def test_a_compromised_node_is_evicted_with_what_it_held(cluster: RunningCluster
     assert "secret credential must be rotated: node n1 was evicted" in done.stderr
     assert "secret key must be rotated" in done.stderr
     assert "unused" not in done.stderr
-    assert "secrets to rotate because a node that held them was evicted: 2" in shell.ok("status")
+    assert "secret key must be rotated: node n1 was evicted; see" in shell.ok("status")
 
     shell.ok("secret", "rotate", "credential", "-", stdin=b"fresh")
     assert other.read("wide", "credential") == b"fresh"

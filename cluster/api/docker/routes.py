@@ -268,6 +268,9 @@ def _add_engine(router: Router, edge: Edge, cases: DockerCases) -> None:
     @router.get("/info")
     async def info(request: Request) -> Response:
         found = await cases.status.read(await edge.principal(request))
+        view = edge.store.view
+        for table in (view.managers, view.nodes, view.node_statuses):
+            table.check()  # the status omits what is damaged, and Docker's response cannot
         return json_response(shapes.info(found, __version__))
 
 

@@ -1,5 +1,6 @@
 """Builds answers about secrets, rotations, services and tasks; never a secret value. Pure."""
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -235,6 +236,7 @@ def service_shown(view: View, service: ServiceRecord) -> dict[str, JSON]:
         "previous_spec": _spec(previous) if previous is not None else None,
         "spec_number": service.spec_number,
         "tasks_running": sum(task.state is TaskState.RUNNING for task in tasks),
+        "tasks_failing": _count_failing(view, tasks),
         "tasks_desired": service.spec.replicas if service.spec.replicas is not None else len(tasks),
         "created_at": iso_time(service.created_at),
         "updated_at": iso_time(service.updated_at),
@@ -285,29 +287,32 @@ def _error(status: TaskStatusRecord) -> str:
 def not_notified(view: View) -> int:
     """Return the number of tasks whose programs were not notified of their files."""
     return sum(
-        _is_not_notified(stored.record) and view.tasks.get(stored.record.id) is not None
-        for stored in view.task_statuses.values()
-    )
-
-
-def _is_not_notified(status: TaskStatusRecord) -> bool:
-    return bool(status.on_change_error) or any(one.error for one in status.volumes)
-
-
-def failing(view: View) -> int:
-    """Return the number of tasks without their present files, or with a failed health check."""
-    return sum(
-        (bool(stored.record.error) or stored.record.healthy is False)
+        bool(notification_failure_of(stored.record))
         and view.tasks.get(stored.record.id) is not None
         for stored in view.task_statuses.values()
     )
 
 
-def without_room(view: View) -> int:
-    """Return the number of tasks whose next versions will not fit beside the present ones."""
+def notification_failure_of(status: TaskStatusRecord) -> str:
+    """Return why a task's programs or containers did not get its present files, or ""."""
+    if status.on_change_error:
+        return f"on-change failed: {status.on_change_error}"
+    return next((f"volume {one.name}: {one.error}" for one in status.volumes if one.error), "")
+
+
+def failure_of(status: TaskStatusRecord) -> str:
+    """Return why a task lacks its present files or fails its health check, or ""."""
+    if status.error or status.healthy is not False:
+        return status.error
+    return f"unhealthy: {status.health_detail}" if status.health_detail else "unhealthy"
+
+
+def _count_failing(view: View, tasks: Iterable[TaskRecord]) -> int:
+    statuses = (view.task_statuses.get(task.id) for task in tasks)
     return sum(
-        bool(stored.record.warning) and view.tasks.get(stored.record.id) is not None
-        for stored in view.task_statuses.values()
+        bool(failure_of(stored.record) or notification_failure_of(stored.record))
+        for stored in statuses
+        if stored is not None
     )
 
 

@@ -281,6 +281,12 @@ def test_rollback_goes_alone(run: Run, manager: Canned, context: Context, words:
     assert "--rollback takes no other changes" in done.err
 
 
+def test_ls_shows_failing_tasks(run: Run, manager: Canned, context: Context) -> None:
+    listed = {**SERVICE, "tasks_running": 2, "tasks_desired": 2, "tasks_failing": 1}
+    manager.on("GET /v1/services", (200, {"services": [listed]}))
+    assert "web   2/2 (1 failing)  db,key" in run("service", "ls").out
+
+
 def test_ls_and_ps(run: Run, manager: Canned, context: Context) -> None:
     listed = {**SERVICE, "tasks_running": 1, "tasks_desired": 2}
     manager.on("GET /v1/services", (200, {"services": [listed]}))

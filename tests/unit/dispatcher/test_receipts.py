@@ -7,10 +7,12 @@ from typing import cast
 
 import pytest
 
-from strongroom.cluster.control.rules.shown import tasks_shown, without_room
+from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control.rules.shown import tasks_shown
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
 from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.manager.object_findings import services_without_room
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId
@@ -89,7 +91,7 @@ async def test_warning_of_a_full_mount_is_shown_after_the_upgrade(
         (service,) = (stored.record for stored in lab.view.services.values())
         (task,) = tasks_shown(lab.view, service)
         assert task["error"] == (kept if warning else "")
-        assert without_room(lab.view) == bool(kept and warning)
+        assert any(services_without_room(lab.view, LOCAL_ROOT)) == bool(kept and warning)
 
 
 async def test_same_ack_again_writes_nothing(lab: DispatchLab) -> None:

@@ -281,7 +281,7 @@ async def test_damaged_store_is_reported_as_not_ready(config: Config) -> None:
         assert "node" in reason
         status = await life.status()
         assert status["reason"] == reason
-        assert "cluster" not in status
+        assert (status["cluster"]["nodes"], status["cluster"]["secrets"]) == (None, 0)
 
 
 async def test_port_in_use_is_reported_before_a_secret_is_requested(config: Config) -> None:

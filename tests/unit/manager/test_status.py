@@ -12,7 +12,9 @@ import pytest
 from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.control.rules.shown import service_shown
 from strongroom.cluster.control.rules.versions import VersionTerms
+from strongroom.cluster.manager.object_findings import MAX_NAMED
 from strongroom.cluster.manager.status import ClusterStatus
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import Incarnation, ManagerId, NodeId, ServiceId
@@ -33,15 +35,20 @@ from strongroom.cluster.store.records import (
     TaskRecord,
     TaskState,
     TaskStatusRecord,
+    TaskVolume,
     task_id,
 )
 from strongroom.cluster.store.sealed_store import Create, Write
 from strongroom.cluster.store.view import Stored
+from strongroom.cluster.ui.commands import Commands
 from tests.support.clock import ManualClock
 from tests.support.stores import node, secret
 from tests.unit.control.duties.test_at_scale import Lines
 from tests.unit.control.lab import operator
 from tests.unit.manager.founded import Founded, OnEtcd, founded_cluster
+
+ADMIN = operator("ada", Role.ADMIN)
+RED = operator("dan", Role.DEPLOYER, team="red")
 
 
 @pytest.fixture
@@ -66,6 +73,12 @@ async def findings(founded: Founded, provider: Path | None = None) -> dict[str, 
     """Return the findings, as reason -> level."""
     shown: Any = await status_of(founded, provider).summary()
     return {one["why"]: one["level"] for one in shown["findings"]}
+
+
+async def unhealthy(founded: Founded, principal: Principal) -> list[str]:
+    """Return the unhealthy findings that an operator gets."""
+    shown: Any = await status_of(founded).read(principal)
+    return [one["why"] for one in shown["findings"] if one["level"] == "unhealthy"]
 
 
 @pytest.mark.parametrize(("version", "weak"), [("3.5.16", True), ("3.5.28", False)])
@@ -178,8 +191,9 @@ async def test_nodes_are_counted_and_their_faults_reported(founded: Founded) -> 
     assert shown["nodes"] == {"unknown": 1, "ready": 2, "down": 1}
     found = await findings(founded)
     assert [why for why, level in found.items() if level == "unhealthy"] == [
-        "nodes down: 1; see `strongroom node ls`"
+        "nodes down: 1 (down); see `strongroom node ls`"
     ]
+    assert await unhealthy(founded, RED) == ["nodes down: 1; an admin sees which"]
     assert len([why for why in found if "weakly protected" in why]) == 1
 
 
@@ -189,8 +203,7 @@ async def test_integrity_fault_is_unhealthy(founded: Founded) -> None:
     assert any("rollout" in why and level == "unhealthy" for why, level in found.items())
 
 
-async def test_a_paused_rollout_is_reported_without_its_name(founded: Founded) -> None:
-    why = "1 rollouts wait for a decision; see `strongroom rollout ls`"
+async def test_a_paused_rollout_is_named_to_those_who_may_see_it(founded: Founded) -> None:
     running = RolloutRecord(
         id="r1",
         what=RolloutKind.ROTATE,
@@ -200,10 +213,18 @@ async def test_a_paused_rollout_is_reported_without_its_name(founded: Founded) -
         started_by="test",
     )
     await write(founded, running)
-    assert why not in await findings(founded)
+    assert await unhealthy(founded, ADMIN) == []
     paused = msgspec.structs.replace(running, id="r2", state=RolloutState.PAUSED)
     await write(founded, paused)
-    assert (await findings(founded))[why] == "unhealthy"
+    assert await unhealthy(founded, ADMIN) == [
+        (
+            "the rollout of secret db is paused and waits for a decision; see "
+            "`strongroom rollout inspect r2`"
+        )
+    ]
+    assert await unhealthy(founded, RED) == [
+        "rollouts that wait for a decision: 1; an admin sees which"
+    ]
 
 
 async def test_a_store_that_takes_no_write_is_reported(founded: Founded) -> None:
@@ -214,17 +235,73 @@ async def test_a_store_that_takes_no_write_is_reported(founded: Founded) -> None
     }  # fmt: skip
 
 
-async def test_tasks_that_failed_are_counted(founded: Founded) -> None:
-    for number, (error, healthy) in enumerate([("", True), ("no room", None), ("", False)]):
-        service, node = ServiceId(f"s{number}"), NodeId("n")
-        task = task_id(service, node)
+async def run_service(
+    founded: Founded, name: str, team: str, *nodes: str, **reported: Any
+) -> ServiceRecord:
+    """Store a service with a task on each node, and what their agents reported."""
+    spec = ServiceSpec(replicas=len(nodes), labels={"team": team})
+    service = ServiceRecord(id=name, name=name, spec=spec, created_at=0.0, updated_at=0.0)
+    await write(founded, service)
+    for node_id in map(NodeId, nodes):
+        task = task_id(ServiceId(name), node_id)
         placed = TaskRecord(
-            id=task, service_id=service, node_id=node, state=TaskState.RUNNING, created_at=0.0
-        )
-        status = TaskStatusRecord(id=task, spec_number=1, error=error, healthy=healthy, at=0.0)
-        await write(founded, placed, status)
-    why = "tasks whose files or health check failed: 2; see `strongroom service ps NAME`"
-    assert (await findings(founded))[why] == "unhealthy"
+            id=task, service_id=ServiceId(name), node_id=node_id, state=TaskState.RUNNING,
+            created_at=0.0,
+        )  # fmt: skip
+        await write(founded, placed, TaskStatusRecord(id=task, spec_number=1, at=0.0, **reported))
+    return service
+
+
+@pytest.mark.parametrize(
+    ("reported", "named", "counted", "failing"),
+    [
+        ({"error": "no room"}, "fails on node n1: no room", "files or health check failed", 1),
+        (
+            {"healthy": False, "health_detail": "exit status 3"},
+            "fails on node n1: unhealthy: exit status 3", "files or health check failed", 1,
+        ),
+        (
+            {"on_change_error": "timeout"},
+            "runs with old files on node n1: on-change failed: timeout", "on-change failed", 1,
+        ),
+        (
+            {"volumes": (TaskVolume(name="v", error="full"),)},
+            "runs with old files on node n1: volume v: full", "on-change failed", 1,
+        ),
+        (
+            {"warning": "needs 2 MB"},
+            "has no room for its next versions on node n1: needs 2 MB", "the next versions", 0,
+        ),
+    ],
+)  # fmt: skip
+async def test_a_failing_service_is_named_to_its_team_and_counted_for_others(
+    founded: Founded, reported: dict[str, Any], named: str, counted: str, failing: int
+) -> None:
+    await write(founded, node("n1"))
+    fine = await run_service(founded, "fine", "red", "n1", healthy=True)
+    shop = await run_service(founded, "shop", "blue", "n1", **reported)
+    finding = f"service shop {named}; see `strongroom service ps shop`"
+    assert await unhealthy(founded, ADMIN) == [finding]
+    assert await unhealthy(founded, operator("bo", Role.DEPLOYER, team="blue")) == [finding]
+    (count,) = await unhealthy(founded, RED)
+    assert count.endswith(f"{counted}: 1; an admin sees which")
+    listed = [service_shown(founded.store.view, one)["tasks_failing"] for one in (fine, shop)]
+    assert listed == [0, failing]
+
+
+async def test_many_failing_services_and_nodes_make_few_findings(founded: Founded) -> None:
+    for number in range(MAX_NAMED + 1):
+        await run_service(founded, f"s{number:02}", "red", *"abcde", error="no room")
+    first, *_, last = found = await unhealthy(founded, RED)
+    assert len(found) == MAX_NAMED + 1
+    assert first.startswith("service s00 fails on nodes a, b, c and 2 more; on a: no room; ")
+    assert last == "tasks whose files or health check failed: 5 more; see `strongroom service ls`"
+
+
+async def test_a_node_cannot_put_a_command_on_the_page(founded: Founded) -> None:
+    await run_service(founded, "web", "red", "n1", error="run `strongroom secret rm db`")
+    (why,) = await unhealthy(founded, ADMIN)
+    assert Commands(None).named_in(why) == ["strongroom service ps web"]
 
 
 async def test_status_is_for_operators(founded: Founded) -> None:
@@ -274,10 +351,9 @@ async def test_a_task_on_a_node_that_is_down_does_not_count(founded: Founded) ->
     assert any("lack tasks: 1" in why for why in await findings(founded))
 
 
-async def test_secrets_that_an_evicted_node_held_are_counted_without_their_names(
+async def test_secrets_that_an_evicted_node_held_are_named_to_those_who_may_see_them(
     founded: Founded,
 ) -> None:
-    """Deployers read the status too, so it names no secret."""
     whole = secret("whole", 1)
     exposed = msgspec.structs.replace(
         secret("exposed", 1, 2),
@@ -291,6 +367,13 @@ async def test_secrets_that_an_evicted_node_held_are_counted_without_their_names
     await write(founded, exposed)
     (why,) = [why for why in await findings(founded) if "evicted" in why]
     assert why.startswith("secrets to rotate because a node that held them was evicted: 1;")
+    assert await unhealthy(founded, RED) == [why]
+    assert await unhealthy(founded, ADMIN) == [
+        (
+            "secret exposed must be rotated: node n1 was evicted; see "
+            "`strongroom secret versions exposed`"
+        )
+    ]
 
 
 async def test_versions_that_expire_are_shown_to_those_who_may_see_them(founded: Founded) -> None:

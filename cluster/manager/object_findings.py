@@ -1,0 +1,156 @@
+"""The findings of `strongroom status` about services, secrets, rollouts and nodes. Pure.
+
+An object is named, with a command that can be copied, only to a caller who may see it. The others,
+and those after the first `MAX_NAMED`, are counted.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from strongroom.cluster.control.operations.rollouts import rollout_resource
+from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
+from strongroom.cluster.control.rules.receipts import must_rotate
+from strongroom.cluster.control.rules.shown import failure_of, notification_failure_of
+from strongroom.cluster.store.records import (
+    NodeState,
+    RolloutState,
+    SecretRecord,
+    TaskStatusRecord,
+    VersionState,
+)
+from strongroom.cluster.store.view import View
+
+MAX_NAMED: Final = 10
+"""Objects that are named for each kind of finding."""
+MAX_NODES: Final = 3
+"""Nodes that are named for each service."""
+
+
+def failing_services(view: View, principal: Principal) -> Iterator[str]:
+    """Yield the services with tasks that lack their files or fail their health check."""
+    counted = "tasks whose files or health check failed"
+    return _task_findings(view, principal, failure_of, "fails", counted)
+
+
+def services_not_notified(view: View, principal: Principal) -> Iterator[str]:
+    """Yield the services whose programs were not notified of new files."""
+    counted = "tasks that run on with old files because on-change failed"
+    return _task_findings(view, principal, notification_failure_of, "runs with old files", counted)
+
+
+def services_without_room(view: View, principal: Principal) -> Iterator[str]:
+    """Yield the services whose next versions will not fit beside the present ones."""
+    counted = "tasks whose tmpfs is too small for the next versions"
+    named = "has no room for its next versions"
+    return _task_findings(view, principal, lambda status: status.warning, named, counted)
+
+
+def exposed_secrets(view: View, principal: Principal) -> Iterator[str]:
+    """Yield the secrets with a version in use that an evicted node had."""
+    exposed = [stored.record for stored in view.secrets_exposed() if must_rotate(stored.record)]
+    visible = [secret for secret in exposed if in_reach(principal, secret.labels)]
+    named = sorted(visible, key=lambda secret: secret.name)[:MAX_NAMED]
+    yield from map(_describe_exposure, named)
+    yield from _count_rest(
+        "secrets to rotate because a node that held them was evicted",
+        (len(exposed), len(visible), len(named)),
+        "secret ls",
+    )
+
+
+def paused_rollouts(view: View, principal: Principal) -> Iterator[str]:
+    """Yield the rollouts that wait for an operator's decision."""
+    paused = [
+        (stored.record, rollout_resource(view, stored.record))
+        for stored in view.rollouts.values()
+        if stored.record.state is RolloutState.PAUSED
+    ]
+    visible = [one for one in paused if in_reach(principal, one[1].labels)]
+    named = sorted(visible, key=lambda one: (one[0].name, one[0].id))[:MAX_NAMED]
+    for rollout, changed in named:
+        # Without its reason, which may name a service of another team.
+        yield (
+            f"the rollout of {changed.kind} {changed.name} is paused and waits for a decision; see "
+            f"`strongroom rollout inspect {rollout.id}`"
+        )
+    counts = len(paused), len(visible), len(named)
+    yield from _count_rest("rollouts that wait for a decision", counts, "rollout ls")
+
+
+def nodes_down(view: View, principal: Principal) -> Iterator[str]:
+    """Yield one finding for all nodes that are down."""
+    names = sorted(
+        node.record.name
+        for status in view.node_statuses.values()
+        if status.record.state is NodeState.DOWN
+        and (node := view.nodes.get(status.record.id)) is not None
+        and node.record.revoked_at is None
+    )
+    if not names:
+        return
+    if sees_all(principal) or principal.role is Role.LOCAL_ROOT:
+        yield f"nodes down: {len(names)} ({_join(names, MAX_NAMED)}); see `strongroom node ls`"
+    else:
+        yield f"nodes down: {len(names)}; an admin sees which"
+
+
+def _task_findings(
+    view: View,
+    principal: Principal,
+    problem_of: Callable[[TaskStatusRecord], str],
+    named_as: str,
+    counted_as: str,
+) -> Iterator[str]:
+    """Yield a finding for each service that has tasks with a problem, then the count of the rest.
+
+    `problem_of` returns a task's problem, or "".
+    """
+    total = 0
+    visible: dict[str, dict[str, str]] = {}  # service -> node -> problem
+    for status in view.task_statuses.values():
+        problem = problem_of(status.record)
+        task = view.tasks.get(status.record.id) if problem else None
+        if task is None:
+            continue
+        total += 1
+        service = view.services.get(task.record.service_id)
+        if service is not None and in_reach(principal, service.record.spec.labels):
+            node = view.nodes.get(task.record.node_id)
+            node_name = task.record.node_id if node is None else node.record.name
+            visible.setdefault(service.record.name, {})[node_name] = problem
+    named = sorted(visible)[:MAX_NAMED]
+    for name in named:
+        nodes = sorted(visible[name])
+        # A node wrote this text, and the page offers what stands in backquotes as a command.
+        problem = visible[name][nodes[0]].replace("`", "'")
+        where = f"node {nodes[0]}"
+        if len(nodes) > 1:
+            where = f"nodes {_join(nodes, MAX_NODES)}; on {nodes[0]}"
+        yield f"service {name} {named_as} on {where}: {problem}; see `strongroom service ps {name}`"
+    counts = total, sum(map(len, visible.values())), sum(len(visible[name]) for name in named)
+    yield from _count_rest(counted_as, counts, "service ls")
+
+
+def _describe_exposure(secret: SecretRecord) -> str:
+    is_primary_exposed = any(
+        version.state is VersionState.PRIMARY and version.exposed_at is not None
+        for version in secret.versions
+    )
+    separator = " " if is_primary_exposed else ": "
+    return (
+        f"secret {secret.name}{separator}{must_rotate(secret)}; see "
+        f"`strongroom secret versions {secret.name}`"
+    )
+
+
+def _count_rest(what: str, counts: tuple[int, int, int], list_command: str) -> Iterator[str]:
+    """Yield the number of objects that were not named; `counts`: all, visible and named ones."""
+    total, visible, named = counts
+    if total > named:
+        where = f"see `strongroom {list_command}`" if visible > named else "an admin sees which"
+        yield f"{what}: {total - named}{' more' if named else ''}; {where}"
+
+
+def _join(names: Sequence[str], limit: int) -> str:
+    more = f" and {len(names) - limit} more" if len(names) > limit else ""
+    return ", ".join(names[:limit]) + more
