@@ -209,6 +209,7 @@ class LocalEdge(Edge):
     async def principal(self, request: Request) -> Principal:
         """Wait until this manager has caught up, and return local root."""
         await self.catch_up(request)
+        self.store.view.cluster.check()  # no response can be given without the incarnation
         add_revision_header(request, self.revision)
         return LOCAL_ROOT
 

@@ -99,7 +99,7 @@ def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step
     Raises QuotaReached if `steps` would add to a project what it has no room for. What takes from a
     project, or leaves it as it is, always passes, also if the project is over its limit.
     """
-    if not len(view.projects):
+    if not (view.projects.rows or view.projects.has_damage):
         return []
     added: defaultdict[tuple[str, str], Use] = defaultdict(Use)
     for step in steps:
@@ -107,8 +107,12 @@ def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step
             labels, use = use_of(record)
             for label in labels.items():
                 added[label] = added[label].plus(use, sign)
+    if any(amount > 0 for more in added.values() for amount in more):
+        view.projects.check()  # a damaged project may have any label
     charged: list[Step] = []
     for label, more in added.items():
+        if max(more) <= 0:
+            continue
         stored = view.projects.get(view.project_use.project_with(label) or "")
         if stored is None:
             continue

@@ -85,11 +85,21 @@ class ManagerCertificate:
         return sign(statement, self.contents.tls_key.reveal(), chain, root)
 
     async def ensure_fresh(self) -> None:
-        """Renew the certificate if it is due, and create the TLS contexts of the listeners."""
+        """Renew the certificate if it is due, and create the TLS contexts of the listeners.
+
+        Raises IntegrityError if an authority is damaged.
+        """
         self._plan()
         with suppress(ClusterError):  # `run` tries again
             await self._follow_address()
             await self._follow_unlocking()
+        with self.store.view.suspensions.skip_if_damaged("certificate"):
+            await self._renew_while_due()
+        api, join = self._contexts()
+        self.api_context, self.join_context = LiveContext(api), LiveContext(join)
+        self._in_force = self._current()
+
+    async def _renew_while_due(self) -> None:
         while self._is_due():
             try:
                 await self._renew()
@@ -98,9 +108,6 @@ class ManagerCertificate:
                 if self._not_before <= self.clock.now() < self._not_after:
                     break  # still valid; `run` tries again
                 await asyncio.sleep(RETRY_S)
-        api, join = self._contexts()
-        self.api_context, self.join_context = LiveContext(api), LiveContext(join)
-        self._in_force = self._current()
 
     async def run(self) -> None:
         """Renew the certificate when it is due, and apply changes of the trust bundle."""
@@ -110,7 +117,8 @@ class ManagerCertificate:
                     await self._woken.wait()
             self._woken.clear()
             try:
-                await self.look()
+                with self.store.view.suspensions.skip_if_damaged():
+                    await self.look()
             except ClusterError as error:
                 log.warning("certificate.renewal_postponed", code=error.code)
                 await asyncio.sleep(RETRY_S)

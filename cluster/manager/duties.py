@@ -14,7 +14,7 @@ that a short delay does not move them.
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -42,7 +42,7 @@ from strongroom.cluster.engine.interface import (
 )
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
-from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, StorageFull
+from strongroom.cluster.protocol.errors import ClusterError, StorageFull
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records import NodeState
@@ -156,7 +156,8 @@ class Duties:
     root_key: RootKeyShares | None = None
     """None where the root key cannot be replaced."""
     is_able: Callable[[], bool] = lambda: True
-    """Whether this manager can write; if not, it leaves the duties to others."""
+    """Whether this manager can write, and is not damaged beside an intact one; if not,
+    it leaves the duties to others."""
     _alive: frozenset[ManagerId] = frozenset()
     _orphaned_since: dict[NodeId, float] = field(default_factory=dict)
 
@@ -179,8 +180,6 @@ class Duties:
                 await self._until(able=True)
                 leadership = await self.engine.campaign(DUTY, self.manager_id, DUTY_TTL_S)
                 await self._hold(leadership)
-            except IntegrityError:
-                raise
             except ClusterError as error:
                 log.warning("duty.lost", code=error.code)
             await asyncio.sleep(RETRY_S)
@@ -208,10 +207,10 @@ class Duties:
         )
         rotation = RotationDuty(holder, self.entropy, self.hooks)
         tasks = (
-            asyncio.create_task(PlacementDuty(holder).run(), name="placement"),
-            asyncio.create_task(AuthorityDuty(holder).run(), name="authorities"),
-            asyncio.create_task(rotation.run(), name="rotation"),
-            asyncio.create_task(self._watch_orphans(guard), name="orphans"),
+            self._start("placement", PlacementDuty(holder).run),
+            self._start("authorities", AuthorityDuty(holder).run),
+            self._start("rotation", rotation.run),
+            self._start("orphans", lambda: self._watch_orphans(guard)),
             asyncio.create_task(leadership.lost(), name="duty"),
             asyncio.create_task(self._until(able=False), name="able"),
             *self._audit_tasks(holder, guard),
@@ -229,23 +228,31 @@ class Duties:
         if self.trim is None:
             return ()
         duty = AuditDuty(self.trim, self.clock, self.principal, (guard,))
-        audit = asyncio.create_task(duty.run(), name="audit")
+        audit = self._start("audit", duty.run)
         if self.root_key is None:
             return (audit,)
         root_key = RootKeyDuty(holder, self.root_key, duty.look_soon)
-        return audit, asyncio.create_task(root_key.run(), name="root-key")
+        return audit, self._start("root-key", root_key.run)
+
+    def _start(self, name: str, run: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
+        """Start a duty; a damaged record suspends it, and not the others."""
+        return asyncio.create_task(self.store.view.suspensions.repeat_if_damaged(run), name=name)
 
     async def _until(self, *, able: bool) -> None:
-        """Wait until this manager can write (`able`), or until it cannot."""
+        """Wait until this manager can perform the duties (`able`), or until it cannot."""
         while self.is_able() is not able:  # noqa: ASYNC110  # changes with time, without an event
             await asyncio.sleep(ABLE_POLL_S)
         if not able:
-            log.warning("duty.given_up", duty=DUTY, reason="the record cannot be written")
+            reason = "the record cannot be written"
+            if self.store.view.suspensions.has_intact_peer:
+                reason = "another manager has no damaged record"
+            log.warning("duty.given_up", duty=DUTY, reason=reason)
 
     async def _watch_orphans(self, guard: Compare) -> None:
         while True:
             await asyncio.sleep(POLL_S)
-            await self._look_for_orphans(guard)
+            with self.store.view.suspensions.skip_if_damaged():
+                await self._look_for_orphans(guard)
 
     async def _look_for_orphans(self, guard: Compare) -> None:
         """Mark nodes down whose manager died and that have not connected to another one."""

@@ -59,6 +59,11 @@ ANSWER_S: Final = 30.0
 ANSWER_POLL_S: Final = 0.1
 log = structlog.get_logger(__name__)
 
+UNREADABLE_KEYRING: Final = (
+    "the store does not open with the root key of this manager's seal file; if that file is a copy "
+    "from before a rotation of the root key, remove this manager and join it again; otherwise "
+    "stored data of kind keyring failed its integrity check: see docs/how-to/audit.md#integrity"
+)
 KEYRING_POLL_S: Final = 0.2
 OWN_VIEW_S: Final = 30.0
 """Time limit for this manager's own member, which answers at once unless the machine is
@@ -326,11 +331,7 @@ def open_keyring(contents: SealFileContents, wrapped: bytes) -> tuple[Keyring, S
     except OpenFailed as error:
         if error.message != OpenFailed.default_message:
             raise
-        raise OpenFailed(
-            "the store does not open with the root key of this manager's seal file; if that file "
-            "is a copy from before a rotation of the root key, remove this manager and join it "
-            "again"
-        ) from None
+        raise OpenFailed(UNREADABLE_KEYRING) from None
     return keyring, contents.with_root_key(root_key)
 
 

@@ -8,6 +8,7 @@ import asyncio
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -21,7 +22,7 @@ from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.manager.duties import DUTY, Writability
 from strongroom.cluster.metrics import Gauge, Metrics
 from strongroom.cluster.protocol.admin import State
-from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.store.records import Kind, ManagerState, NodeState, ReceiptRecord
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -57,7 +58,7 @@ class Receipts:
 
     def follow(self) -> None:
         """Read the existing receipts, and subscribe to changes."""
-        for stored in self.store.view.receipts.values():
+        for stored in self.store.view.receipts.intact():
             self._note(stored.record.id, stored.record)
         self.store.view.subscribe(self._on_change)
 
@@ -117,21 +118,21 @@ class Gauges:
     _slow: tuple[float, tuple[Gauge, ...]] | None = None
 
     async def read(self) -> list[Gauge]:
-        """Return all gauges; without those of the engine if it does not answer."""
-        return [
-            *self._own(),
-            *self._members(),
-            *self._deliveries(),
-            *self._certificates(),
-            *self._audit(),
-            *self._backups(),
-            *self._of_secrets(),
-            *await self._engine(),
-        ]
+        """Return all gauges; without those of the engine if it does not answer, and those that
+        need a damaged record."""
+        gauges = list(self._own())
+        groups = (
+            self._members, self._deliveries, self._certificates, self._audit, self._backups,
+            self._of_secrets,
+        )  # fmt: skip
+        for read_group in groups:
+            with suppress(IntegrityError):
+                gauges += tuple(read_group())
+        return gauges + await self._engine()
 
     def _own(self) -> Iterator[Gauge]:
         yield _one("writable", "Whether a record can be written.", not self.writability.reason)
-        faults = len(self.store.view.faults)
+        faults = len({fault.kind for fault in self.store.view.faults})
         yield _one("integrity_faults", "Kinds of records that failed their check.", faults)
         yield _one("sessions", "Agents connected to this manager.", self.presence.connected())
         yield _one("refusals_waiting", "Refusals not yet in the audit.", self.refusals.waiting())
@@ -156,6 +157,7 @@ class Gauges:
         yield Gauge("strongroom_rollouts_open", "Unfinished rollouts by state.", known, "state")
 
     def _deliveries(self) -> Iterator[Gauge]:
+        self.store.view.receipts.check()
         behind = self.receipts.unacknowledged()
         now_s = self.clock.now_s()
         receipts = sum(one.receipts for one in behind.values())
@@ -263,7 +265,7 @@ class Gauges:
         alive = live_managers(holders)
         active = [
             one.record.id
-            for one in self.store.view.managers.values()
+            for one in self.store.view.managers.intact()
             if one.record.state is ManagerState.ACTIVE
         ]
         up = len([manager_id for manager_id in active if manager_id in alive])

@@ -5,6 +5,7 @@
     empty --restore--> serving       a cluster from a backup
     locked --unlock--> starting --quorum--> serving          every restart
     serving --migrate--> migrating --> serving               on etcd, or on SQLite after a failure
+    starting --damaged keyring--> failed                     until it is stopped
     starting --recover-quorum--> recovering --> serving      alone; after a failure: starting
 
 A locked manager has no root key, no engine and no listener except its admin socket.
@@ -28,6 +29,7 @@ from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.measured import measured
 from strongroom.cluster.manager.engine_change import EngineChanges
 from strongroom.cluster.manager.engine_start import (
+    UNREADABLE_KEYRING,
     EngineKind,
     StartedEngine,
     engine_kind,
@@ -69,6 +71,7 @@ from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     InvariantViolation,
     Locked,
+    OpenFailed,
     PermissionDenied,
     Unavailable,
     first_error,
@@ -83,7 +86,7 @@ from strongroom.cluster.seal.unlock import (
     rewrite_seal_file,
 )
 from strongroom.cluster.store.sealed_store import SealedStore
-from strongroom.cluster.store.start_check import check_against_chains
+from strongroom.cluster.store.start_check import check_against_chains, check_values
 from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
@@ -136,6 +139,8 @@ class Lifecycle:
         self.metrics = Metrics()
         self.not_unlocked_because = ""
         """Why the last attempt to unlock without a person failed."""
+        self._is_keyring_unreadable = False
+        """Whether the store's keyring does not open; the process then stays up to report it."""
         self._step = ""
         self._changing = asyncio.Lock()
         """Held while a command changes the state."""
@@ -289,8 +294,7 @@ class Lifecycle:
             "not_unlocked_because": self.not_unlocked_because if self.state is State.LOCKED else "",
         }
         if self._unlocked is not None and self.state is State.SERVING:
-            # Records that failed their check cannot be counted, and an engine may not answer:
-            # `reason` says so.
+            # An engine may not answer: `reason` says so.
             with contextlib.suppress(IntegrityError, Unavailable):
                 own["cluster"] = await self._unlocked.status.summary()
         return own
@@ -318,12 +322,16 @@ class Lifecycle:
 
     def health(self) -> tuple[bool, str]:
         """Return whether this manager can serve, and if not, why."""
+        if self._is_keyring_unreadable:
+            return False, UNREADABLE_KEYRING
         if self.state is not State.SERVING or self._unlocked is None:
             return False, f"the manager is {self.state.value}"
         faults = self._unlocked.store.view.faults
         if faults:
             return False, f"stored data of kind {faults[0].kind} failed its integrity check"
-        reason = self._unlocked.writability.reason
+        # Without a fault, work is suspended by damage such as a forged audit link.
+        suspended = self._unlocked.store.view.suspensions.reasons.values()
+        reason = next(iter(suspended), self._unlocked.writability.reason)
         return not reason, reason
 
     # --- called by cluster.manager.engine_change ---
@@ -448,7 +456,11 @@ class Lifecycle:
     ) -> tuple[SealFileContents, SealedStore]:
         """Wait for a quorum and open the store. Returns the seal file's contents, which may have
         changed."""
-        keyring, current = await wait_for_keyring(started, contents, self._set_step)
+        try:
+            keyring, current = await wait_for_keyring(started, contents, self._set_step)
+        except OpenFailed as error:
+            self._is_keyring_unreadable = error.message == UNREADABLE_KEYRING
+            raise
         if current is not contents:
             contents = current
             await asyncio.to_thread(
@@ -490,6 +502,7 @@ class Lifecycle:
             async with asyncio.TaskGroup() as group:
                 group.create_task(store.failure(), name="store-failure")
                 group.create_task(check_against_chains(store), name="start-check")
+                group.create_task(check_values(store), name="value-check")
                 group.create_task(self._unlocked.serve(self._now_serving))
         finally:
             await store.close()
@@ -521,8 +534,11 @@ class Lifecycle:
         self._failure = task.exception()
         if self._failure is not None:
             self.state = State.FAILED
+            self._step = ""
             log.error("manager.failed", error=loggable(self._failure))
-            self.failed.set()
+            # Its engine member keeps running too: intact managers may need it for their quorum.
+            if not self._is_keyring_unreadable:
+                self.failed.set()
 
     async def stop(self) -> None:
         """Stop serving, then stop the engine."""

@@ -265,7 +265,7 @@ class RootKeyDuty:
 
     def _made(self, key_id: str) -> Write:
         """Return the write that names a new root key and the manager that has it."""
-        own = self._store.view.managers.rows[self._shares.manager_id]
+        own = self._store.view.managers[self._shares.manager_id]
         steps = (
             self._cluster_with(RootKeyRotation(key_id=key_id)),
             _with_share(own, RootKeyShare(key_id=key_id)),
@@ -297,7 +297,7 @@ class RootKeyDuty:
         log.info("root_key.step_done", step=rotation.step.value)
 
     def _cluster_with(self, rotation: RootKeyRotation | None, **changed: float) -> Replace:
-        stored = self._store.view.cluster.rows[CLUSTER_ID]
+        stored = self._store.view.cluster[CLUSTER_ID]
         return Replace(
             stored, msgspec.structs.replace(stored.record, root_rotation=rotation, **changed)
         )

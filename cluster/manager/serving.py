@@ -5,7 +5,7 @@ The composition root of everything that needs the root key. `cluster.manager.lif
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -48,6 +48,7 @@ from strongroom.cluster.doctor.members import MemberChecks
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.admission import ManagerAdmission, MemberRemoval, NoAdmission
 from strongroom.cluster.manager.certificate import ManagerCertificate
+from strongroom.cluster.manager.damage import DamageAnnouncer
 from strongroom.cluster.manager.duties import Duties, Writability
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.gauges import Gauges, Receipts, state_gauges
@@ -154,7 +155,10 @@ class UnlockedManager:
         )
 
     async def serve(self, on_serving: Callable[[], None]) -> None:
-        """Serve until cancelled. Calls `on_serving` once both listeners answer."""
+        """Serve until cancelled. Calls `on_serving` once both listeners answer.
+
+        They stay closed if the records that TLS needs are damaged; all else runs.
+        """
         cases = self.cases
         certificate = self.certificate = ManagerCertificate(
             self.config,
@@ -166,8 +170,54 @@ class UnlockedManager:
             self.entropy,
             None if self.started.etcd is None else self.started.etcd.membership,
         )
-        await self._be_active()
-        await certificate.ensure_fresh()
+        suspensions = self.store.view.suspensions
+        with suspensions.skip_if_damaged("activation"):
+            await self._be_active()
+        listeners: dict[str, tuple[Listener, socket.socket]] = {}
+        with suspensions.skip_if_damaged("listeners"):
+            await certificate.ensure_fresh()
+            listeners = self._create_listeners(certificate)
+        trim = AuditTrim(self.store, self.clock, self.entropy, self._exports, cases.manager_id)
+        self.gauges = self._gauges(trim, certificate)
+        tasks = self._background_tasks(trim)
+        if listeners:
+            tasks["certificate"] = certificate.run
+        async with asyncio.TaskGroup() as group:
+            for name, (listener, bound) in listeners.items():
+                group.create_task(listener.serve(sockets=[bound]), name=name)
+            for name, run in tasks.items():
+                group.create_task(suspensions.repeat_if_damaged(run), name=name)
+            while not all(one.started for one, _ in listeners.values()):  # noqa: ASYNC110  # uvicorn only sets a flag
+                await asyncio.sleep(START_POLL_S)
+            on_serving()
+
+    def _background_tasks(self, trim: AuditTrim) -> dict[str, Callable[[], Awaitable[None]]]:
+        """Return the functions that run while the manager serves, by the name of their task."""
+        cases, view = self.cases, self.store.view
+        root_key = RootKeyShares(self.seal_file, self.store, cases.manager_id, self.entropy)
+        duties = Duties(
+            self.started.engine, self.store, cases.own, self.clock, cases.manager_id, trim,
+            self._hooks(), self.entropy, root_key,
+            lambda: not (self.writability.is_lost() or view.suspensions.has_intact_peer),
+        )  # fmt: skip
+        return {
+            "presence": cases.presence.run,
+            "refusals": lambda: cases.refusals.run(self.store),
+            "alive": duties.stay_alive,
+            "duties": duties.run,
+            "damage": DamageAnnouncer(self.started.engine, view, cases.manager_id).run,
+            "unlock-keys": UnlockKeyFollower(self.seal_file, self.store, cases.manager_id).run,
+            "root-key-shares": root_key.run,
+            "member-removal": self._member_removal().run,
+            "writability": self.writability.run,
+            "archives": self.archives.run,
+            "backups": self._scheduled_backups().run,
+        }
+
+    def _create_listeners(
+        self, certificate: ManagerCertificate
+    ) -> dict[str, tuple[Listener, socket.socket]]:
+        """Return both listeners with their sockets, by name."""
         refused_api, refused_join = (self.metrics.refusing(name, Refused) for name in LISTENERS)
         limited_api, limited_join = (LimitedLog(self.clock, name) for name in LISTENERS)
         registry = ConnectionRegistry(
@@ -177,14 +227,6 @@ class UnlockedManager:
         )  # fmt: skip
         certificate.on_distrust = registry.cut_untrusted
         self._watch_changes(registry, certificate)
-        trim = AuditTrim(self.store, self.clock, self.entropy, self._exports, cases.manager_id)
-        root_key = RootKeyShares(self.seal_file, self.store, cases.manager_id, self.entropy)
-        duties = Duties(
-            self.started.engine, self.store, cases.own, self.clock, cases.manager_id, trim,
-            self._hooks(), self.entropy, root_key, lambda: not self.writability.is_lost(),
-        )  # fmt: skip
-        unlock_keys = UnlockKeyFollower(self.seal_file, self.store, cases.manager_id)
-        self.gauges = self._gauges(trim, certificate)
         api = self._listener(
             self._limited(
                 self._api(), limited_api, API_RATE, API_CONCURRENCY, _body_limit, refused_api,
@@ -203,23 +245,7 @@ class UnlockedManager:
             certificate.join_context,
             refused_join,
         )  # fmt: skip
-        async with asyncio.TaskGroup() as group:
-            group.create_task(api.serve(sockets=[self.api_socket]), name="api")
-            group.create_task(join.serve(sockets=[self.join_socket]), name="join")
-            group.create_task(cases.presence.run(), name="presence")
-            group.create_task(cases.refusals.run(self.store), name="refusals")
-            group.create_task(duties.stay_alive(), name="alive")
-            group.create_task(duties.run(), name="duties")
-            group.create_task(certificate.run(), name="certificate")
-            group.create_task(unlock_keys.run(), name="unlock-keys")
-            group.create_task(root_key.run(), name="root-key-shares")
-            group.create_task(self._member_removal().run(), name="member-removal")
-            group.create_task(self.writability.run(), name="writability")
-            group.create_task(self.archives.run(), name="archives")
-            group.create_task(self._scheduled_backups().run(), name="backups")
-            while not (api.started and join.started):  # noqa: ASYNC110  # uvicorn only sets a flag
-                await asyncio.sleep(START_POLL_S)
-            on_serving()
+        return {"api": (api, self.api_socket), "join": (join, self.join_socket)}
 
     def member_checks(self) -> MemberChecks:
         """Return the checks that `strongroom doctor` requests."""
@@ -411,7 +437,6 @@ class UnlockedManager:
         operators and managers."""
 
         def on_change(change: ViewChange) -> None:
-            self.cases.presence.on_change(change)
             for kind, record_id, _before, after in change.changed:
                 if (
                     kind is Kind.NODE
@@ -428,6 +453,8 @@ class UnlockedManager:
                 elif isinstance(after, ManagerRecord) and after.state is ManagerState.REMOVING:
                     self._cut(registry, IdentityKind.MANAGER, record_id, 0.0)
 
+        # Two subscribers: if waking needs a damaged record, connections are still closed.
+        self.store.view.subscribe(self.cases.presence.on_change)
         self.store.view.subscribe(on_change)
 
     def _cut(

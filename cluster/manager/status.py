@@ -42,6 +42,7 @@ from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.engine.etcd_member import UPGRADE_PAGE, may_read_stale
 from strongroom.cluster.engine.interface import EngineStatus
 from strongroom.cluster.manager import object_findings
+from strongroom.cluster.manager.damage import damage_findings
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.unlocking import KeySource, key_source, protection
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
@@ -94,7 +95,6 @@ class ClusterStatus:
         alive = live_managers(holders)
         view = self.store.view
         cluster = _unless_damaged(lambda: self.store.cluster)
-        records = _unless_damaged(self._records) or []
         return {
             "cluster_id": None if cluster is None else cluster.cluster_id,
             "trust_domain": None if cluster is None else cluster.trust_domain,
@@ -103,7 +103,7 @@ class ClusterStatus:
             "manager": self.config.name,
             "lock": "unlocked",
             "leader": engine.leader,
-            "managers": [self._manager(record, engine, alive) for record in records],
+            "managers": [self._manager(record, engine, alive) for record in self._records()],
             "engine": {
                 "kind": engine.kind,
                 "version": engine.version,
@@ -135,12 +135,13 @@ class ClusterStatus:
     async def managers(self, principal: Principal) -> list[dict[str, JSON]]:
         """Return every manager."""
         self.requests.check(principal, Action.MANAGER_LIST, Resource("manager"))
+        self.store.view.managers.check()
         engine = await self.started.engine.status()
         alive = live_managers(await self._holders())
         return [self._manager(record, engine, alive) for record in self._records()]
 
     def _records(self) -> list[ManagerRecord]:
-        records = [stored.record for stored in self.store.view.managers.values()]
+        records = [stored.record for stored in self.store.view.managers.intact()]
         return sorted(
             (r for r in records if r.state is not ManagerState.REMOVED),
             key=lambda record: record.name,
@@ -202,7 +203,7 @@ class ClusterStatus:
             yield _unhealthy(f"nothing can be changed or issued: {reason}")
         # Each source is a generator, so it reads the view only in the loop below.
         sources: tuple[Iterable[dict[str, JSON]], ...] = (
-            self._damaged(),
+            map(_unhealthy, damage_findings(view, principal, holders, self.presence.manager_id)),
             self._managers_found(live_managers(holders), engine.kind),
             self._backups(),
             self._engine_found(engine),
@@ -228,13 +229,6 @@ class ClusterStatus:
             with suppress(IntegrityError):
                 yield from source
 
-    def _damaged(self) -> Iterable[dict[str, JSON]]:
-        for fault in self.store.view.faults:
-            yield _unhealthy(
-                f"stored data of kind {fault.kind} failed its integrity check; "
-                "run `strongroom audit verify`, and see docs/how-to/audit.md#integrity"
-            )
-
     def _engine_found(self, engine: EngineStatus) -> Iterable[dict[str, JSON]]:
         for alarm in engine.alarms:
             yield _unhealthy(
@@ -253,6 +247,7 @@ class ClusterStatus:
             )
 
     def _managers_found(self, alive: frozenset[str], engine_kind: str) -> Iterable[dict[str, JSON]]:
+        self.store.view.managers.check()  # the advice depends on their number
         active = [r for r in self._records() if r.state is ManagerState.ACTIVE]
         for record in active:
             own = self.config.api_address

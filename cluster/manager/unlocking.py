@@ -154,7 +154,7 @@ class UnlockKeyFollower:
     def _record_first(self, view: View) -> Write | None:
         """Begin the list with the key that this manager was unlocked with; a cluster of release
         0.1.0 has only one."""
-        stored = view.cluster.rows[CLUSTER_ID]
+        stored = view.cluster[CLUSTER_ID]
         cluster, half = stored.record, self._file.seal_key.opener
         if cluster.unlock_keys or not is_unlock_key(cluster, half.verifier):
             return None

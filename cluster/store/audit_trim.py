@@ -196,8 +196,7 @@ class AuditTrim:
         await self.store.barrier()
         if checkpoint_of(self.store) != chains.checkpoint:
             raise errors.Conflict("another manager has trimmed the audit")
-        for kind, what in chains.wrong:
-            self.store.view.fault(kind, what)
+        chains.report_faults(self.store.view)
         raise errors.AuditChainBroken(
             "the audit is not trimmed: the store contradicts it; see docs/how-to/audit.md#integrity"
         )

@@ -1,7 +1,7 @@
 """Ingest: updates the view from the engine, and rejects invalid records.
 
 Opens records, compares their kind and id with the blinded key, checks them against `history`, and
-follows the watch. An invalid record is reported by kind and makes its whole table unreadable; it is
+follows the watch. An invalid record is reported, and reads that depend on it are refused; it is
 never skipped. First lists everything at one revision, then follows the watch; if that history was
 compacted, lists again and applies the differences.
 """
@@ -29,7 +29,7 @@ from strongroom.cluster.store.history import History
 from strongroom.cluster.store.key_epochs import KEYRING_KEY, KeyringCell
 from strongroom.cluster.store.records import Kind, Record, decode
 from strongroom.cluster.store.tables import SealedRow, Stored
-from strongroom.cluster.store.view import ALL_KINDS, RecordChange, View
+from strongroom.cluster.store.view import ALL_KINDS, AUDIT, KEYRING, RecordChange, View
 
 log = structlog.get_logger(__name__)
 
@@ -125,8 +125,20 @@ class Ingest:
         if change.deleted:
             return self._remove(entry.key)
         kind = self.kind_of(entry.key)
-        staged = None if kind is None else self._open(kind, entry)
+        if kind is None:
+            self._check_link_unchanged(entry)
+            return ()
+        staged = self._open(kind, entry)
         return () if staged is None else self._take(staged)
+
+    def _check_link_unchanged(self, entry: Entry) -> None:
+        """Report an audit link that was overwritten: a manager writes each one once."""
+        # The keys that are rewritten all the time, for barriers, have the sequence number 0.
+        if entry.create_revision == entry.mod_revision or not any(entry.key[PREFIX_SIZE:]):
+            return
+        for stream in self._view.audit_streams.rows:
+            if entry.key.startswith(self._cell.keyring.stream_prefix(stream)):
+                self._view.fault(AUDIT, f"a link of {stream} was overwritten")
 
     def generations(self) -> dict[bytes, tuple[Kind, int]]:
         """Return kind and generation of every record in the view, by engine key."""
@@ -216,22 +228,22 @@ class Ingest:
     def _take_keyring(self, entry: Entry | None) -> None:
         if entry is None:
             if self._cell.stored:
-                self._view.fault("keyring", "the stored keyring was removed")
+                self._view.fault(KEYRING, "the stored keyring was removed")
             return
         try:
             self._cell.take(entry)
             self._view.format = self._cell.keyring.format
         except (IntegrityError, Locked) as error:
-            self._view.fault("keyring", error.message)
+            self._view.fault(KEYRING, error.message)
 
     def _open(self, kind: Kind, entry: Entry) -> _Staged | None:
         """Open an entry; None for a fault, which is reported."""
         try:
             return self._open_kind(kind, entry)
         except OpenFailed:
-            self._view.fault(kind, "a record cannot be opened")
+            self._view.fault(kind, "a record cannot be opened", entry.key)
         except IntegrityError as error:
-            self._view.fault(kind, error.message)
+            self._view.fault(kind, error.message, entry.key)
         return None
 
     def _open_kind(self, kind: Kind, entry: Entry) -> _Staged:
@@ -261,7 +273,7 @@ class Ingest:
             recreated=known is not None and entry.create_revision > known[2],
         )
         if wrong is not None:
-            self._view.fault(kind, wrong)
+            self._view.fault(kind, wrong, entry.key)
             return ()
         self._known[entry.key] = (kind, record.id if record else "", entry.mod_revision)
         if record is None:

@@ -66,7 +66,7 @@ from strongroom.cluster.store.steps import (
     Write,
 )
 from strongroom.cluster.store.tables import SealedRow
-from strongroom.cluster.store.view import View
+from strongroom.cluster.store.view import KEYRING, View
 from strongroom.cluster.system import Clock, Entropy
 
 __all__ = [
@@ -110,7 +110,7 @@ class SealedStore:
         self._cell = cell
         self._entropy = entropy
         self._history = History()
-        self.view = View(self._blind_value)
+        self.view = View(self._blind_value, self._engine_key)
         self._own = OwnWrites()
         self._ingest = Ingest(engine, cell, self.view, self._history, self._own)
         self._commits = OwnCommits(self.view, clock)
@@ -279,30 +279,34 @@ class SealedStore:
         row = self.view.secret_values.row(record_id)
         if row is None:
             raise VersionNotFound
-        record = self.open_row(self._blind_value(record_id), row)
+        key = self._blind_value(record_id)
+        record = self.open_row(key, row)
         if record.id != record_id:
-            raise self._fault_of_value("a secret value is stored under the key of another")
+            raise self._fault_of_value("a secret value is stored under the key of another", key)
         return SecretBytes(record.value)
 
     def open_row(self, key: bytes, row: SealedRow) -> SecretValueRecord:
-        """Return the record in a sealed row; for issuing and resealing only."""
+        """Return the record in a sealed row; for issuing, resealing and checking only."""
         try:
             opened = open_record(
                 self.keyring, kind=Kind.SECRET_VALUE.value, engine_key=key, sealed=row.sealed
             )
             record = decode(Kind.SECRET_VALUE, opened.plaintext)
         except OpenFailed:
-            raise self._fault_of_value("a secret value cannot be opened") from None
+            raise self._fault_of_value("a secret value cannot be opened", key) from None
         if not isinstance(record, SecretValueRecord):
             raise InvariantViolation("a secret value decoded to another kind of record")
         return record
 
-    def _fault_of_value(self, what: str) -> IntegrityError:
-        self.view.fault(Kind.SECRET_VALUE, what)
+    def _fault_of_value(self, what: str, key: bytes) -> IntegrityError:
+        self.view.fault(Kind.SECRET_VALUE, what, key)
         return IntegrityError(f"{what}; see docs/how-to/audit.md#integrity")
 
     def _blind_value(self, record_id: str) -> bytes:
-        return self._cell.keyring.engine_key(Kind.SECRET_VALUE.value, record_id)
+        return self._engine_key(Kind.SECRET_VALUE.value, record_id)
+
+    def _engine_key(self, kind: str, record_id: str) -> bytes:
+        return self._cell.keyring.engine_key(kind, record_id)
 
     # --- writing --------------------------------------------------------------------------------
 
@@ -317,7 +321,7 @@ class SealedStore:
         if not (write.steps or write.audit or write.shares):
             return self.view.revision
         for step in write.all_steps:
-            self.view.check(_kind(step))
+            self.view.check_record(*_target(step))
         done = asyncio.get_running_loop().create_future()
         pending = prepare(write, self.keyring, self._history, self.view.revision, done)
         return await self._submit(pending)
@@ -384,6 +388,12 @@ class SealedStore:
     async def _submit(self, pending: Pending) -> int:
         if self.is_cut_off:
             raise NoQuorum
+        if any(fault.kind == KEYRING for fault in self.view.faults):
+            # Every write compares the stored keyring, and would wait for one that opens.
+            raise IntegrityError(
+                "nothing can be written: stored data of kind keyring failed its integrity check; "
+                "see docs/how-to/audit.md#integrity"
+            )
         self._own.expect(pending)
         try:
             return await self._shown(pending)
@@ -407,11 +417,11 @@ class SealedStore:
         return revision
 
 
-def _kind(step: Step) -> Kind:
+def _target(step: Step) -> tuple[Kind, str]:
     match step:
         case Create(record):
-            return record.kind
-        case RequireAbsent(kind, _):
-            return kind
+            return record.kind, record.id
+        case RequireAbsent(kind, record_id):
+            return kind, record_id
         case Replace(stored) | Remove(stored) | Require(stored):
-            return stored.record.kind
+            return stored.record.kind, stored.record.id

@@ -12,6 +12,7 @@ contain is forged or replayed. Source: ADR 0011.
 
 import asyncio
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -32,11 +33,10 @@ from strongroom.cluster.store.records import (
     summary_id,
 )
 from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.view import AUDIT, View
 
 log = structlog.get_logger(__name__)
 
-AUDIT: Final = "audit"
-"""Used as the kind in faults of audit chains."""
 RETRY_S: Final = 1.0
 YIELD_LINKS: Final = 50
 """Links that are opened without yielding to other tasks, because opening them uses the CPU."""
@@ -63,6 +63,8 @@ class ChainSummary:
     links: int = 0
     wrong: list[tuple[str, str]] = field(default_factory=list)
     """Kind and description of every contradiction."""
+    _wrong_keys: dict[int, bytes] = field(default_factory=dict)
+    """The engine key of each contradiction about one record, by its index in `wrong`."""
 
     def take(self, writes: Iterable[tuple[bytes, int]]) -> None:
         """Add (blinded key, generation) of recorded writes."""
@@ -92,6 +94,7 @@ class ChainSummary:
         for key, present in self.present.items():
             what = contradiction(present[0], present, self.histories.get(key), whole=whole)
             if what is not None:
+                self._wrong_keys[len(self.wrong)] = key
                 self.wrong.append((present[0], what))
         for key in self.histories.keys() - self.present.keys():
             kind = kind_of(key)
@@ -99,11 +102,22 @@ class ChainSummary:
                 continue
             what = contradiction(kind, None, self.histories[key], whole=whole)
             if what is not None:
+                self._wrong_keys[len(self.wrong)] = key
                 self.wrong.append((kind, what))
+
+    def report_faults(self, view: View) -> None:
+        """Report every contradiction as a fault of its record.
+
+        If a chain is broken, as a fault of its whole kind: the unreadable links may have recorded
+        a revocation that was rolled back.
+        """
+        is_broken = any(kind == AUDIT for kind, _ in self.wrong)
+        for index, (kind, what) in enumerate(self.wrong):
+            view.fault(kind, what, None if is_broken else self._wrong_keys.get(index))
 
 
 async def check_against_chains(store: SealedStore) -> int:
-    """Report every contradiction as a fault of its kind; return the number of links read.
+    """Report every contradiction as a fault; return the number of links read.
 
     May run during writes and trimming: it checks the state of the view at its start, and starts
     again if links were trimmed meanwhile. Retries while the engine cannot be read.
@@ -124,11 +138,24 @@ async def check_against_chains(store: SealedStore) -> int:
         except IntegrityError as error:
             # The check needs a kind with invalid records. That fault is reported already, and the
             # manager keeps running so that operators can see it.
-            log.warning("store.check_refused", code=error.code)
+            store.view.suspensions.note(error, "start-check")
             return 0
-        for kind, what in chains.wrong:
-            store.view.fault(kind, what)
+        chains.report_faults(store.view)
         return chains.links
+
+
+async def check_values(store: SealedStore) -> None:
+    """Report every secret value that does not open; the plaintext is dropped at once.
+
+    Otherwise the damage would be found only when a node needs the value, perhaps after the last
+    intact backup was deleted.
+    """
+    rows = store.view.secret_values.rows
+    for key in tuple(rows):
+        if (row := rows.get(key)) is not None:
+            with suppress(IntegrityError):  # `open_row` has reported it
+                store.open_row(key, row)
+        await asyncio.sleep(0)
 
 
 async def summarize_chains(

@@ -1,8 +1,9 @@
 """The view's tables: the records of one kind, by id.
 
-If one record of a kind fails its integrity check, the whole table is poisoned: every read raises
+A record that fails its integrity check poisons every read that it might have answered: the lookup
+of its own id, and every list and search of its kind, because its content is unknown. These raise
 IntegrityError. Skipping the record, which may be a revocation, would be as dangerous as serving a
-forged one.
+forged one. The other records are still served by id.
 """
 
 from bisect import bisect_left, bisect_right
@@ -144,23 +145,53 @@ class SealedValue(Record, frozen=True, kw_only=True):
 
 
 class Poisonable:
-    """A collection that refuses all reads once one of its records is invalid."""
+    """A collection that refuses the reads that depend on an invalid record."""
 
     def __init__(self, kind: Kind) -> None:
         self.kind = kind
         self._fault: str | None = None
+        self._damaged: set[bytes] | None = set()
+        """The engine keys of the damaged records; None if any record may be damaged."""
+        self._engine_key: Callable[[str], bytes] = str.encode
 
     def poison(self, what: str) -> None:
         """Refuse all further reads."""
         self._fault = self._fault or what
+        self._damaged = None
+
+    def poison_record(self, what: str, key: bytes, engine_key: Callable[[str], bytes]) -> None:
+        """Refuse all further searches, and lookups of the record with the engine key `key`.
+
+        `engine_key` returns the key of an id: a record that does not open has no known id.
+        """
+        self._fault = self._fault or what
+        self._engine_key = engine_key
+        if self._damaged is not None:
+            self._damaged.add(key)
+
+    @property
+    def has_damage(self) -> bool:
+        """Whether any record is damaged."""
+        return self._fault is not None
+
+    def is_damaged(self, record_id: str) -> bool:
+        """Return whether the record with this id, or its absence, cannot be trusted."""
+        return self._fault is not None and (
+            self._damaged is None or self._engine_key(record_id) in self._damaged
+        )
 
     def check(self) -> None:
-        """Raise IntegrityError if the collection is poisoned."""
+        """Raise IntegrityError if any record is damaged."""
         if self._fault is not None:
             raise IntegrityError(
                 f"records of kind '{self.kind}' failed their integrity check ({self._fault}); "
                 "see docs/how-to/audit.md#integrity"
             )
+
+    def check_record(self, record_id: str) -> None:
+        """Raise IntegrityError if the record with this id is damaged."""
+        if self._fault is not None and self.is_damaged(record_id):
+            self.check()
 
 
 class Table(Poisonable, Generic[R]):
@@ -175,8 +206,22 @@ class Table(Poisonable, Generic[R]):
 
     def get(self, record_id: str) -> Stored[R] | None:
         """Return the record with an id."""
-        self.check()
+        if self._fault is not None:
+            self.check_record(record_id)
         return self.rows.get(record_id)
+
+    def __getitem__(self, record_id: str) -> Stored[R]:
+        """Return a record that exists unless it is damaged."""
+        self.check_record(record_id)
+        return self.rows[record_id]
+
+    def intact(self, record_ids: frozenset[str] | None = None) -> tuple[Stored[R], ...]:
+        """Return `values`, or `pick` of some ids, without the damaged records.
+
+        Only for callers to whom a missing record means less work, never a right or a removal.
+        """
+        wanted = self.rows if record_ids is None else sorted(record_ids)
+        return tuple(self.rows[i] for i in wanted if i in self.rows and not self.is_damaged(i))
 
     def values(self) -> tuple[Stored[R], ...]:
         """Return all current records."""
@@ -222,8 +267,7 @@ class Table(Poisonable, Generic[R]):
         return iter(tuple(self.rows))
 
     def __contains__(self, record_id: object) -> bool:
-        self.check()
-        return record_id in self.rows
+        return isinstance(record_id, str) and self.get(record_id) is not None
 
 
 class SealedRow(msgspec.Struct, frozen=True, gc=False):
@@ -258,8 +302,12 @@ class SealedValues(Poisonable):
 
     def row(self, record_id: str) -> SealedRow | None:
         """Return the sealed value with an id (see `value_id`)."""
-        self.check()
+        self.check_record(record_id)
         return self.rows.get(self._blind(record_id))
+
+    def is_version_damaged(self, secret_id: str, number: VersionNumber) -> bool:
+        """Return whether the value of a version is damaged."""
+        return self.is_damaged(value_id(SecretId(secret_id), number))
 
     def version(self, secret_id: SecretId, number: VersionNumber) -> Stored[SealedValue] | None:
         """Return the value of a version, like `get`."""

@@ -1,13 +1,15 @@
 """The view: every record of the store in memory, opened and indexed, at one revision.
 
 Contains the tables, their indexes and the waiters; `ingest` updates it from the engine. Secret
-values stay sealed (`SealedValues`). Reads of a poisoned kind raise IntegrityError (see `tables`).
+values stay sealed (`SealedValues`). Reads that depend on a damaged record raise IntegrityError
+(see `tables`).
 """
 
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
@@ -58,6 +60,7 @@ from strongroom.cluster.store.records import (
     name_id,
     task_id,
 )
+from strongroom.cluster.store.suspensions import Suspensions
 from strongroom.cluster.store.tables import SealedRow, SealedValue, SealedValues, Stored, Table
 
 log = structlog.get_logger(__name__)
@@ -180,6 +183,10 @@ __all__ = [
 
 ALL_KINDS: Final = "store"
 """Used as the kind in faults that affect all kinds."""
+AUDIT: Final = "audit"
+"""Used as the kind in faults of audit chains."""
+KEYRING: Final = "keyring"
+"""Used as the kind in faults of the stored keyring."""
 
 
 class IntegrityFault(NamedTuple):
@@ -212,7 +219,14 @@ class ViewChange:
 class View:
     """All records at `revision`; reads without an await between them see the same revision."""
 
-    def __init__(self, blind_value: Callable[[str], bytes]) -> None:
+    def __init__(
+        self,
+        blind_value: Callable[[str], bytes],
+        engine_key: Callable[[str, str], bytes] | None = None,
+    ) -> None:
+        """`engine_key`: returns the key of a kind and id; without it a fault affects its whole
+        kind."""
+        self._engine_key = engine_key
         self.cluster = Table[ClusterRecord](Kind.CLUSTER)
         self.authorities = Table[AuthorityRecord](Kind.AUTHORITY)
         self.managers = Table[ManagerRecord](Kind.MANAGER)
@@ -255,6 +269,7 @@ class View:
         """Format of the store, updated by `ingest`; determines which fields may be written."""
         self._revision = 0
         self._faults: list[IntegrityFault] = []
+        self.suspensions = Suspensions()
         self._callbacks: list[Callable[[ViewChange], None]] = []
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
 
@@ -275,8 +290,32 @@ class View:
         return self._tables[kind]
 
     def check(self, kind: Kind) -> None:
-        """Raise IntegrityError if records of a kind cannot be trusted."""
+        """Raise IntegrityError if any record of a kind is damaged."""
         (self.secret_values if kind is Kind.SECRET_VALUE else self._tables[kind]).check()
+
+    def check_record(self, kind: Kind, record_id: str) -> None:
+        """Raise IntegrityError if one record is damaged."""
+        collection = self.secret_values if kind is Kind.SECRET_VALUE else self._tables[kind]
+        collection.check_record(record_id)
+
+    def services_with_damage(self, service_ids: Iterable[str]) -> frozenset[str]:
+        """Return the services whose record is damaged, or a secret or config that they need."""
+        collections = (self.services, self.secrets, self.configs, self.secret_values)
+        if not any(one.has_damage for one in collections):
+            return frozenset()
+        return frozenset(filter(self._needs_damaged_record, service_ids))
+
+    def _needs_damaged_record(self, service_id: str) -> bool:
+        try:
+            service = self.services.get(service_id)
+            for reference in service.record.spec.references if service is not None else ():
+                source = self.source(reference.secret_id)
+                if source is not None:
+                    number = reference.version or source.record.primary.number
+                    self.secret_values.version(reference.secret_id, number)
+        except IntegrityError:
+            return True
+        return False
 
     def secret_by_name(self, name: str) -> Stored[SecretRecord] | None:
         """Return the secret with a name, ignoring case."""
@@ -339,17 +378,17 @@ class View:
         return self._holds
 
     def secrets_scheduled(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the secrets that have a schedule."""
-        return self.secrets.pick(self._indexes.get("secret.scheduled", ""))
+        """Return the intact secrets that have a schedule."""
+        return self.secrets.intact(self._indexes.get("secret.scheduled", ""))
 
     def secrets_with_deadlines(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the secrets that need a periodic check: a version is active or expires, or there
-        are more retired versions than the secret keeps."""
-        return self.secrets.pick(self._indexes.get("secret.passing", ""))
+        """Return the intact secrets that need a periodic check: a version is active or expires, or
+        there are more retired versions than the secret keeps."""
+        return self.secrets.intact(self._indexes.get("secret.passing", ""))
 
     def secrets_exposed(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the secrets with a version that was on an evicted node."""
-        return self.secrets.pick(self._indexes.get("secret.exposed", ""))
+        """Return the intact secrets with a version that was on an evicted node."""
+        return self.secrets.intact(self._indexes.get("secret.exposed", ""))
 
     def rotations_of(self, secret_id: SecretId) -> tuple[Stored[RotationRecord], ...]:
         """Return the running and the recorded past rotations of a secret."""
@@ -362,6 +401,8 @@ class View:
 
     def gives_rights(self, label: tuple[str, str]) -> bool:
         """Return whether a label decides over rights or limits: of a team, deployer or project."""
+        for table in (self.teams, self.operators, self.projects):
+            table.check()
         known = self._indexes.get("label", "=".join(label))
         return bool(known) or self.project_use.project_with(label) is not None
 
@@ -482,13 +523,18 @@ class View:
                 yield RecordChange(Kind.TASK_STATUS, task, before, after)
         self._reported.clear()
 
-    def fault(self, kind: str, what: str) -> None:
-        """Report an integrity fault and refuse all further reads of its kind."""
+    def fault(self, kind: str, what: str, key: bytes | None = None) -> None:
+        """Report an integrity fault and refuse all further reads that depend on the record.
+
+        `key`: its engine key; None if any record of the kind may be affected.
+        """
         fault = IntegrityFault(kind, what)
         log.error("store.integrity", kind=kind, what=what)
         self._faults.append(fault)
         for collection in (*self._tables.values(), self.secret_values):
-            if kind in (collection.kind, ALL_KINDS):
+            if kind == collection.kind and key is not None and self._engine_key is not None:
+                collection.poison_record(what, key, partial(self._engine_key, kind))
+            elif kind in (collection.kind, ALL_KINDS):
                 collection.poison(what)
         if kind in (*_WITH_RECEIPTS, ALL_KINDS):
             self.receipts.poison(what)
@@ -511,6 +557,6 @@ def _notify(callback: Callable[[ViewChange], None], change: ViewChange) -> None:
     try:
         callback(change)
     except IntegrityError as error:
-        # The callback read a poisoned kind. That fault is reported already, and the other callbacks
-        # must still run.
+        # The callback read a damaged record. That fault is reported already, and the other
+        # callbacks must still run.
         log.warning("store.callback_refused", code=error.code)

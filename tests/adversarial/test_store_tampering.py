@@ -72,11 +72,11 @@ async def damage(lab: StoreLab, key: bytes) -> int:
     return await lab.put_raw(key, bytes(sealed))
 
 
-def refuses_nodes(store: SealedStore) -> bool:
-    """Return whether nodes are refused, and only nodes."""
+def refuses_nodes(store: SealedStore, damaged: str = "n1") -> bool:
+    """Return whether a node and the list of nodes are refused, and no other kind."""
     assert store.view.secrets.get("s") is not None
     with pytest.raises(IntegrityError, match="'node'"):
-        store.view.nodes.get("n1")
+        store.view.nodes.get(damaged)
     with pytest.raises(IntegrityError, match="'node'"):
         store.view.nodes.values()
     return {kind for kind, _ in store.view.faults} == {Kind.NODE}
@@ -140,22 +140,25 @@ ATTACKS = [
 
 @pytest.mark.threat("T-02")
 @pytest.mark.parametrize("attack", ATTACKS)
-async def test_a_running_manager_refuses_the_kind(
+async def test_a_running_manager_refuses_the_record(
     lab: StoreLab, store: SealedStore, attack: Attack
 ) -> None:
     await store.view.wait_for(await attack(lab, store), WAIT_S)
-    assert refuses_nodes(store)
+    damaged = "n3" if attack is attack_copy else "n1"
+    assert refuses_nodes(store, damaged)
     with pytest.raises(IntegrityError):
-        await store.commit(Write((Create(node("n9")),)))
+        await store.commit(Write((Create(node(damaged)),)))
+    await store.commit(Write((Create(node("n9")),)))
+    assert store.view.nodes.get("n9") is not None
 
 
 @pytest.mark.threat("T-02")
 @pytest.mark.parametrize("attack", ATTACKS)
-async def test_a_manager_that_starts_refuses_the_kind(
+async def test_a_manager_that_starts_refuses_the_record(
     lab: StoreLab, store: SealedStore, attack: Attack
 ) -> None:
     await attack(lab, store)
-    assert refuses_nodes(await lab.open("late"))
+    assert refuses_nodes(await lab.open("late"), "n3" if attack is attack_copy else "n1")
 
 
 class ForgingEngine(UnreliableEngine):

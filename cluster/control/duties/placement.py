@@ -35,6 +35,11 @@ from strongroom.cluster.control.duties.sweep import (
 )
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import REQUEST_TTL
+from strongroom.cluster.control.rules.damage import (
+    check_sessions_possible,
+    with_nodes_retained,
+    without_services,
+)
 from strongroom.cluster.control.rules.placement import Changes, place
 from strongroom.cluster.control.rules.rollouts import LiveRecords
 from strongroom.cluster.control.rules.task_history import Ending, history_steps, nodes_to_avoid
@@ -252,6 +257,7 @@ class PlacementDuty:
         self._rollouts = RolloutDuty(self._store, self._clock, self._commit)
         self._retirement = Retirement(self._store, self._clock, self._commit)
         self._place_due = True
+        self._is_retirement_suspended = False
         self._placing_s = 0.0
         self._next_beat_s = self._clock.monotonic_s()
         self._next_sweep_s = self._clock.monotonic_s()
@@ -263,13 +269,21 @@ class PlacementDuty:
 
     async def round(self) -> None:
         """Check everything that is due once, and write the differences."""
-        await self._beat()
+        skip_if_damaged = self._store.view.suspensions.skip_if_damaged
+        with skip_if_damaged("heartbeat"):
+            await self._beat()
         waits = self._states.next_look_s(self._clock.monotonic_s()) is not None
         if self._place_due or waits or self._unhealthy.is_due(self._clock.now_s()):
-            await self._place()
-        await self._rollouts.round(LiveRecords(self._settled_at, lambda: iter(self._settled)))
-        await self._retirement.round()
-        await self._sweep()
+            with skip_if_damaged("placement"):
+                await self._place()
+        with skip_if_damaged("rollouts"):
+            await self._rollouts.round(LiveRecords(self._settled_at, lambda: iter(self._settled)))
+        self._is_retirement_suspended = True
+        with skip_if_damaged("retirement"):
+            await self._retirement.round()
+            self._is_retirement_suspended = False
+        if not self._store.view.faults:  # old records may be evidence
+            await self._sweep()
 
     def look_again(self) -> None:
         """Make the next round check everything."""
@@ -292,7 +306,7 @@ class PlacementDuty:
         wait_s = min(
             self._states.next_look_s(self._clock.monotonic_s()) or RECHECK_S,
             self._unhealthy.next_look_s(self._clock.now_s()),
-            self._retirement.next_look_s(),
+            RECHECK_S if self._is_retirement_suspended else self._retirement.next_look_s(),
             self._rollouts.next_look_s(),
             RECHECK_S,
         )
@@ -315,9 +329,11 @@ class PlacementDuty:
     async def _place(self) -> None:
         self._place_due = False
         view = self._store.view
+        check_sessions_possible(view)
         services = {stored.record.id: stored for stored in view.services.values()}
+        damaged = view.services_with_damage(services)
         started_s = self._clock.monotonic_s()
-        changes = self._changes(view)
+        changes = self._changes(view, damaged)
         self._placing_s = self._clock.monotonic_s() - started_s
         unsettled = changes.unsettled()
         self._settled = {
@@ -330,6 +346,7 @@ class PlacementDuty:
         for service_id, reason in waiting.items() - self._waiting.items():
             log.info("placement.waiting", service_id=service_id, reason=reason)
         self._waiting = waiting
+        changes = without_services(changes, damaged)
         # Removals first: a node must never hold two services with the same uid.
         for endings in _pieces(changes.endings, TASKS_PER_WRITE):
             await self._commit_tasks(
@@ -339,18 +356,23 @@ class PlacementDuty:
             steps = (step for task in tasks for step in _creation(self._store.view, task))
             await self._commit_tasks(steps, "placed")
 
-    def _changes(self, view: View) -> Changes:
+    def _changes(self, view: View, damaged: Collection[str]) -> Changes:
+        """`damaged`: the services that need a damaged record."""
         now_s = self._clock.now_s()
         statuses = [stored.record for stored in view.node_statuses.values()]
+        states = self._states.judge(statuses, self._holder.alive(), self._clock.monotonic_s())
+        unhealthy: dict[str, str] = {}
+        with view.suspensions.skip_if_damaged("moving unhealthy tasks"):
+            unhealthy = self._unhealthy.judge(view, now_s)
         return place(
             services=[stored.record for stored in view.services.values()],
             nodes=[stored.record for stored in view.nodes.values()],
-            states=self._states.judge(statuses, self._holder.alive(), self._clock.monotonic_s()),
+            states=with_nodes_retained(view, states, damaged),
             tasks=[stored.record for stored in view.tasks.values()],
             now_s=now_s,
             shared_uids={status.id for status in statuses if status.mounts == "given"},
             held_uids=view.holds.held_uids(),
-            unhealthy=self._unhealthy.judge(view, now_s),
+            unhealthy=unhealthy,
             avoided=nodes_to_avoid(view, now_s),
         )
 

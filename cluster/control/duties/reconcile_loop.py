@@ -13,7 +13,7 @@ that another holder of the duty has already counted.
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -22,6 +22,7 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.records import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Step, Write
+from strongroom.cluster.store.suspensions import RETRY_S
 from strongroom.cluster.store.view import View, ViewChange
 from strongroom.cluster.system import Clock
 
@@ -33,6 +34,10 @@ class Pause(NamedTuple):
     """For a change; the next pass begins without one afterwards."""
     settle_s: float = 0.0
     """After the wait, so that one pass handles changes that come together."""
+
+
+SUSPENDED: Final = Pause(RETRY_S, settle_s=0.5)
+"""After a pass that needed a damaged record."""
 
 
 class ReconcileLoop:
@@ -53,12 +58,15 @@ class ReconcileLoop:
         """Whether the last pause ended without a change."""
 
     async def run(self) -> None:
-        """Reconcile until cancelled, or until `reconcile` raises."""
+        """Reconcile until cancelled, or until `reconcile` raises another error than
+        IntegrityError."""
         unsubscribe = self._view.subscribe(self._notice)
         try:
             while True:
                 self._changed.clear()
-                pause = await self._reconcile()
+                pause = SUSPENDED
+                with self._view.suspensions.skip_if_damaged():
+                    pause = await self._reconcile()
                 self.timed_out = not await self._wait(pause.wait_s)
                 await asyncio.sleep(pause.settle_s)
         finally:

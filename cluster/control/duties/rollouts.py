@@ -13,6 +13,7 @@ import structlog
 
 from strongroom.cluster.control.duties.reconcile_loop import RecordClocks
 from strongroom.cluster.control.policy import Action
+from strongroom.cluster.control.rules.damage import check_sessions_possible
 from strongroom.cluster.control.rules.rollout_steps import due_s, newest_s, rollback_steps, step
 from strongroom.cluster.control.rules.rollouts import facts_of
 from strongroom.cluster.protocol.errors import Conflict, InvalidReference, StaleVersion
@@ -81,22 +82,27 @@ class RolloutDuty:
         if not self.is_due and (self._look_at_s is None or monotonic_s < self._look_at_s):
             return
         self.is_due = False
+        self._look_at_s = None
         view = self.store.view
         open_ones = [s for s in view.rollouts.values() if s.record.finished_at is None]
         self.open_targets = sum(len(stored.record.targets) for stored in open_ones)
         self._times.keep_only({stored.record.id for stored in open_ones})
-        self._look_at_s = None
         if not open_ones:
             return
+        # A task that gets nothing because of damage must not fail its rollout.
+        check_sessions_possible(view)
         started_s = self.clock.monotonic_s()
         facts = facts_of(view, settled)
         after: list[tuple[Stored[RolloutRecord], RolloutRecord]] = []
         for stored in open_ones:
+            if view.services_with_damage(target.service_id for target in stored.record.targets):
+                continue
             now_s = self._times.now_s(stored.record.id, newest_s(stored.record))
-            rollout = step(stored.record, facts, now_s)
-            after.append((stored, rollout))
-            if (due := due_s(rollout, now_s)) is not None:
-                self._look_by(monotonic_s + due - now_s)
+            with view.suspensions.skip_if_damaged("rollouts"):
+                rollout = step(stored.record, facts, now_s)
+                after.append((stored, rollout))
+                if (due := due_s(rollout, now_s)) is not None:
+                    self._look_by(monotonic_s + due - now_s)
         self.judging_s = self.clock.monotonic_s() - started_s
         try:
             await self._write(view, after, self.clock.now_s())
@@ -114,7 +120,8 @@ class RolloutDuty:
         plain: list[Step] = []
         for stored, rollout in after:
             if _begins_rollback(stored.record, rollout):
-                await self._roll_back(view, stored, rollout, now_s)
+                with view.suspensions.skip_if_damaged("rollouts"):
+                    await self._roll_back(view, stored, rollout, now_s)
             elif rollout != stored.record:
                 plain.append(Replace(stored, rollout))
                 _log_state(stored.record, rollout)

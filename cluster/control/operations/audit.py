@@ -53,12 +53,12 @@ from strongroom.cluster.store.records import (
 )
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import (
-    AUDIT,
     ChainSummary,
     checkpoint_of,
     summarize_chains,
 )
 from strongroom.cluster.store.steps import Write
+from strongroom.cluster.store.view import AUDIT
 from strongroom.cluster.system import Clock, iso_time
 
 RESOURCE: Final = Resource("audit")

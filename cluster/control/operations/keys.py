@@ -89,7 +89,7 @@ class RootKey:
         """
 
         def decide(view: View) -> Decision:
-            stored = view.cluster.rows[CLUSTER_ID]
+            stored = view.cluster[CLUSTER_ID]
             if stored.record.root_rotation is not None:
                 return Decision((), {"started": False, **_shown(view)})
             require_format(view, FORMAT_2, "a rotation of the root key")
@@ -137,7 +137,7 @@ def managers_without_new_key(view: View) -> list[str]:
 
 
 def _shown(view: View) -> dict[str, JSON]:
-    cluster: ClusterRecord = view.cluster.rows[CLUSTER_ID].record
+    cluster: ClusterRecord = view.cluster[CLUSTER_ID].record
     rotation, steps = cluster.root_rotation, list(RootKeyStep)
     return {
         "replaced_at": iso_time(cluster.root_key_at or None),
@@ -333,7 +333,7 @@ def _managers(view: View) -> list[ManagerRecord]:
 
 
 def _cluster(view: View) -> Stored[ClusterRecord]:
-    return view.cluster.rows[CLUSTER_ID]
+    return view.cluster[CLUSTER_ID]
 
 
 def _named(keys: Iterable[UnlockKeyEntry], name: str) -> UnlockKeyEntry | None:

@@ -349,7 +349,7 @@ class Managers:
             Replace(*token),
             Require(issued.signer),
             # The sealed root key: a rotation that began meanwhile would not know of this manager.
-            Require(view.cluster.rows[CLUSTER_ID]),
+            Require(view.cluster[CLUSTER_ID]),
         ]
         return Decision(steps, reply)
 

@@ -308,11 +308,14 @@ def failure_of(status: TaskStatusRecord) -> str:
 
 
 def _count_failing(view: View, tasks: Iterable[TaskRecord]) -> int:
-    statuses = (view.task_statuses.get(task.id) for task in tasks)
+    """Return the number of tasks that fail, or whose report is damaged."""
     return sum(
-        bool(failure_of(stored.record) or notification_failure_of(stored.record))
-        for stored in statuses
-        if stored is not None
+        view.task_statuses.is_damaged(task.id)
+        or (
+            (stored := view.task_statuses.get(task.id)) is not None
+            and bool(failure_of(stored.record) or notification_failure_of(stored.record))
+        )
+        for task in tasks
     )
 
 

@@ -49,6 +49,8 @@ def history_steps(view: View, endings: Iterable[Ending], now_s: float) -> Iterat
     for ending in endings:
         of_service[ending.task.service_id].append(ending)
     for service_id, ended in of_service.items():
+        if view.task_histories.is_damaged(service_id):
+            continue
         service = view.services.get(service_id)
         if service is None:
             continue
@@ -70,7 +72,7 @@ def nodes_to_avoid(view: View, now_s: float) -> dict[str, frozenset[str]]:
         stored.record.id: frozenset(
             ended.node_id for ended in stored.record.ended if _is_used(ended, now_s)
         )
-        for stored in view.task_histories.values()
+        for stored in view.task_histories.intact()
     }
     return {service_id: nodes for service_id, nodes in found.items() if nodes}
 

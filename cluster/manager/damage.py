@@ -1,0 +1,113 @@
+"""Reports damaged records: to the other managers, and in `strongroom status`.
+
+A manager with a damaged record holds a campaign that says so. The others then report it too, and
+if one of them is intact, it takes over the duties. The store cannot carry this news: the damaged
+record may be the one to write. Source: docs/how-to/audit.md#integrity.
+"""
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+
+from strongroom.cluster.control.operations.upgrade import live_managers
+from strongroom.cluster.control.policy import Principal, Role, sees_all
+from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
+from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.view import View
+
+log = structlog.get_logger(__name__)
+
+DAMAGED_PREFIX: Final = "damaged/"
+CAMPAIGN_TTL_S: Final = 5.0
+POLL_S: Final = 1.0
+PAGE: Final = "docs/how-to/audit.md#integrity"
+MAX_NAMED: Final = 5
+_WITH_CLAIMED_NAME: Final = (Kind.SECRET, Kind.CONFIG, Kind.SERVICE, Kind.NODE, Kind.MANAGER)
+
+
+@dataclass(frozen=True, slots=True)
+class DamageAnnouncer:
+    """Tells the other managers that this one has a damaged record, and finds an intact one."""
+
+    engine: Engine
+    view: View
+    manager_id: ManagerId
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            if self.view.faults:
+                try:
+                    await self._announce()
+                except ClusterError as error:
+                    log.warning("damage.not_announced", code=error.code)
+            await asyncio.sleep(POLL_S)
+
+    async def _announce(self) -> None:
+        """Hold the campaign until it is lost."""
+        name = DAMAGED_PREFIX + self.manager_id
+        leadership = await self.engine.campaign(name, self.manager_id, CAMPAIGN_TTL_S)
+        try:
+            while name in (holders := await self.engine.holders()):
+                intact = live_managers(holders) - damaged_managers(holders)
+                self.view.suspensions.has_intact_peer = bool(intact)
+                await asyncio.sleep(POLL_S)
+        finally:
+            self.view.suspensions.has_intact_peer = False
+            with suppress(ClusterError):
+                await leadership.resign()
+
+
+def damaged_managers(holders: Mapping[str, str]) -> frozenset[ManagerId]:
+    """Return the managers that report a damaged record, by the holders of the campaigns."""
+    return frozenset(
+        ManagerId(name.removeprefix(DAMAGED_PREFIX))
+        for name in holders
+        if name.startswith(DAMAGED_PREFIX)
+    )
+
+
+def damage_findings(
+    view: View, principal: Principal, holders: Mapping[str, str], own_id: ManagerId
+) -> Iterator[str]:
+    """Yield this manager's damaged kinds, what it has suspended, and the other damaged managers."""
+    # The labels of a damaged record are unknown, so no team may learn its name.
+    may_see_names = sees_all(principal) or principal.role is Role.LOCAL_ROOT
+    for kind in dict.fromkeys(fault.kind for fault in view.faults):
+        names = sorted(_damaged_names(view, kind)) if may_see_names else []
+        more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+        named = f" ({', '.join(names[:MAX_NAMED])}{more})" if names else ""
+        yield (
+            f"stored data of kind {kind} failed its integrity check{named}; "
+            f"run `strongroom audit verify`, and see {PAGE}"
+        )
+    if suspended := sorted(view.suspensions.reasons):
+        yield f"work that needs damaged data is suspended: {', '.join(suspended)}; see {PAGE}"
+    others = damaged_managers(holders) - {own_id}
+    if others:
+        known = {stored.record.id: stored.record.name for stored in view.managers.intact()}
+        listed = ", ".join(sorted(known.get(one, one) for one in others))
+        yield (
+            f"other managers report damaged data: {listed}; run `strongroom status "
+            f"--admin-socket` on them, and see {PAGE}"
+        )
+
+
+def _damaged_names(view: View, kind: str) -> Iterator[str]:
+    """Yield the names of a kind's damaged records, as far as other records tell them."""
+    with suppress(IntegrityError):
+        if kind == Kind.SECRET_VALUE:
+            for source in (*view.secrets.intact(), *view.configs.intact()):
+                for version in source.record.versions:
+                    if view.secret_values.is_version_damaged(source.record.id, version.number):
+                        yield f"version {version.number} of {source.record.name}"
+        elif kind in _WITH_CLAIMED_NAME:
+            table = view.table(Kind(kind))
+            claims = (stored.record for stored in view.names.intact())
+            yield from (claim.name for claim in claims if table.is_damaged(claim.owner))
