@@ -2,28 +2,23 @@
 
 A program that reads the result gets each value byte for byte, or the file is refused with a reason,
 which does not quote the value. Inserted values are not searched for references. Takes linear time.
-`cluster.protocol.templates` has the language.
+`cluster.protocol.templates` has the language, and `escapes` the formats.
 """
 
-import json
-import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from types import MappingProxyType
 from typing import Final
-from urllib.parse import quote_from_bytes
 
+from strongroom.agent.mounts.escapes import ESCAPES, Unwritable
 from strongroom.agent.session.assignments import version_key
 from strongroom.cluster.protocol.errors import InvalidRequest, MountRefused
+from strongroom.cluster.protocol.postgresql_login import split_login
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.templates import Escape, Insert, parse
+from strongroom.cluster.protocol.templates import Insert, Portion, parse
 from strongroom.cluster.protocol.wire import FileSpec, TemplateText, VersionKey
 
 MAX_RENDERED_BYTES: Final = 1_048_576
-
-_NOT_PLAIN = re.compile(r'[^ -~]|["\\]')
-_READ_DIFFERENTLY: Final = frozenset("\0\"'\\;#%$")
-"""Characters that some readers of ini files take for a comment, an escape or a variable."""
 
 
 @contextmanager
@@ -107,67 +102,21 @@ def _inserted(insert: Insert, values: Mapping[str, SecretBytes]) -> bytes:
             f"service update NAME --{kind}-add {insert.name}`"
         )
     try:
-        return _ESCAPES[insert.escape](values[insert.name].reveal())
-    except _Impossible as error:
+        return ESCAPES[insert.escape](_select_portion(insert, values[insert.name].reveal()))
+    except Unwritable as error:
         raise MountRefused(f"{kind} {insert.name} {error}") from None
 
 
-class _Impossible(Exception):  # noqa: N818  # ends in the reason
-    """The format has no way to write a value; the message completes "secret NAME ..."."""
-
-
-def _shell(value: bytes) -> bytes:
-    if b"\0" in value:
-        raise _Impossible("contains a NUL byte, which a shell cannot hold")
-    return b"'" + value.replace(b"'", b"'\\''") + b"'"
-
-
-def _json(value: bytes) -> bytes:
-    return json.dumps(_text(value, "JSON")).encode()
-
-
-def _yaml(value: bytes) -> bytes:
-    plain = _NOT_PLAIN.sub(lambda one: f"\\U{ord(one[0]):08x}", _text(value, "YAML"))
-    return f'"{plain}"'.encode()
-
-
-def _url(value: bytes) -> bytes:
-    return quote_from_bytes(value, safe="").encode()
-
-
-def _ini(value: bytes) -> bytes:
-    text = _text(value, "an ini file")
-    if text != text.strip() or len(text.splitlines()) != 1:
-        raise _Impossible("has a line break, or blanks at an end, which an ini file cannot hold")
-    if _READ_DIFFERENTLY.intersection(text):
-        raise _Impossible(
-            "has one of the characters \"'\\;#%$, which programs read differently in ini files; "
-            "rotate it to a value without them"
+def _select_portion(insert: Insert, value: bytes) -> bytes:
+    if insert.portion is Portion.WHOLE:
+        return value
+    login = split_login(value)
+    if login is None:
+        raise Unwritable(
+            f"was not generated for a hook of type postgresql, which `{insert.portion}` needs; "
+            f"run `strongroom secret rotate NAME --generate` with that hook"
         )
-    return value
-
-
-def _pgpass(value: bytes) -> bytes:
-    if not {0, 10, 13}.isdisjoint(value):
-        raise _Impossible("has a line break or a NUL byte, which a .pgpass file cannot hold")
-    return value.replace(b"\\", b"\\\\").replace(b":", b"\\:")
-
-
-def _text(value: bytes, where: str) -> str:
-    try:
-        return value.decode()
-    except UnicodeDecodeError:
-        # Without the error's context, which contains the value.
-        reason = f"is not UTF-8 text, which {where} needs"
-    raise _Impossible(reason)
-
-
-_ESCAPES: Final[Mapping[Escape, Callable[[bytes], bytes]]] = {
-    Escape.NONE: bytes,
-    Escape.SHELL: _shell,
-    Escape.JSON: _json,
-    Escape.YAML: _yaml,
-    Escape.URL: _url,
-    Escape.INI: _ini,
-    Escape.PGPASS: _pgpass,
-}
+    role_suffix, password = login
+    if insert.portion is Portion.POSTGRESQL_PASSWORD:
+        return password
+    return insert.account.encode() + b"_" + role_suffix

@@ -26,6 +26,7 @@ from typing import Final, NoReturn
 from strongroom.agent import linux
 from strongroom.agent.workload.call import MAX_LINE_BYTES, PROTOCOL_VERSION, short_address
 from strongroom.cluster.protocol import memory
+from strongroom.cluster.protocol.postgresql_login import split_login
 from strongroom.cluster.system import Clock
 
 RING_BYTES: Final = 524_288
@@ -391,8 +392,9 @@ def _write(target: int, data: bytes) -> None:
 
 # Redaction. This is no complete protection: it finds values exactly as they are in the service's
 # files, those of several lines also line by line, and those of one line as templates write them
-# into URLs and JSON. Otherwise encoded, split or partial values are not found. Values stay in
-# memory until the files change. Source: docs/how-to/services.md#secrets-in-logs.
+# into URLs and JSON, or as a PostgreSQL password. Otherwise encoded, split or partial values are
+# not found. Values stay in memory until the files change. The source of these rules is
+# the section "Secrets in logs" of docs/how-to/services.md.
 
 REDACTED: Final = b"[redacted]"
 WITHHELD: Final = b"[withheld: the service's files are gone]"
@@ -460,6 +462,8 @@ def patterns_of(values: Iterable[bytes]) -> list[bytes]:
         line = value.strip()
         if len(line) >= SHORTEST and len(line.splitlines()) == 1:
             found.update(_encoded(line))
+        if login := split_login(line):
+            found.add(login[1])
     return sorted(found, key=lambda one: (-len(one), one))
 
 

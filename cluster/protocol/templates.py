@@ -5,6 +5,9 @@
     {{ config "NAME" }}           a config's content, with the same formats
     {{ "{{" }}                    two literal braces
 
+    {{ secret "NAME" | postgresql-user "ACCOUNT" | url }}    the parts of a `postgresql` hook's
+    {{ secret "NAME" | postgresql-password | url }}          value; the format is optional
+
 There is nothing else: no expressions, conditions or variables, and no template inside a template.
 An operator's text is interpreted in the agent, which runs as root. Managers refuse invalid text
 when it is stored, agents check again. Takes linear time. `agent.mounts.rendering` inserts the
@@ -29,6 +32,19 @@ class Escape(StrEnum):
     URL = "url"
     INI = "ini"
     PGPASS = "pgpass"
+    SYSTEMD = "systemd"
+    DOTENV = "dotenv"
+    PROPERTIES = "properties"
+    XML = "xml"
+    TOML = "toml"
+
+
+class Portion(StrEnum):
+    """The part of a value that is inserted."""
+
+    WHOLE = ""
+    POSTGRESQL_USER = "postgresql-user"
+    POSTGRESQL_PASSWORD = "postgresql-password"  # noqa: S105  # a keyword
 
 
 class Insert(NamedTuple):
@@ -39,6 +55,9 @@ class Insert(NamedTuple):
     escape: Escape
     config: bool = False
     """Whether it names a config; a secret may have the same name."""
+    portion: Portion = Portion.WHOLE
+    account: str = ""
+    """For `Portion.POSTGRESQL_USER`: the `account` in the hook's description."""
 
 
 Part = bytes | Insert
@@ -46,11 +65,18 @@ Part = bytes | Insert
 MAX_TEMPLATE_BYTES: Final = 65_536
 """Managers and agents read a template while others wait."""
 _FORMATS: Final = [escape.value for escape in Escape if escape]
+_ESCAPES_NEW_IN_3: Final = frozenset(
+    {Escape.SYSTEMD, Escape.DOTENV, Escape.PROPERTIES, Escape.XML, Escape.TOML}
+)
 _OPEN: Final = b"{{"
 _ACTION: Final = re.compile(
     rb"""\{\{[ \t]*+ (?:
         "\{\{"
         | (?P<kind>secret|config)[ \t]++"(?P<name>[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127})"
+          (?:[ \t]*+\|[ \t]*+ (?:
+              postgresql-user[ \t]++"(?P<account>[\w.%%:/@-]{1,63})"
+              | (?P<password>postgresql-password)
+          ))?
           (?:[ \t]*+\|[ \t]*+(?P<escape>%s))?
     ) [ \t]*+\}\}"""
     % "|".join(_FORMATS).encode(),
@@ -58,20 +84,69 @@ _ACTION: Final = re.compile(
 )
 _LANGUAGE: Final = (
     'a template takes {{ secret "NAME" }} or, written for a format, {{ secret "NAME" | json }} '
-    f'({", ".join(_FORMATS)}), the same with config, and {{{{ "{{{{" }}}} for two literal braces'
+    f'({", ".join(_FORMATS)}), the same with config, and {{{{ "{{{{" }}}} for two literal braces; '
+    '`| postgresql-user "ACCOUNT"` or `| postgresql-password` can come before the format'
 )
+_REFUSED_BY_AGENT: Final = re.compile(r"(cannot render \S+: line \d+): a template takes ")
 
-# Where a format's own quotes do not hold the value: in strings, where they end the string and the
-# value is read as code, in comments and here-documents. NUL stands for an insert.
+# Where a format's escapes do not hold the value: in strings, where its quotes end the string and
+# the value is read as code, in comments and here-documents. NUL stands for an insert. An insert is
+# refused if it is inside a match, unless the match is the group `fits`.
 _STRING: Final = rb"""\\. | (?<![^\s,:=(\[{]) (?: '[^']*+' | "(?:\\.|[^"\\])*+" )"""
+_OUTSIDE_QUOTES: Final = "writes the value with quotes; put it outside of other quotes and comments"
+
+
+class _Places(NamedTuple):
+    pattern: bytes
+    advice: str
+    """Completes "`format` ..."."""
+
+
 _PLACES: Final = {
-    Escape.SHELL: rb"""\\. | (?<!\S)\#[^\n]*+ | '[^']*+'? | "(?:\\.|[^"\\])*+"?
-                       | `(?:\\.|[^`\\])*+`? | <<.*+""",
-    Escape.JSON: _STRING,
+    Escape.SHELL: _Places(
+        rb"""\\. | (?<!\S)\#[^\n]*+ | '[^']*+'? | "(?:\\.|[^"\\])*+"?
+             | `(?:\\.|[^`\\])*+`? | <<.*+""",
+        _OUTSIDE_QUOTES,
+    ),
+    Escape.JSON: _Places(_STRING, _OUTSIDE_QUOTES),
     # Text beside a YAML value would be read as a part of it, with the quotes.
-    Escape.YAML: _STRING
-    + rb"""| (?P<fits> (?:[:?-][ \t]++ | [,\[{][ \t]*+) \x00
-                       (?= [ \t]*+(?:[\r\n,\]}]|\Z) | [ \t]++\# ) ) | \x00""",
+    Escape.YAML: _Places(
+        _STRING
+        + rb"""| (?P<fits> (?:[:?-][ \t]++ | [,\[{][ \t]*+) \x00
+                           (?= [ \t]*+(?:[\r\n,\]}]|\Z) | [ \t]++\# ) ) | \x00""",
+        _OUTSIDE_QUOTES + ", alone after `key: `",
+    ),
+    # These two match one whole comment or assignment at a time.
+    Escape.SYSTEMD: _Places(
+        rb"""(?P<fits> [ \t]*+ [A-Za-z_]\w*+ [ \t]*+ = [ \t]*+ \x00 [ \t\r]*+ (?:\n|\Z) )
+             | [ \t]*+ [\#;] (?:\\.|[^\n])*+ \n?
+             | [^=\n]*+ (?: = (?:[ \t]*+ (?:'[^']*+'? | "(?:\\.|[^"\\])*+"?))*+
+                            (?:\\.|[^\n])*+ )? \n?""",
+        _OUTSIDE_QUOTES + ", alone after `NAME=`, without `export`",
+    ),
+    Escape.DOTENV: _Places(
+        rb"""(?P<fits> [ \t]*+ (?:export[ \t]++)? [\w.-]++ [ \t]*+ = [ \t]*+ \x00
+                       (?:[ \t]++\#[^\n\x00]*+)? [ \t\r]*+ (?:\n|\Z) )
+             | [ \t]*+ \#[^\n]*+ \n?
+             | [^=:\n]*+ (?: [=:] [ \t]*+ (?:'(?:\\.|[^'\\])*+'? | "(?:\\.|[^"\\])*+"?)?
+                             [^\n]*+ )? \n?""",
+        _OUTSIDE_QUOTES + ", alone after `NAME=`",
+    ),
+    Escape.PROPERTIES: _Places(
+        rb"""\\u[0-9a-fA-F]{0,3}\x00 | \\.""",
+        "cannot follow a single backslash; write two for a literal one",
+    ),
+    Escape.XML: _Places(
+        rb"""<!--.*?(?:-->|\Z) | <!\[CDATA\[.*?(?:\]\]>|\Z) | <\?.*?(?:\?>|\Z) | &\#?\w*+\x00
+             | (?P<fits> < (?:[^<>"'\x00] | "[^"<]*+" | '[^'<]*+')*+ > ) | <[^<>]*+""",
+        "writes text; put it between tags or in an attribute's quotes, not in CDATA or comments",
+    ),
+    Escape.TOML: _Places(
+        rb"""\#[^\n]*+ | "{3} (?:\\.|[^\\])*? (?:"{3,5}|\\?\Z) | '{3} .*? (?:'{3,5}|\Z)
+             | "(?:\\.|[^"\\\n])*+"? | '[^'\n]*+'?
+             | (?P<fits> (?<![^\s=,\[]) \x00 (?![^\s,\]}\#]) ) | \x00""",
+        _OUTSIDE_QUOTES + ", alone after `key = ` or in an array",
+    ),
 }
 
 
@@ -94,8 +169,7 @@ def parse(text: bytes) -> tuple[Part, ...]:
         if found["name"] is None:
             parts.append(_OPEN)
         else:
-            escape = Escape((found["escape"] or b"").decode())
-            parts.append(Insert(found["name"].decode(), escape, found["kind"] == b"config"))
+            parts.append(_read_insert(found))
     parts.append(text[at:])
     for escape in _PLACES:
         _check_places(parts, escape)
@@ -108,6 +182,31 @@ def names_in(parts: Iterable[Part], *, config: bool = False) -> tuple[str, ...]:
     return tuple(dict.fromkeys(one.name for one in inserts if one.config is config))
 
 
+def needs_format_3(parts: Iterable[Part]) -> bool:
+    """Return whether a template has formats that release 0.2.0 does not know."""
+    inserts = (part for part in parts if isinstance(part, Insert))
+    return any(one.portion or one.escape in _ESCAPES_NEW_IN_3 for one in inserts)
+
+
+def explain_refusal(error: str) -> str:
+    """Return a service's error from an agent, with the cause if the agent cannot parse a template.
+
+    Managers store valid templates only, so that agent is older than the template's formats. It
+    leaves the service's files as they are.
+    """
+    found = _REFUSED_BY_AGENT.search(error)
+    if found is None:
+        return error
+    return f"{found[1]} has a format that this agent does not know; upgrade the agent"
+
+
+def _read_insert(action: re.Match[bytes]) -> Insert:
+    account = (action["account"] or b"").decode()
+    portion = Portion.POSTGRESQL_USER if account else Portion((action["password"] or b"").decode())
+    escape = Escape((action["escape"] or b"").decode())
+    return Insert(action["name"].decode(), escape, action["kind"] == b"config", portion, account)
+
+
 def _check_places(parts: Iterable[Part], escape: Escape) -> None:
     marked = b"".join(
         part.replace(b"\0", b" ") if isinstance(part, bytes) else _mark(part, escape)
@@ -115,14 +214,11 @@ def _check_places(parts: Iterable[Part], escape: Escape) -> None:
     )
     if b"\0" not in marked:
         return
-    for found in re.finditer(_PLACES[escape], marked, re.VERBOSE | re.DOTALL):
+    places = _PLACES[escape]
+    for found in re.finditer(places.pattern, marked, re.VERBOSE | re.DOTALL):
         if b"\0" in found[0] and found.lastgroup != "fits":
-            raise _refused(
-                marked,
-                marked.index(b"\0", found.start()),
-                f"`{escape}` writes the value with quotes; put it outside of other quotes and "
-                "comments" + (", alone after `key: `" if escape is Escape.YAML else ""),
-            )
+            at = marked.index(b"\0", found.start())
+            raise _refused(marked, at, f"`{escape}` {places.advice}")
 
 
 def _mark(insert: Insert, escape: Escape) -> bytes:

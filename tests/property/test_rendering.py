@@ -122,3 +122,30 @@ def _password(line: bytes) -> bytes:
 def test_an_inserted_value_is_never_searched_for_references(value: bytes) -> None:
     value = b'{{ secret "other" }}' + value
     assert render('{{ secret "pw" }}{{ secret "pw" }}', value) == value * 2
+
+
+LOGIN = (
+    'postgres://{{ secret "pw" | postgresql-user "web/1" | url }}'
+    ':{{secret "pw"|postgresql-password|url}}@db/app'
+)
+
+
+@given(value=st.from_regex(r"[A-Za-z0-9_-]{24,64}", fullmatch=True))
+def test_a_url_reads_the_user_and_the_password_of_a_postgresql_hook(value: str) -> None:
+    parts = urlsplit(render(LOGIN, value.encode()).decode())
+    assert (parts.username, parts.password) == (f"web%2F1_{value[:8]}", value[8:])
+    text = (
+        '[{{ secret "pw" | postgresql-user "web" | json }}, "{{secret "pw"|postgresql-password}}"]'
+    )
+    assert json.loads(render(text, value.encode())) == [f"web_{value[:8]}", value[8:]]
+
+
+@pytest.mark.parametrize(
+    "value", ["c4n4ry", "c4n4ry" * 5 + "!", "c4n4ry" * 5 + "ä", "c4n4ry\n" * 5]
+)
+def test_an_ordinary_password_is_not_split_into_user_and_password(value: str) -> None:
+    with pytest.raises(
+        MountRefused, match="not generated for a hook of type postgresql"
+    ) as refused:
+        render(LOGIN, value.encode())
+    assert "c4n4ry" not in refused.value.message

@@ -6,7 +6,7 @@ it is answered. The content never changes, as in Swarm.
 """
 
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.control.operations.contents import (
@@ -31,11 +31,15 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.templates import names_in, parse
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.protocol.templates import Part, names_in, needs_format_3, parse
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records import ConfigRecord, Kind
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time
+
+_NEW_FORMATS: Final = (
+    "a template with systemd, dotenv, properties, xml, toml, postgresql-user or postgresql-password"
+)
 
 
 def config_shown(view: View, principal: Principal, stored: Stored[ConfigRecord]) -> dict[str, JSON]:
@@ -94,12 +98,15 @@ class Configs(Contents[ConfigRecord]):
         check_name(name)
         check_size(content)
         wanted = check_labels(labels)
-        secrets, configs = _inserted(content) if is_template else (None, ())
+        parts = parse(content.reveal()) if is_template else ()
+        secrets, configs = _inserted_names(parts) if is_template else (None, ())
 
         def decide(view: View) -> Decision:
             check_name_free(view, Kind.CONFIG, name)
             if is_template:
                 require_format(view, FORMAT_2, "a template")
+            if needs_format_3(parts):
+                require_format(view, FORMAT_3, _NEW_FORMATS)
             now_s = self._requests.clock.now_s()
             by, request_id = context.principal.name, context.request_id
             version = first_version(len(content), now_s, by, request_id=request_id)
@@ -155,9 +162,8 @@ class Configs(Contents[ConfigRecord]):
             raise CONFIGS.missing(config.name) from None
 
 
-def _inserted(text: SecretBytes) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def _inserted_names(parts: Sequence[Part]) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the names of the secrets and of the configs in a template."""
-    parts = parse(text.reveal())
     secrets, configs = names_in(parts), names_in(parts, config=True)
     if len(secrets) + len(configs) > MAX_REFERENCES:
         raise InvalidRequest(

@@ -52,5 +52,5 @@ def test_value_stays_in_its_quotes(monkeypatch: pytest.MonkeyPatch) -> None:
         return json.loads(rendered(text, {"pw": SecretBytes(value.encode())}).reveal())
 
     assert read() == {"role": "guest", "password": value}
-    monkeypatch.setattr(rendering, "_ESCAPES", defaultdict(lambda: bytes))
+    monkeypatch.setattr(rendering, "ESCAPES", defaultdict(lambda: bytes))
     assert read() == {"role": "admin", "password": "x"}
