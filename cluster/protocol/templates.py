@@ -65,9 +65,14 @@ Part = bytes | Insert
 MAX_TEMPLATE_BYTES: Final = 65_536
 """Managers and agents read a template while others wait."""
 _FORMATS: Final = [escape.value for escape in Escape if escape]
-_ESCAPES_NEW_IN_3: Final = frozenset(
-    {Escape.SYSTEMD, Escape.DOTENV, Escape.PROPERTIES, Escape.XML, Escape.TOML}
+CAPABILITIES: Final = frozenset(
+    f"template:{word}"
+    for word in (
+        *(Escape.SYSTEMD, Escape.DOTENV, Escape.PROPERTIES, Escape.XML, Escape.TOML),
+        *(Portion.POSTGRESQL_USER, Portion.POSTGRESQL_PASSWORD),
+    )
 )
+"""What release 0.2.0 cannot render. Agents announce these; they need store format 3."""
 _OPEN: Final = b"{{"
 _ACTION: Final = re.compile(
     rb"""\{\{[ \t]*+ (?:
@@ -87,7 +92,6 @@ _LANGUAGE: Final = (
     f'({", ".join(_FORMATS)}), the same with config, and {{{{ "{{{{" }}}} for two literal braces; '
     '`| postgresql-user "ACCOUNT"` or `| postgresql-password` can come before the format'
 )
-_REFUSED_BY_AGENT: Final = re.compile(r"(cannot render \S+: line \d+): a template takes ")
 
 # Where a format's escapes do not hold the value: in strings, where its quotes end the string and
 # the value is read as code, in comments and here-documents. NUL stands for an insert. An insert is
@@ -182,22 +186,12 @@ def names_in(parts: Iterable[Part], *, config: bool = False) -> tuple[str, ...]:
     return tuple(dict.fromkeys(one.name for one in inserts if one.config is config))
 
 
-def needs_format_3(parts: Iterable[Part]) -> bool:
-    """Return whether a template has formats that release 0.2.0 does not know."""
+def required_capabilities(parts: Iterable[Part]) -> frozenset[str]:
+    """Return those of `CAPABILITIES` that a template uses."""
     inserts = (part for part in parts if isinstance(part, Insert))
-    return any(one.portion or one.escape in _ESCAPES_NEW_IN_3 for one in inserts)
-
-
-def explain_refusal(error: str) -> str:
-    """Return a service's error from an agent, with the cause if the agent cannot parse a template.
-
-    Managers store valid templates only, so that agent is older than the template's formats. It
-    leaves the service's files as they are.
-    """
-    found = _REFUSED_BY_AGENT.search(error)
-    if found is None:
-        return error
-    return f"{found[1]} has a format that this agent does not know; upgrade the agent"
+    return CAPABILITIES & {
+        f"template:{word}" for one in inserts for word in (one.portion, one.escape)
+    }
 
 
 def _read_insert(action: re.Match[bytes]) -> Insert:

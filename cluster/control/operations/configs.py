@@ -31,7 +31,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.templates import Part, names_in, needs_format_3, parse
+from strongroom.cluster.protocol.templates import Part, names_in, parse, required_capabilities
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records import ConfigRecord, Kind
 from strongroom.cluster.store.view import Stored, View
@@ -105,7 +105,7 @@ class Configs(Contents[ConfigRecord]):
             check_name_free(view, Kind.CONFIG, name)
             if is_template:
                 require_format(view, FORMAT_2, "a template")
-            if needs_format_3(parts):
+            if required_capabilities(parts):
                 require_format(view, FORMAT_3, _NEW_FORMATS)
             now_s = self._requests.clock.now_s()
             by, request_id = context.principal.name, context.request_id
