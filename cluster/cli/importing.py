@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 
 from strongroom.cluster.cli.connection import Connection, connect, path_of
 from strongroom.cluster.cli.credentials import VALUE_LIMIT
-from strongroom.cluster.cli.import_formats import Entry, read_entries
+from strongroom.cluster.cli.import_entries import STORE_WHOLE_FILE, Entry
+from strongroom.cluster.cli.import_formats import read_entries
 from strongroom.cluster.cli.output import (
     ExitCode,
     clear_progress,
@@ -57,7 +58,7 @@ class _Step(NamedTuple):
 
 def run(args: Namespace) -> int:
     """Import the values of a file, a folder or standard input."""
-    named = _named(args, read_entries(args.file, args.form))
+    named = _named(args, read_entries(args.file, args.form, args.keys))
     connection = connect(args)
     steps = _planned(connection, named, rotate=args.rotate)
     if args.dry_run:
@@ -77,13 +78,11 @@ def secret_name(key: str, prefix: str = "", *, keep: bool = False) -> str:
 
 
 def _named(args: Namespace, entries: Sequence[Entry]) -> Mapping[str, Entry]:
-    """Return the chosen entries by the secret's name; raise InvalidRequest for names and sizes."""
+    """Return the entries by the secret's name; raise InvalidRequest for names and sizes."""
     problems = []
     named: dict[str, Entry] = {}
-    places: dict[str, str] = {}
+    first_entries: dict[str, Entry] = {}
     for entry in entries:
-        if args.keys and entry.key not in args.keys:
-            continue
         try:
             name = secret_name(entry.key, args.prefix, keep=args.keep_names)
         except InvalidName:
@@ -95,17 +94,32 @@ def _named(args: Namespace, entries: Sequence[Entry]) -> Mapping[str, Entry]:
         if len(entry.value) > VALUE_LIMIT:
             problems.append(f"{entry.where}: the value has more than {VALUE_LIMIT:,} bytes")
         # Managers ignore case in names.
-        before = places.setdefault(name.lower(), entry.where)
-        if before != entry.where:
-            problems.append(f"{entry.where}: gives {name} a value, as {before} does; keep one")
+        first = first_entries.setdefault(name.lower(), entry)
+        if first is not entry:
+            problems.append(_describe_collision(name, first, entry))
         named[name] = entry
     missing = set(args.keys) - {entry.key for entry in entries}
     if missing:
         problems.append(f"{len(missing)} of the KEYs to import are not in the file")
     _refuse(problems)
     if not named:
-        raise InvalidRequest("the file has no values; is it the right one, or does it need --from?")
+        raise InvalidRequest(
+            "the file has no values; if it is the right one, name its format with --from, or "
+            + STORE_WHOLE_FILE
+        )
     return named
+
+
+def _describe_collision(name: str, first: Entry, second: Entry) -> str:
+    if first.namespace and second.namespace and first.namespace != second.namespace:
+        return (
+            f"{second.where}: namespace {second.namespace} gives {name} a value, as namespace "
+            f"{first.namespace} does; import each namespace by itself: `kubectl get secrets -n "
+            "NAMESPACE -o yaml | strongroom secret import - --prefix NAMESPACE-`"
+        )
+    other = "another entry there" if first.where == second.where else first.where
+    step = "keep one" if first.key == second.key else "keep one, or name one of them as KEY"
+    return f"{second.where}: gives {name} a value, as {other} does; {step}"
 
 
 def _refuse(problems: Sequence[str]) -> None:

@@ -4,16 +4,13 @@ import io
 import json
 import os
 import sys
+import tracemalloc
 from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.cli.import_formats import (
-    ENTRIES_LIMIT,
-    FILE_LIMIT,
-    read_dotenv,
-    read_entries,
-)
+from strongroom.cluster.cli.import_dotenv import read_dotenv
+from strongroom.cluster.cli.import_formats import ENTRIES_LIMIT, FILE_LIMIT, read_entries
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 MANIFEST = """\
@@ -42,17 +39,19 @@ stringData: {empty: }
 """
 
 
-def read(tmp_path: Path, content: str | bytes, form: str | None = None) -> dict[str, bytes]:
+def read(
+    tmp_path: Path, content: str | bytes, form: str | None = None, *keys: str
+) -> dict[str, bytes]:
     """Return the values of a file with this content."""
     file = tmp_path / "a file"
     file.write_bytes(content.encode() if isinstance(content, str) else content)
-    return {entry.key: entry.value.reveal() for entry in read_entries(str(file), form)}
+    return {entry.key: entry.value.reveal() for entry in read_entries(str(file), form, keys)}
 
 
-def refusal(tmp_path: Path, content: str | bytes, form: str | None = None) -> str:
+def refusal(tmp_path: Path, content: str | bytes, form: str | None = None, *keys: str) -> str:
     """Return why a file with this content is refused."""
     with pytest.raises(InvalidRequest) as refused:
-        read(tmp_path, content, form)
+        read(tmp_path, content, form, *keys)
     return refused.value.message
 
 
@@ -131,7 +130,7 @@ def test_folder_gives_its_files_as_they_are(
         ("key", b"\0\xff"), ("password.txt", b"first\n"),
     ]  # fmt: skip
     warned = capsys.readouterr().err
-    assert ".pgpass is hidden and left out" in warned
+    assert ".pgpass is hidden and left out; store the file as one value" in warned
     assert "more is a folder and left out" in warned
     assert "password.txt ends with a line end" in warned
 
@@ -196,7 +195,14 @@ REFUSED = {
     "A=1\nB=$OTHER": "replaces the $ in line 2",
     'A=1\nB="${OTHER:-x}"': "replaces the $ in line 2",
     "A=1\nINHERITED": "line 2 is not NAME=VALUE",
-    "A=1\n2B=3": "line 2 is not NAME=VALUE",
+    "A=1\nB=$C\nC=later": "line 2 by a variable that no earlier line defines",
+    "A=1\nB=$PATH": "line 2 by a variable that no earlier line defines",
+    "A=1\nB=${A:-${A}}": "line 2 by a variable in a form that is not read here",
+    "A=\nB=${A:?needed}": "line 2 by a variable",
+    "A=1\nADMIN=   # choose one": "takes the comment in line 2 for the value",
+    "A=1\rB=2\r": "line 1 contains a carriage return",
+    "A=" + "c2Vj" * 16 + "\ncmV0cmU=": "line 2 looks like the end of a value",
+    "c2VjcmV0cmU=\n": "line 1 looks like the end of a value",
     "A=1\nB C=3": "line 2 is not NAME=VALUE",
     "A='\n\n'\nB=\"open": "line 4 has no closing quote",
     "A=1\nB='c'd": "line 2 has no closing quote, or text after it",
@@ -237,3 +243,135 @@ def test_variables_with_colons_are_read_whatever_stands_around_them(tmp_path: Pa
 def test_lines_are_counted_across_quotes_and_comments() -> None:
     text = "# c\nA='1\n2\n3'\n\n# d\nB=1\nC=2"
     assert [entry.where for entry in read_dotenv(text)] == ["line 2", "line 7", "line 8"]
+
+
+def test_variables_of_earlier_lines_are_inserted(tmp_path: Path) -> None:
+    text = "A='$x'\nE=\n2B=\"${A}-$A \\$A\"\nC=${E:-d}${E-d}${A:+o}${E:+o}${A:?m}\nD='${A}'"
+    assert read(tmp_path, text) == {
+        "A": b"$x", "E": b"", "2B": b"$x-$x $A", "C": b"do$x", "D": b"${A}",
+    }  # fmt: skip
+    assert read(tmp_path, "A=1\nA=${A}2\nB=$A\nA=3", None, "B") == {"B": b"12"}
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        "B=$UNKNOWN", "INHERITED", "B='c'd", "B='open", "B=  # choose", "\nno assignment", "B:c",
+        "B=-----BEGIN KEY-----\nMIIEvQ+/\nV0cw==\n-----END KEY-----", "B=encrypted:BDqDBibm4wsY",
+        "B=1\n" * (ENTRIES_LIMIT + 1),
+    ],
+)  # fmt: skip
+def test_a_line_that_is_not_chosen_is_not_judged(tmp_path: Path, other: str) -> None:
+    text = f"A=1\n{other}\nZ=2\n"
+    assert read(tmp_path, text, None, "A", "Z") == {"A": b"1", "Z": b"2"}
+    assert refusal(tmp_path, text)
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("B=$UNKNOWN\nA=x$B", "replaces the $ in line 1"),
+        ("B=1\nB\nA=x$B", "line 2 is not NAME=VALUE"),
+        ("B=encrypted:BDqDBibm4wsY\nA=x$B", "line 1 is encrypted by dotenvx"),
+        ("A=first half\nsecond half", "line 2 is not NAME=VALUE"),
+        ("A=c2Vjcm\nV0cw==", "line 2 looks like the end of a value"),
+        ('A=old\nB="open\nA="new"', "line 2 has no closing quote"),
+    ],
+)
+def test_a_line_that_a_chosen_value_depends_on_is_judged(
+    tmp_path: Path, text: str, reason: str
+) -> None:
+    assert reason in refusal(tmp_path, text, None, "A")
+
+
+def test_fields_and_files_that_are_not_chosen_are_not_judged(tmp_path: Path) -> None:
+    vault = '{"data": {"data": {"token": "first", "hosts": ["a"]}, "metadata": {}}}'
+    assert read(tmp_path, vault, None, "token") == {"token": b"first"}
+    manifest = "kind: Secret\ndata: {a: MQ==, b: '!', c: 1, c: 2}"
+    assert read(tmp_path, manifest, None, "a") == {"a": b"1"}
+    (tmp_path / ".hidden").write_text("1")
+    os.mkfifo(tmp_path / "pipe")
+    assert [one.key for one in read_entries(str(tmp_path), None, [".hidden"])] == [".hidden"]
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "cause"),
+    [
+        (".pgpass", "db.example:5432:*:web:c4n4ry\n", "as in .pgpass"),
+        (".pgpass", "*:*:*:*:c4n4ry\n", "is not NAME=VALUE"),
+        (".htpasswd", "web:{SHA}c4n4ry=\n", "fields with colons"),
+        (".git-credentials", "https://web:c4n4ry@git.example\n", "fields with colons"),
+        (".netrc", "machine example login web password c4n4ry\n", "is not NAME=VALUE"),
+        ("credentials", "[default]\npassword = c4n4ry\n", "begins a section"),
+        ("app.properties", "password=c4n4ry\\\\\n", "is Java properties"),
+        ("app.yml", "password: c4n4ry$$\n", "is YAML"),
+        ("key.json", '{"private_key": "c4n4ry"}', "contains no secret"),
+        ("key.der", "c4n4ry\0", "NUL bytes"),
+    ],
+)
+def test_a_file_of_another_format_is_refused_with_the_command_that_stores_it(
+    tmp_path: Path, name: str, content: str, cause: str
+) -> None:
+    (tmp_path / name).write_text(content)
+    with pytest.raises(InvalidRequest, match="strongroom secret create NAME FILE") as refused:
+        read_entries(str(tmp_path / name), None)
+    assert cause in refused.value.message
+    assert "c4n4ry" not in refused.value.message
+
+
+def test_from_env_overrides_the_name_of_a_file(tmp_path: Path) -> None:
+    (tmp_path / "app.properties").write_text("password=1")
+    assert [one.key for one in read_entries(str(tmp_path / "app.properties"), "env")] == [
+        "password"
+    ]
+
+
+WEB = {"metadata": {"name": "web"}, "stringData": {"a": "\U0001f511\x85 /"}}
+SECRET = {"apiVersion": "v1", "kind": "Secret", **WEB}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        json.dumps(SECRET),
+        json.dumps(SECRET, ensure_ascii=False, indent="\t"),
+        json.dumps({"kind": "SecretList", "apiVersion": "v1", "items": [WEB]}),
+        json.dumps({"kind": "List", "items": [{"kind": "List", "items": [SECRET]}]}),
+        json.dumps([SECRET]),
+        json.dumps({"apiVersion": "v1", "kind": "Service"}) + json.dumps(SECRET),
+        'metadata: {name: web}\nkind: Secret\nx: &x {a: "\\U0001f511\\N /"}\nstringData: {<<: *x}',
+        '{"data": {"apiVersion": null, "web-a": "\\ud83d\\udd11\\u0085 \\/"}}',
+    ],
+)
+def test_what_kubectl_and_vault_print_is_read(tmp_path: Path, text: str) -> None:
+    values = {key: value for key, value in read(tmp_path, text).items() if value}
+    assert values == {"web-a": "\U0001f511\x85 /".encode()}
+
+
+def test_lines_are_counted_across_json_documents(tmp_path: Path) -> None:
+    (tmp_path / "all").write_text(f"{json.dumps(SECRET, indent=1)}\n" * 2)
+    assert [one.where for one in read_entries(str(tmp_path / "all"), None)] == ["line 8", "line 18"]
+
+
+BOMBS = {
+    "aliases of a value": f"kind: Secret\nx: &a {'A' * 400_000}\nstringData:\n"
+    + "".join(f"  k{one}: *a\n" for one in range(999)),
+    "merges": f"kind: Secret\nx: &s [{'a,' * 5000}]\nstringData: &a {{{'<<: *s,' * 5000}}}",
+    "doubling variables": "A0=xx\n" + "".join(f"A{one + 1}=$A{one}$A{one}\n" for one in range(99)),
+    "copies of a variable": f"A={'x' * 400_000}\n" + "".join(f"B{one}=$A\n" for one in range(999)),
+}
+
+
+@pytest.mark.parametrize("bomb", BOMBS)
+def test_expansion_is_refused_within_bounded_memory(tmp_path: Path, bomb: str) -> None:
+    tracemalloc.start()
+    try:
+        assert "expand to" in refusal(tmp_path, BOMBS[bomb])
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 64 * 1024**2
+
+
+def test_a_manifest_of_too_many_fields_is_refused_before_it_is_loaded(tmp_path: Path) -> None:
+    assert "more than 400,000 fields" in refusal(tmp_path, f"kind: Secret\nx: [{'a,' * 400_000}]")

@@ -138,10 +138,25 @@ def test_a_name_of_another_team_does_not_keep_the_others_out(
     assert "line 2: api-key created" in done.out
 
 
+def listed_on_one_line(*namespaces: str) -> bytes:
+    items = [
+        {"metadata": {"name": "db", "namespace": one}, "stringData": {"key": "c4n4ry"}}
+        for one in namespaces
+    ]
+    return json.dumps({"kind": "SecretList", "items": items}).encode()
+
+
 @pytest.mark.parametrize(
     ("content", "words", "reason"),
     [
         (b"DB_KEY=c4n4ry\ndb-key=c4n4ry", (), "line 2: gives db-key a value, as line 1 does"),
+        (b'{"data": {"a": "c4n4ry", "a": "2"}}', (), "field 2: gives a a value, as field 1 does"),
+        (listed_on_one_line("", ""), (), "gives db-key a value, as another entry there does"),
+        (
+            listed_on_one_line("production", "staging"),
+            ("db-key",),
+            "namespace staging gives db-key a value, as namespace production does",
+        ),
         (b"A" * 65 + b"=c4n4ry", (), "line 1: no secret can have its name"),
         (b"A=" + b"c4n4ry" * 90_000, (), "line 1: the value has more than 511,999 bytes"),
         (b"A=c4n4ry", ("B", "c4n4ry"), "2 of the KEYs to import are not in the file"),

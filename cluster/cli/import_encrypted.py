@@ -1,0 +1,101 @@
+"""Recognises encrypted files and values, so that no ciphertext is imported as a password."""
+
+import re
+from typing import Final, NamedTuple
+
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+
+class Encryption(NamedTuple):
+    """A tool that encrypts files or values."""
+
+    tool: str
+    decrypt_command: str = ""
+    """Prints the plaintext of FILE; empty if the tool has no such command."""
+
+    def refusal(self, what: str) -> InvalidRequest:
+        """Return the error for `what`: "the file", or "the value in line 3"."""
+        step = "decrypt it first"
+        if self.decrypt_command:
+            step += f", such as by `{self.decrypt_command} | strongroom secret import -`"
+        return InvalidRequest(
+            f"{what} is encrypted by {self.tool}; {step}; to store the ciphertext itself, use "
+            "`strongroom secret create NAME FILE`"
+        )
+
+
+SOPS: Final = Encryption("SOPS", "sops --decrypt FILE")
+_PGP: Final = Encryption("PGP", "gpg --decrypt FILE")
+_ANSIBLE: Final = Encryption("ansible-vault", "ansible-vault view FILE")
+
+_ANYWHERE: Final = {
+    SOPS: re.compile(rb"ENC\[AES256_GCM,"),
+    _ANSIBLE: re.compile(rb"\$ANSIBLE_VAULT;\d"),
+}
+"""These tools also encrypt single values in a file that stays readable."""
+_AT_START: Final = {
+    Encryption("age", "age --decrypt --identity KEY FILE"): re.compile(
+        rb"age-encryption\.org/v\d|\s*+-----BEGIN AGE ENCRYPTED FILE-----"
+    ),
+    _PGP: re.compile(rb"\s*+-----BEGIN PGP MESSAGE-----"),
+    Encryption("git-crypt (run `git-crypt unlock`)"): re.compile(rb"\0GITCRYPT\0"),
+    Encryption("dotenvx", "dotenvx decrypt --stdout -f FILE"): re.compile(
+        rb"encrypted:[A-Za-z0-9+/]{8,}+={0,2}\s*+\Z"
+    ),
+    Encryption("`openssl enc`"): re.compile(rb"Salted__|U2FsdGVkX1[89+/]"),
+    Encryption("Jasypt"): re.compile(rb"ENC\([A-Za-z0-9+/]{16,}+={0,2}\)\s*+\Z"),
+    Encryption("Spring Cloud Config"): re.compile(rb"\{cipher\}"),
+    Encryption("hiera-eyaml"): re.compile(rb"ENC\[(?:PKCS7|GPG),"),
+}
+
+# OpenPGP's packets by type and version (RFC 9580 §5): encrypted session keys, and encrypted data.
+_SESSION_KEYS: Final = frozenset({(1, 3), (1, 6), (3, 4), (3, 5), (3, 6)})
+_ENCRYPTED_DATA: Final = frozenset({(18, 1), (18, 2), (20, 1)})
+_PACKET: Final = 0x80
+_NEW_FORMAT: Final = 0x40
+_TWO_OCTET_LENGTHS: Final = range(192, 224)
+_FIVE_OCTET_LENGTH: Final = 255
+
+
+def find_encryption(content: bytes) -> Encryption | None:
+    """Return the tool that encrypted the content, or a part of it."""
+    return find_whole_encryption(content) or next(
+        (tool for tool, pattern in _ANYWHERE.items() if pattern.search(content)), None
+    )
+
+
+def find_whole_encryption(content: bytes) -> Encryption | None:
+    """Return the tool that encrypted all of the content."""
+    if _is_binary_pgp_message(content):
+        return _PGP
+    return next((tool for tool, pattern in _AT_START.items() if pattern.match(content)), None)
+
+
+def _is_binary_pgp_message(content: bytes) -> bool:
+    """Return whether an encrypted session key is followed by another packet of a message.
+
+    The format has no magic number, and a random key must not be taken for it (RFC 9580 §4.2).
+    """
+    first, end = _read_packet(content)
+    if first not in _SESSION_KEYS:
+        return False
+    second, _ = _read_packet(content[end:])
+    return second in _SESSION_KEYS or second in _ENCRYPTED_DATA
+
+
+def _read_packet(content: bytes) -> tuple[tuple[int, int], int]:
+    """Return the type and the version of the first packet, and where it ends."""
+    header = content[:7].ljust(7, b"\0")
+    kind = header[0] & 0x3F
+    if not header[0] & _PACKET:
+        return (0, 0), 0
+    if not header[0] & _NEW_FORMAT:
+        kind, body = kind >> 2, 1 + (1, 2, 4, 0)[kind & 3]
+        length = int.from_bytes(header[1:body])
+    elif header[1] in _TWO_OCTET_LENGTHS:
+        body, length = 3, ((header[1] - 192) << 8) + header[2] + 192
+    elif header[1] == _FIVE_OCTET_LENGTH:
+        body, length = 6, int.from_bytes(header[2:6])
+    else:
+        body, length = 2, header[1]
+    return (kind, header[body]), body + length
