@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Unpack Debian's etcd (two suites) and libfaketime into .tools, without installing anything.
+# With --compose, also docker compose 2, which slow tests compare .env files with; it needs no engine for that.
 #
 # Installing etcd-server would start an open etcd under systemd; unpacking needs no root and enables nothing.
 # apt gets a root of its own, so the host's package lists are neither needed nor touched. Signatures are
@@ -8,6 +9,8 @@ set -euo pipefail
 
 tools=.tools
 etcd_suites=(bookworm trixie)
+with_compose=false
+[[ ${1:-} != --compose ]] || with_compose=true
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 
 say() { printf '%s\n' "$*" >&2; }
@@ -23,7 +26,7 @@ runs_etcd() { "$1/usr/bin/etcd" --version >/dev/null 2>&1; }
 have_all() {
     local suite
     for suite in "${etcd_suites[@]}"; do runs_etcd "$tools/etcd-$suite" || return 1; done
-    [[ -d $tools/faketime ]]
+    [[ -d $tools/faketime ]] && { ! $with_compose || [[ -d $tools/compose ]]; }
 }
 
 have_all && exit 0
@@ -88,3 +91,4 @@ for suite in "${etcd_suites[@]}"; do
 done
 # libfaketime is loaded into our own processes, so it must match the host's C library.
 unpack "$(host_suite)" libfaketime faketime
+if $with_compose; then unpack trixie docker-compose compose; fi

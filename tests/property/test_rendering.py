@@ -1,13 +1,17 @@
 """What a program reads from a rendered file is the secret, byte for byte, or nothing is written."""
 
 import configparser
+import io
 import json
 import shlex
 import subprocess
+import tomllib
 from urllib.parse import unquote_to_bytes, urlsplit
+from xml.etree import ElementTree as ET
 
 import pytest
 import yaml
+from dotenv import dotenv_values
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -17,6 +21,13 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 NASTY = "'\"\\;#%$`:@{}[],|&<>*~ \t\n\r\x00\x7f\x85\u2028\ufeff\U0001f511äab"
 TEXT = st.text(st.sampled_from(NASTY) | st.characters(exclude_categories=["Cs"]), min_size=1)
+AWKWARD = [
+    "it's", 'say "hi"', "pa$$word", "$HOME", "it's $5", "`id`", "$(id)", "C:\\new\\table",
+    "a\\\\b", "a\\'b\\\"c", "\\u0041", " padded ", "\ttab", "a #b", "#a", "!a", "=a:b",
+    "50%h", "a&amp;<b>]]>", "two\nlines\n", "a\r\nb", "a\\\nb", "\nOTHER=1", "pässwörd",
+    "\U0001f511", "a\x85\u2028b", "\x7f",
+]  # fmt: skip
+"""Values that systemd, dotenv, properties, xml and toml all hold."""
 BYTES = st.binary(min_size=1) | TEXT.map(str.encode)
 
 
@@ -148,4 +159,61 @@ def test_an_ordinary_password_is_not_split_into_user_and_password(value: str) ->
         MountRefused, match="not generated for a hook of type postgresql"
     ) as refused:
         render(LOGIN, value.encode())
+    assert "c4n4ry" not in refused.value.message
+
+
+def read_by_python_dotenv(value: str) -> list[str | None] | None:
+    text = 'export A={{ secret "pw" | dotenv }} # it\'s\nB="1"\n'
+    found = written(text, value.encode())
+    if found is None:
+        return None
+    # As from a file: with its translation of line ends.
+    variables = dotenv_values(stream=io.TextIOWrapper(io.BytesIO(found), encoding="utf-8"))
+    assert variables.pop("B") == "1"
+    return list(variables.values())
+
+
+def read_by_expat(value: str) -> list[str | None] | None:
+    text = """<?xml version="1.0" encoding="ISO-8859-1"?><a b="@" c='@'>@<d>]]@</d></a>"""
+    found = written(text.replace("@", '{{ secret "pw" | xml }}'), value.encode())
+    if found is None:
+        return None
+    root = ET.fromstring(found)  # noqa: S314  # our own text
+    return [root.text, *root.attrib.values(), root.findtext("d", "")[2:]]
+
+
+def read_by_tomllib(value: str) -> list[str | None]:
+    text = "a = @ # it's\nb = [@, {c = @}]".replace("@", '{{ secret "pw" | toml }}')
+    found = tomllib.loads(render(text, value.encode()).decode())
+    return [found["a"], found["b"][0], found["b"][1]["c"]]
+
+
+READERS = [read_by_python_dotenv, read_by_expat, read_by_tomllib]
+
+
+@pytest.mark.parametrize("read", READERS)
+def test_the_reader_gets_awkward_values(read) -> None:
+    assert [set(read(value)) for value in AWKWARD] == [{value} for value in AWKWARD]
+
+
+@pytest.mark.threat("T-82")
+@pytest.mark.parametrize("read", READERS)
+@given(value=TEXT | st.text("\\'\"${}A\r\n", min_size=1))
+def test_the_reader_gets_the_value_or_it_is_refused(read, value: str) -> None:
+    found = read(value)
+    assert found is None or set(found) == {value}
+
+
+@pytest.mark.parametrize(
+    ("escape", "value"),
+    [
+        *((escape, b"\xff") for escape in ("systemd", "dotenv", "properties", "xml", "toml")),
+        *(("systemd", one.encode()) for one in "\0\ufeff\ufdd0\U0010ffff"),
+        *(("dotenv", one) for one in (b"\0", b"${HOME}", b"\\", b"$\\\\.", b"$\\'", b"$\r")),
+        *(("xml", one.encode()) for one in "\0\x1b\uffff"),
+    ],
+)
+def test_a_value_that_the_format_cannot_hold_is_refused(escape: str, value: bytes) -> None:
+    with pytest.raises(MountRefused, match=r"^secret pw ") as refused:
+        render(f'A={{{{ secret "pw" | {escape} }}}}', b"c4n4ry" + value)
     assert "c4n4ry" not in refused.value.message

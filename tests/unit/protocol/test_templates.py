@@ -4,11 +4,13 @@ import pytest
 
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.templates import (
+    CAPABILITIES,
     MAX_TEMPLATE_BYTES,
     Escape,
     Insert,
     names_in,
     parse,
+    required_capabilities,
 )
 
 SHELL, JSON, YAML = (b'{{ secret "pw" | %s }}' % name for name in (b"shell", b"json", b"yaml"))
@@ -45,6 +47,9 @@ def test_configs_are_inserted_in_the_same_formats_as_secrets() -> None:
         b'{{ configs "x" }}',
         b'{{ secret "../pw" }}',
         b'{{ secret "pw" | json | url }}',
+        b'{{ secret "pw" | url | postgresql-password }}',
+        b'{{ secret "pw" | postgresql-user }}',
+        b'{{ secret "pw" | postgresql-user "a b" }}',
         b'{{ secret "pw" | printf "%s" }}',
         b'{{ secret (secret "pw") }}',
         b'{{- secret "pw" -}}',
@@ -103,3 +108,51 @@ def test_a_template_has_a_limit() -> None:
     parse(bytes(MAX_TEMPLATE_BYTES))
     with pytest.raises(InvalidRequest, match="at most"):
         parse(bytes(MAX_TEMPLATE_BYTES + 1))
+
+
+def with_insert(escape: str, text: str) -> bytes:
+    return text.replace("@", f'{{{{ secret "pw" | {escape} }}}}').encode()
+
+
+@pytest.mark.parametrize(
+    ("escape", "text"),
+    [
+        ("systemd", "# it's\nA=it's\n B = @ \r\nC='x\ny'\nD=@"),
+        ("dotenv", "# it's\nA=it's\nexport b.c=@ # it's\r\nC='x\\'\ny'\nD=@"),
+        ("properties", "a=@\nurl: jdbc:x?password=@&b=\\\\@ \\\n  @"),
+        ("xml", "<?xml?><!-- it's <a --><a b=\"x@>\" c='@'>it's @&amp;@<![CDATA[<]]>@</a>"),
+        ("toml", "# it's\na = '''it's\n'''\nb = @ # c\nc = [\n  @,\n  {d=@}]"),
+    ],
+)
+def test_each_format_is_accepted_where_its_reader_expects_a_value(escape: str, text: str) -> None:
+    assert len(inserts(with_insert(escape, text))) == text.count("@")
+
+
+MISPLACED_VARIABLES = ['\nA="@"', "\nA=x@", "\nA=@x", "\nA=@@", "\n# A=@", "A='\nB=@\n'", "\n@=1"]
+MISPLACED = {
+    "systemd": [*MISPLACED_VARIABLES, "\nexport A=@", "\nA=@ # c", "A=x\\\nB=@"],
+    "dotenv": [*MISPLACED_VARIABLES, "\nA=@ # @", "A='\\'\nB=@\n'"],
+    "properties": ["\na=C:\\@", "\na=\\u00@"],
+    "xml": ["<![CDATA[\n@]]>", "<!-- >\n@ -->", "<?a\n@?>", "\n<a b=@/>", "\n<@/>", "\n<a>&@</a>"],
+    "toml": ['\na = "x @ y"', "\na = ' @ '", 'a = """\nb = @\n"""', "a = '''\n@\n'''", "\n# @"],
+}
+
+
+@pytest.mark.threat("T-82")
+@pytest.mark.parametrize(
+    ("escape", "text"), [(escape, text) for escape, texts in MISPLACED.items() for text in texts]
+)
+def test_each_format_is_refused_where_its_reader_would_get_another_value(
+    escape: str, text: str
+) -> None:
+    with pytest.raises(InvalidRequest, match=f"line 2: `{escape}` "):
+        parse(with_insert(escape, text))
+
+
+def test_formats_that_release_0_2_0_lacks_need_a_capability() -> None:
+    released = {"shell", "json", "yaml", "url", "ini", "pgpass"}
+    words = [*filter(None, Escape), 'postgresql-user "web"', "postgresql-password"]
+    texts = {word: with_insert(word, "a: @" if word == "yaml" else "a = @") for word in words}
+    needs = {word: required_capabilities(parse(text)) for word, text in texts.items()}
+    assert {word for word, needed in needs.items() if not needed} == released
+    assert frozenset().union(*needs.values()) == CAPABILITIES

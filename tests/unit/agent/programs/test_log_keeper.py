@@ -342,6 +342,11 @@ def test_the_end_of_line_in_a_file_is_not_part_of_what_is_printed() -> None:
     assert shown(b"db hunter22 ok", b"hunter22\n") == b"db " + REDACTED + b" ok"
 
 
+def test_the_password_in_the_value_of_a_postgresql_hook_is_found() -> None:
+    value = b"roleName" + b"password" * 3
+    assert shown(b"db://web:" + value[8:] + b"@db/", value) == b"db://web:" + REDACTED + b"@db/"
+
+
 def test_a_value_is_found_as_templates_write_it() -> None:
     value = b'p@ss"w\xc3\xb6rd\n'
     assert shown(b"db://app:p%40ss%22w%C3%B6rd@db/", value) == b"db://app:" + REDACTED + b"@db/"
