@@ -114,7 +114,7 @@ def _select_portion(insert: Insert, value: bytes) -> bytes:
     if login is None:
         raise Unwritable(
             f"was not generated for a hook of type postgresql, which `{insert.portion}` needs; "
-            f"run `strongroom secret rotate NAME --generate` with that hook"
+            "create a secret with that hook and without a file, and insert that one"
         )
     role_suffix, password = login
     if insert.portion is Portion.POSTGRESQL_PASSWORD:
