@@ -123,6 +123,12 @@ class _Reader:
         if "sops" in fields and not self._keys:
             raise SOPS.refusal(f"the object in {self._where(node)}")
         if kind not in {"Secret", "SealedSecret"}:
+            has_values = "stringData" in fields or ("data" in fields and kind in {"", "secret"})
+            if has_values and not self._keys:
+                raise InvalidRequest(
+                    f"the object in {self._where(node)} has values, but not `kind: Secret`; "
+                    "correct its kind, or name the KEYs to import"
+                )
             return
         metadata = self._read_fields(fields.get("metadata"))
         name = _scalar(metadata.get("name"))

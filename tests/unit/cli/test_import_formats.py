@@ -96,6 +96,8 @@ def test_files_are_read_as_editors_save_them(tmp_path: Path, encoding: str) -> N
         ("[" * 100_000, "vault", "not valid JSON"),
         ("[" * 100_000, "kubernetes", "not valid YAML"),
         ("kind: Secret\ndata: {a: 'c4n4ry", None, "not valid YAML"),
+        ("kind: Secret\n---\nkind: secret\ndata: {a: c4n4ry}", None, "line 3 has values, but not"),
+        ("kind: Secret\ndata: [c4n4ry]", None, "line 2 is not a mapping"),
         ("kind: Secret\ndata: {a: c4n4ry}", None, "line 2 is not base64"),
         ("kind: Secret\nstringData: {a: 1234}", None, "line 2 is not text"),
         ("kind: Secret\nstringData:\n  a: b\n  a: c", None, "line 4 is there twice"),
