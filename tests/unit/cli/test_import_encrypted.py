@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.cluster.cli import import_dotenv, import_formats
 from strongroom.cluster.cli.import_encrypted import find_encryption
 from strongroom.cluster.cli.import_formats import read_entries
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -44,6 +45,7 @@ FILES = [
 ]
 
 
+@pytest.mark.threat("T-109")
 @pytest.mark.parametrize(("tool", "content"), FILES)
 def test_an_encrypted_file_is_refused_with_the_tool_and_the_next_step(
     tmp_path: Path, tool: str, content: str | bytes
@@ -52,6 +54,17 @@ def test_an_encrypted_file_is_refused_with_the_tool_and_the_next_step(
     assert tool in message
     assert "decrypt it first" in message or "kubectl get secret" in message
     assert "c4n4ry" not in message
+
+
+@pytest.mark.control("T-109", without="cluster/cli/import_encrypted.py::find_encryption")
+def test_ciphertext_is_not_taken_for_the_password(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the check, the service's password is a text that its repository shows to all."""
+    assert "encrypted by SOPS" in refusal(tmp_path, SOPS_ENV)
+    for module in (import_dotenv, import_formats):
+        monkeypatch.setattr(module, "find_encryption", lambda _: None)
+    assert read(tmp_path, SOPS_ENV)["PASSWORD"] == ENC.encode()
 
 
 def test_an_encrypted_file_in_a_folder_is_refused(tmp_path: Path) -> None:

@@ -213,6 +213,7 @@ REFUSED = {
 }
 
 
+@pytest.mark.threat("T-109")
 @pytest.mark.parametrize("text", REFUSED)
 def test_what_depends_on_the_environment_or_is_unclear_is_refused_by_line(text: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
@@ -364,6 +365,7 @@ BOMBS = {
 }
 
 
+@pytest.mark.threat("T-109")
 @pytest.mark.parametrize("bomb", BOMBS)
 def test_expansion_is_refused_within_bounded_memory(tmp_path: Path, bomb: str) -> None:
     tracemalloc.start()
