@@ -77,7 +77,8 @@ def is_unspecified(host: str) -> bool:
     with suppress(ValueError):
         v6 = IPv6Address(host)
         return int(v6.ipv4_mapped if v6.ipv4_mapped is not None else v6) == 0
-    with suppress(OSError):  # also reads the short forms that the system's resolver takes
+    # Also reads the short forms that the system's resolver takes. ValueError: a NUL or a surrogate.
+    with suppress(OSError, ValueError):
         return socket.inet_aton(host) == bytes(4)
     return False
 
@@ -85,7 +86,7 @@ def is_unspecified(host: str) -> bool:
 def family_of(host: str) -> socket.AddressFamily | None:
     """Return the family of an IP address; None for a name, which needs a lookup."""
     for family in (socket.AF_INET, socket.AF_INET6):
-        with suppress(OSError):
+        with suppress(OSError, ValueError):
             socket.inet_pton(family, host)
             return family
     return None

@@ -73,6 +73,12 @@ def test_advertised_host_takes_every_form_of_host(advertise: str, address: str) 
     assert load(None, LEAST | {"advertise": advertise}).api_address == address
 
 
+@pytest.mark.parametrize("advertise", ["10.0.0.\x001", "m\udcff"], ids=["nul", "not-utf-8"])
+def test_advertised_host_with_a_character_of_no_host_is_refused(advertise: str) -> None:
+    with pytest.raises(InvalidRequest, match="advertise"):
+        load(None, LEAST | {"advertise": advertise})
+
+
 @pytest.mark.parametrize("advertise", ["10.0.0.1:7443", "[::1]:1", "a b", "", "https://m"])
 def test_advertised_host_has_no_port(advertise: str) -> None:
     with pytest.raises(InvalidRequest, match="advertise"):
