@@ -39,6 +39,9 @@ OVERLAPPING: Final = 0.4
 """The share of rotations that leave the version before active for a while."""
 SETTLING_S: Final = 300.0
 """How long all unknown outcomes together may take to settle, at rest."""
+PAUSE_S: Final = 0.06
+ISSUER_PAUSE_S: Final = 0.2
+"""The longest pause between two operations of a client, and of the one that only issues."""
 READER_S: Final = 30.0
 FINISHING_S: Final = 300.0
 """How long a client may take to finish what it does; what it did later would be in no history."""
@@ -100,9 +103,13 @@ class Workload:
             user.create_service(service)
 
     def start(self) -> None:
-        """Start the clients."""
-        for number in range(self.clients):
-            thread = threading.Thread(target=self._run, args=(f"client{number}",), daemon=True)
+        """Start the clients, and one that only requests secrets as a node.
+
+        The others soon wait for a write at a manager that is cut off, and rarely read from it.
+        """
+        plans = [(f"client{number}", Actions.act, PAUSE_S) for number in range(self.clients)]
+        for plan in (*plans, ("issuer", Actions.issue_any, ISSUER_PAUSE_S)):
+            thread = threading.Thread(target=self._run, args=plan, daemon=True)
             self._threads.append(thread)
             thread.start()
 
@@ -176,13 +183,13 @@ class Workload:
             self._issue_callers[name] = IssueCaller(node_id)
         return self._issue_callers[name]
 
-    def _run(self, name: str) -> None:
+    def _run(self, name: str, act: Callable[["Actions"], None], pause_s: float) -> None:
         client = self.client(name)
         user = Actions(self, client)
         try:
             while not self._stop.is_set():
-                user.act()
-                time.sleep(client.random.uniform(0, 0.06))
+                act(user)
+                time.sleep(client.random.uniform(0, pause_s))
         except Exception as error:  # a broken client would make a run that proves nothing
             self.failures.append(f"{name} broke: {type(error).__name__}: {error}")
             raise
@@ -273,6 +280,10 @@ class Actions:
         else:
             operation = Operation(0, "", key_of("secret", name), "remove")
             self.client.run(operation, "DELETE", f"/v1/secrets/{name}")
+
+    def issue_any(self) -> None:
+        """Request a secret of a service drawn at random."""
+        self.issue(self.client.random.choice((*FIXED_SERVICES, EVERYWHERE, EVERYWHERE)))
 
     def issue(self, service: str) -> None:
         """Ask as a node for a secret of a service that may be placed on it."""
