@@ -100,7 +100,7 @@ MUTANTS: Final = (
                 "",
             ),
         ),
-        "kill-one,pause-manager",
+        "kill-one,pause-agent",
     ),
     Mutant(
         "skip-compare",
@@ -229,7 +229,7 @@ MUTANTS: Final = (
                 "        if new is None:\n            continue\n",
             ),
         ),
-        "kill-agent,kill-one",
+        "kill-one,pause-agent",
     ),
     Mutant(
         "publish-with-a-gap",
@@ -241,7 +241,7 @@ MUTANTS: Final = (
                 "        self.clear()\n        try:\n            os.mkdir(name",
             ),
         ),
-        "kill-agent,pause-agent",
+        "kill-one,pause-agent",
     ),
     Mutant(
         "write-in-place",
@@ -260,7 +260,7 @@ MUTANTS: Final = (
                 ),
             ),
         ),
-        "kill-agent,pause-agent",
+        "kill-one,pause-agent",
     ),
     Mutant(
         "release-to-all",
@@ -375,8 +375,8 @@ MUTANTS: Final = (
         (
             (
                 "agent/session/lease.py",
-                "        if not held.wipe_on_lease_loss:\n",
-                "        if not held.wipe_on_lease_loss or now_s:\n",
+                " if one.wipe_on_lease_loss)\n",
+                " if one.wipe_on_lease_loss and not now_s)\n",
             ),
         ),
         "node-lease-lost",
