@@ -11,21 +11,21 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.fuzz.target import CANARY, Target
 
 
-def _read(form: str | None, data: bytes) -> None:
-    for entry in read_content(SecretBytes(data), form):
+def _read(form: str | None, keys: tuple[str, ...], data: bytes) -> None:
+    for entry in read_content(SecretBytes(data), form, keys):
         try:
             secret_name(entry.key, "app-")
         except InvalidName:
             continue
 
 
-def _reader(form: str | None) -> Callable[[bytes], None]:
-    return partial(_read, form)
+def _reader(form: str | None, *keys: str) -> Callable[[bytes], None]:
+    return partial(_read, form, keys)
 
 
 _ENV: Final = (
     b"# of the shop\nexport DB_PASSWORD='%b'\r\nKEY=\"-----BEGIN\\nx\n-----END\" # two lines\n"
-    b"PRICE=5$$ # not 5\nEMPTY=\nyaml: %b\n" % (CANARY, CANARY)
+    b"PRICE=5$$ # not 5\nEMPTY=\nURL=${EMPTY:-x}$KEY\nyaml: %b\n" % (CANARY, CANARY)
 )
 _SECRET: Final = (
     b"apiVersion: v1\nkind: Secret\nmetadata: {name: web}\n"
@@ -46,4 +46,8 @@ TARGETS: Final = (
     ),
     Target("vault-secret", _reader("vault"), (_KV_1, _KV_2), words=(b'"data":{', b"[", b"\\ud800")),
     Target("import", _reader(None), (_ENV, _SECRET, _LIST, _KV_1, b"\xef\xbb\xbf" + _ENV)),
+    Target(
+        "import-chosen", _reader(None, "URL", "web-a", "password"), (_ENV, _SECRET, _LIST, _KV_2),
+        words=(b"ENC[AES256_GCM,", b"Sealed", b"\x8c\x0d\x04", b"${KEY:+", b"\n[a]\n"),
+    ),
 )  # fmt: skip
