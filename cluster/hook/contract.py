@@ -1,4 +1,4 @@
-"""The message that a hook receives, and its possible answers.
+"""The message that a hook receives, and its possible results.
 
 The message contains values: it is passed on the hook's standard input or in a request body, never
 in an argument, an environment variable, a log or an error. Reference:
@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -50,6 +51,9 @@ class HookCall:
     secret: str
     new: Credential
     previous: Credential
+    active: tuple[Credential, ...] = ()
+    """The other versions that the server must go on accepting: pinned, or in their overlap. Only
+    the database hooks receive them."""
 
     @property
     def idempotency_key(self) -> str:
@@ -71,6 +75,33 @@ class HookCall:
                 },
             }
         )
+
+
+@dataclass(frozen=True, slots=True)
+class HookResult:
+    """What a successful call found. No field contains a value or a hash of one.
+
+    A program or an endpoint does its own checks, so its success is the default result.
+    """
+
+    checked: bool = True
+    """Whether the outcome was verified: the new credential logs in (`prepare`, `confirm`), or the
+    revoked one is refused (`retire`, `rollback`)."""
+    not_checked_reason: str = ""
+    """Why it was not verified; empty if it was."""
+    other_passwords: tuple[str, ...] = ()
+    """After `retire` and `rollback`: one sentence for each other way to log in that the account
+    still accepts, with the command that removes it."""
+    open_sessions: int | None = None
+    """After `retire` and `rollback`: sessions that are still open and may have logged in with the
+    revoked credential; None if that is unknown."""
+
+
+class CredentialRefused(HookFailed):
+    """The server refuses the new credential, or its set-up would lock the clients out.
+
+    Another attempt would fail too: the manager does not deliver the version, and rolls back.
+    """
 
 
 OWN_HOOKS: Final = frozenset({"program", "https"})

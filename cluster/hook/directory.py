@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from strongroom.cluster.hook import mariadb, postgresql, redis
-from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
+from strongroom.cluster.hook.contract import Credential, HookAction, HookCall, HookResult
 from strongroom.cluster.hook.description import read_fields
 from strongroom.cluster.hook.endpoint import Endpoint, post, read_endpoint
 from strongroom.cluster.hook.program import check_directory, check_owned, run_program
@@ -65,18 +65,19 @@ class HookDirectory:
         if secret and isinstance(described, Server):
             _check_secret(name, described, secret)
 
-    async def call(self, name: str, call: HookCall) -> None:
+    async def call(self, name: str, call: HookCall) -> HookResult:
         """Call a hook, and end it after `timeout_s`. Raises HookFailed."""
         found = self._find(name)
         if found.kind == "program":
             await run_program(found.path, call.encode(), self.timeout_s)
-            return
+            return HookResult()
         described = read_description(found.path)
         if isinstance(described, Endpoint):
             await post(described, call, self.timeout_s)
-        else:
-            _check_secret(name, described, call.secret)
-            await _SERVERS[described.type].change(described, call, self.timeout_s)
+            return HookResult()
+        _check_secret(name, described, call.secret)
+        await _SERVERS[described.type].change(described, call, self.timeout_s)
+        return HookResult(checked=False, not_checked_reason="the hook did not log in")
 
     async def test(self, name: str, operation: str, secret: str) -> None:
         """Try what a hook does, and change nothing. Raises HookFailed with the problem.
