@@ -37,7 +37,8 @@ def check_fields(
     missing, unknown = sorted(needed - fields.keys()), fields.keys() - needed - optional
     if missing or unknown:
         wrong = f"lacks {missing[0]}" if missing else "has a field that hooks do not know"
-        raise HookFailed(f"{description.name} {wrong}; see docs/how-to/scheduled-rotation.md")
+        page = "databases" if "type" in fields else "scheduled-rotation"
+        raise HookFailed(f"{description.name} {wrong}; see docs/how-to/{page}.md")
 
 
 def read_file(path: Path, what: str, *, private: bool = False) -> bytes:
@@ -51,3 +52,12 @@ def read_file(path: Path, what: str, *, private: bool = False) -> bytes:
         return path.read_bytes()
     except OSError as error:
         raise HookFailed(f"{what} cannot be read: {error.strerror}") from None
+
+
+def read_key(path: Path) -> bytes:
+    """Return the content of a hook's key_file. Raises HookFailed."""
+    key = read_file(path, "the hook's key_file", private=True)
+    if b"ENCRYPTED" in key:
+        # OpenSSL would prompt for the passphrase on the terminal, and block.
+        raise HookFailed("the hook's key_file is encrypted; a manager has no passphrase for it")
+    return key

@@ -18,10 +18,11 @@ from strongroom.cluster.hook.description import (
     check_fields,
     read_fields,
     read_file,
+    read_key,
 )
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed, OutcomeUnknown
-from strongroom.cluster.protocol.https_client import request
+from strongroom.cluster.protocol.https_client import cause_of, request
 
 _FIELDS: Final = frozenset({"url", "ca_file", "certificate_file", "key_file"})
 _HTTPS_PORT: Final = 443
@@ -83,7 +84,7 @@ async def post(endpoint: Endpoint, call: HookCall, timeout_s: float) -> None:
     except OutcomeUnknown:
         raise HookFailed(f"the hook did not answer within {timeout_s:g} s") from None
     except ClusterError as error:
-        raise HookFailed(f"the hook was not reached: {_reason(error)}") from None
+        raise HookFailed(f"the hook was not reached: {cause_of(error)}") from None
     except TimeoutError:
         raise HookFailed(f"the hook did not answer within {timeout_s:g} s") from None
     if answer.status not in _YES:
@@ -94,10 +95,7 @@ def _context(directory: Path, fields: dict[str, str]) -> ssl.SSLContext:
     """Return the TLS context; relative file names start at the description's directory."""
     authorities = _authorities(read_file(directory / fields["ca_file"], "the hook's ca_file"))
     chain = read_file(directory / fields["certificate_file"], "the hook's certificate_file")
-    key = read_file(directory / fields["key_file"], "the hook's key_file", private=True)
-    if b"ENCRYPTED" in key:
-        # OpenSSL would prompt for the passphrase on the terminal, and block.
-        raise HookFailed("the hook's key_file is encrypted; a manager has no passphrase for it")
+    key = read_key(directory / fields["key_file"])
     try:
         context = client_context(authorities, chain, key)
     except (ClusterError, ssl.SSLError):
@@ -118,7 +116,3 @@ def _authorities(pem: bytes) -> list[bytes]:
     if not found:
         raise HookFailed(NO_CERTIFICATES)
     return found
-
-
-def _reason(error: ClusterError) -> str:
-    return error.message.partition(";")[0]

@@ -95,7 +95,9 @@ async def test_endpoint_that_hangs_is_left(party: Party) -> None:
 
 
 async def test_endpoint_that_is_not_there(party: Party) -> None:
-    assert "not reached" in await why(party.describe(url="https://127.0.0.1:1/"))
+    reason = await why(party.describe(url="https://127.0.0.1:1/"))
+    assert reason.startswith("the hook was not reached: 127.0.0.1:1")
+    assert "manager" not in reason
 
 
 @pytest.mark.threat("T-38")
