@@ -13,6 +13,7 @@ from strongroom.cluster.cli.output import (
     print_json,
     print_rows,
     say,
+    warn,
 )
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.errors import NotFound, Unavailable
@@ -36,8 +37,9 @@ def add_commands(parser: Parser) -> None:
     test = verbs.add_parser(
         "test",
         help="test a hook on every manager, without changing a credential",
-        description="At a database, tries the steps of a rotation with made values, and undoes "
-        "them. A hook of your own gets the action `test`, without values.",
+        description="At a database, looks for a set-up in which a rotation would lock anybody out, "
+        "tries the steps with a temporary user, and removes it. Redis may have to save its users "
+        "as they are. A hook of your own gets the action `test`, without values.",
     )
     test.add_argument("name", metavar="NAME")
     test.add_argument(
@@ -66,7 +68,7 @@ def _test(args: Namespace) -> int:
         for one in managers
     ]
     found = [
-        {"manager": name, "problem": _problem(args, connection, at or connection.endpoints)}
+        {"manager": name, **_test_on_manager(args, connection, at or connection.endpoints)}
         for name, at in places
     ]
     if args.format == "json":
@@ -76,6 +78,8 @@ def _test(args: Namespace) -> int:
             complain(
                 f"hook {args.name} does not work on manager {one['manager']}: {one['problem']}"
             )
+        elif one["not_checked"]:
+            warn(f"logins were not checked on manager {one['manager']}: {one['not_checked']}")
     if any(one["problem"] for one in found):
         return ExitCode.FAILED
     if args.format != "json":
@@ -84,15 +88,19 @@ def _test(args: Namespace) -> int:
     return ExitCode.DONE
 
 
-def _problem(args: Namespace, connection: Connection, endpoints: Sequence[str]) -> str:
-    """Return why the hook does not work on a manager, or ""."""
+def _test_on_manager(
+    args: Namespace, connection: Connection, endpoints: Sequence[str]
+) -> dict[str, str]:
+    """Return why the hook does not work on a manager, and why no login was checked; or ""."""
     query = [("secret", args.secret)] if args.secret else []
     path = path_of("hooks", args.name, "test")
     try:
-        return answers.text(
-            connection.test_at(endpoints, path, query, timeout_s=_LONGEST_S), "problem"
-        )
+        response = connection.test_at(endpoints, path, query, timeout_s=_LONGEST_S)
     except NotFound:
-        return "it runs an earlier release, which cannot test hooks; upgrade it"
+        problem = "it runs an earlier release, which cannot test hooks; upgrade it"
     except (Unavailable, TimeoutError) as error:
-        return f"not tested: {error}"
+        problem = f"not tested: {error}"
+    else:
+        reason = answers.text(response, "not_checked") if "not_checked" in response else ""
+        return {"problem": answers.text(response, "problem"), "not_checked": reason}
+    return {"problem": problem, "not_checked": ""}

@@ -60,6 +60,16 @@ class HookCall:
         """Identifies the call; the same in every attempt."""
         return f"{self.operation}/{self.action.value}"
 
+    @property
+    def revoked(self) -> Credential:
+        """The version that `retire` or `rollback` makes the server refuse."""
+        return self.previous if self.action is HookAction.RETIRE else self.new
+
+    @property
+    def retained(self) -> tuple[Credential, ...]:
+        """The versions that stay valid after `retire` or `rollback`, the primary one first."""
+        return (self.new if self.action is HookAction.RETIRE else self.previous, *self.active)
+
     def encode(self) -> bytes:
         """Return the call as JSON, with the values in base64."""
         return msgspec.json.encode(

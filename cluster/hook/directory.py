@@ -6,10 +6,11 @@ manager's user and be writable by no other user, because whoever can replace a h
 credentials. Reference: docs/how-to/scheduled-rotation.md#write-a-hook.
 """
 
+import asyncio
 import codecs
 import os
 import stat
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -55,7 +56,7 @@ class HookDirectory:
 
     path: Path | None = None
     timeout_s: float = 30.0
-    """Timeout of one call, for programs and endpoints."""
+    """Timeout of one call."""
 
     def check(self, name: str, secret: str = "") -> None:
         """Raise HookFailed with the reason unless there is a usable hook with this name, for
@@ -76,24 +77,31 @@ class HookDirectory:
             await post(described, call, self.timeout_s)
             return HookResult()
         _check_secret(name, described, call.secret)
-        await _SERVERS[described.type].change(described, call, self.timeout_s)
-        return HookResult(checked=False, not_checked_reason="the hook did not log in")
+        return await self._limit(_SERVERS[described.type].change(described, call, self.timeout_s))
 
-    async def test(self, name: str, operation: str, secret: str) -> None:
-        """Try what a hook does, and change nothing. Raises HookFailed with the problem.
+    async def test(
+        self, name: str, operation: str, secret: str, current: Credential | None = None
+    ) -> HookResult:
+        """Try what a hook does, and change no credential. Raises HookFailed with the problem.
 
+        `current` is the primary version of `secret`, with which a database hook logs in.
         Programs and endpoints get the action `test` without values: one that does not know the
         action has nothing that it could put into use.
         """
         found = self._find(name)
         described = read_description(found.path) if found.kind == "description" else None
         if isinstance(described, Server):
-            made = Credential(VersionNumber(1), SecretBytes(operation.encode()))
-            await _SERVERS[described.type].test(described, made, operation, self.timeout_s)
-            return
+            # The id of a test is random, and only its first characters are used in names.
+            made = Credential(VersionNumber(0), SecretBytes(operation.encode()))
+            if current is None or secret != described.secret:
+                current = Credential(VersionNumber(0), None)
+            call = HookCall(operation, HookAction.TEST, described.secret, made, current)
+            return await self._limit(_SERVERS[described.type].test(described, call, self.timeout_s))
         new, previous = Credential(VersionNumber(2), None), Credential(VersionNumber(1), None)
         try:
-            await self.call(name, HookCall(operation, HookAction.TEST, secret, new, previous))
+            return await self.call(
+                name, HookCall(operation, HookAction.TEST, secret, new, previous)
+            )
         except HookFailed as error:
             told = f"secret {secret!r}" if secret else "no secret, name one with --secret"
             raise HookFailed(f"{error.message} (it was given action 'test', {told})") from None
@@ -115,6 +123,14 @@ class HookDirectory:
         return [
             self._described(name) for name in sorted({h.removesuffix(DESCRIPTION) for h in hooks})
         ]
+
+    async def _limit(self, steps: Awaitable[HookResult]) -> HookResult:
+        """Apply the timeout to all connections of a database hook together."""
+        try:
+            async with asyncio.timeout(self.timeout_s):
+                return await steps
+        except TimeoutError:
+            raise HookFailed(f"the server did not respond within {self.timeout_s:g} s") from None
 
     def _described(self, name: str) -> tuple[str, str, str]:
         kind = ""

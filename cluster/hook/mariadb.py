@@ -1,86 +1,325 @@
-"""Changes passwords in MariaDB, by its client.
+"""Changes passwords in MariaDB, where an account can have several.
 
-An account there can have several ways to log in: between `prepare` and `retire` it has two, the old
-and the new password.
+The hook reads the account's rules from mysql.global_priv or, without that right, in a session of
+the account. It adds or removes one password, and retains every other rule. Where it can read
+neither, it sets the passwords of the valid versions, and reports that as not checked.
 """
 
-import hashlib
-import re
 from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
-from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
-from strongroom.cluster.hook.program import run_client
-from strongroom.cluster.hook.server import Server, first_line, text_of
+from strongroom.cluster.hook import mariadb_client
+from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookCall, HookResult
+from strongroom.cluster.hook.login import (
+    NO_CREDENTIAL,
+    Login,
+    Outcome,
+    explain_failed_login,
+    judge_new_login,
+    judge_revoked_login,
+    not_checked,
+)
+from strongroom.cluster.hook.mariadb_account import (
+    NATIVE,
+    NO_PASSWORD,
+    Account,
+    Rule,
+    format_rules,
+    parse_definition,
+    parse_privileges,
+    quote_account,
+    rule_of,
+)
+from strongroom.cluster.hook.server import (
+    GENERATED,
+    Server,
+    explain_own_account,
+    passwords_of,
+    revoked_password,
+    text_of,
+)
 from strongroom.cluster.protocol.errors import HookFailed
 
-_ERROR: Final = re.compile(r"^ERROR (\d+) \(\w+\)( at line)?", re.MULTILINE)
-_REASONS: Final = {
-    "1396": "there is no account {account}",
-    "1227": "user {user} needs the right CREATE USER",
-    "1290": "the server is read-only; address must name the primary",
-}
+_SETTINGS: Final = """SELECT '@user', CURRENT_USER();
+SELECT '@errors', @@max_password_errors;
+SELECT '@policy', plugin_name FROM information_schema.plugins WHERE @@strict_password_validation
+  AND plugin_type = 'PASSWORD VALIDATION' AND plugin_status = 'ACTIVE';
+SELECT '@plugin', plugin_name FROM information_schema.plugins
+  WHERE plugin_type = 'AUTHENTICATION' AND plugin_status = 'ACTIVE';
+"""
+_ENTRIES: Final = "SELECT '@entry', Host, Priv FROM mysql.global_priv WHERE User = '{name}';\n"
+# Without the right PROCESS, a user sees its own connections.
+_SESSION: Final = """SELECT '@user', CURRENT_USER();
+SELECT '@sessions', COUNT(*) FROM information_schema.processlist
+  WHERE user = '{name}' AND id <> CONNECTION_ID();
+SHOW CREATE USER;
+"""
+_COMPATIBLE: Final = frozenset({NATIVE, "unix_socket", "named_pipe", "gssapi"})
+"""The hook's plugin, and those that take no password."""
+_BUILT_IN: Final = _COMPATIBLE | {"mysql_old_password"}
+_MOST_FAILED_LOGINS: Final = 16
+"""More than a call and its retries cause in a row."""
 
 
-async def change(server: Server, call: HookCall, timeout_s: float) -> None:
-    """Carry out a call. Raises HookFailed; neither its text nor the server gets a password."""
-    match call.action:
-        case HookAction.RETIRE:
-            accepted = [call.new]
-        case HookAction.ROLLBACK:
-            accepted = [call.previous]
-        case _:
-            accepted = [call.new, *([call.previous] if call.previous.value is not None else [])]
-    await _run(server, f"ALTER USER {_name(server.account)} {_ways(accepted)};\n", timeout_s)
+@dataclass(slots=True, repr=False)
+class _Inspection:
+    """What the hook found out about the account, and how it connects."""
+
+    server: Server
+    timeout_s: float
+    settings: list[list[str]] = field(default_factory=list)
+    account: Account | None = None
+    """None: it cannot be read."""
+    other_hosts: dict[str, Account] = field(default_factory=dict)
+    """The entries with the same user name, if mysql.global_priv can be read."""
+    control: Login = NO_CREDENTIAL
+
+    @property
+    def name(self) -> str:
+        return self.server.account.partition("@")[0]
+
+    @property
+    def host(self) -> str:
+        return self.server.account.partition("@")[2].lower() or "%"
+
+    @property
+    def entry(self) -> str:
+        """The account as CURRENT_USER() returns it."""
+        return f"{self.name}@{self.host}"
+
+    @property
+    def grant_advice(self) -> str:
+        (user,) = _values(self.settings, "@user")
+        return f"run `GRANT SELECT ON mysql.global_priv TO {quote_account(user)}`"
+
+    async def execute(self, script: str) -> list[list[str]] | None:
+        return await mariadb_client.execute(self.server, script, self.timeout_s)
+
+    async def log_in(self, password: str) -> Login:
+        if int(_values(self.settings, "@errors")[0]) < _MOST_FAILED_LOGINS:
+            return Login(Outcome.NOT_TRIED, "max_password_errors could block the account")
+        script = _SESSION.format(name=self.name)
+        return await mariadb_client.log_in(self.server, password, script, self.timeout_s)
+
+    async def set_rules(self, rules: Sequence[Rule]) -> None:
+        _check_policy(self)
+        await self.execute(
+            f"ALTER USER {quote_account(self.server.account)} {format_rules(rules)};\n"
+        )
 
 
-async def test(server: Server, made: Credential, operation: str, timeout_s: float) -> None:
-    """Change a locked account that exists only for the test. Raises HookFailed."""
-    name = f"'strongroom-{operation[:12]}'@localhost"
-    await _run(
-        server,
-        f"ALTER USER {_name(server.account)};\n"  # changes nothing, and fails without the account
-        f"CREATE USER {name} ACCOUNT LOCK;\n"
-        f"ALTER USER {name} {_ways([made, made])};\n"
-        f"DROP USER {name};\n",
-        timeout_s,
+async def change(server: Server, call: HookCall, timeout_s: float) -> HookResult:
+    """Carry out a call. Raises HookFailed; neither its text nor a statement has a password."""
+    if call.action in {HookAction.RETIRE, HookAction.ROLLBACK}:
+        return await _revoke(server, call, timeout_s)
+    password = text_of(call.new)
+    in_use = passwords_of([call.previous, *call.active])
+    found = await _inspect(server, timeout_s, in_use)
+    if call.action is HookAction.PREPARE:
+        _check_setup(found, call)
+        existing = found.account.rules if found.account else [rule_of(one) for one in in_use]
+        added = [rule_of(one) for one in (*passwords_of([call.previous]), password)]
+        await found.set_rules([rule for rule in (*existing, *added) if rule != NO_PASSWORD])
+    elif found.account is not None and rule_of(password) not in found.account.rules:
+        raise CredentialRefused(f"account {server.account} no longer has the new password")
+    result = judge_new_login(found.control, await found.log_in(password))
+    return result if result.checked else _add_blind_spots(found, result)
+
+
+async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
+    """Check the set-up, and change a locked account that exists only for the test. Raises
+    HookFailed."""
+    found = await _inspect(server, timeout_s, passwords_of([call.previous]))
+    _check_setup(found, call)
+    name = f"'strongroom-{call.operation[:12]}'@localhost"
+    rules = format_rules([rule_of(text_of(call.new))])
+    await found.execute(
+        f"ALTER USER {quote_account(server.account)};\n"  # changes nothing, and fails without it
+        f"CREATE USER {name} {rules} ACCOUNT LOCK;\nALTER USER {name} {rules};\nDROP USER {name};\n"
+    )
+    if found.control.is_accepted:
+        return HookResult()
+    return _add_blind_spots(found, not_checked(explain_failed_login(found.control)))
+
+
+async def _inspect(server: Server, timeout_s: float, passwords: Sequence[str]) -> _Inspection:
+    """Read the account; the first of `passwords` that logs in is the control."""
+    found = _Inspection(server, timeout_s)
+    found.settings = await found.execute(_SETTINGS) or []
+    entries = await found.execute(_ENTRIES.format(name=found.name))
+    found.other_hosts = {host.lower(): parse_privileges(text) for _, host, text in entries or ()}
+    found.account = found.other_hosts.pop(found.host, None)
+    if entries is not None and found.account is None:
+        raise CredentialRefused(f"there is no account {server.account}")
+    for password in passwords:
+        found.control = await found.log_in(password)
+        if found.control.has_valid_password:
+            break
+    if found.account is None:
+        # A new account may have no password yet.
+        session = found.control if found.control.has_valid_password else await found.log_in("")
+        if _entry_of(session) == found.entry:
+            found.account = parse_definition(session.output)
+    return found
+
+
+def _check_setup(found: _Inspection, call: HookCall) -> None:
+    """Raise CredentialRefused if a rotation would fail, or lock out the clients or the hook."""
+    account = found.server.account
+    if _is_own_account(found):
+        raise CredentialRefused(explain_own_account(account))
+    _check_policy(found)
+    if other := _find_other_entry(found, call):
+        raise CredentialRefused(
+            f"clients at {other} log in by an entry of their own, which would not get the new "
+            f"password; drop that entry, or give it another user name and a hook of its own"
+        )
+    if found.account is None:
+        _check_unread_account(found, call)
+        return
+    if found.account.is_locked:
+        raise CredentialRefused(f"account {account} is locked; unlock it with ALTER USER")
+    if plugins := sorted({rule.plugin for rule in found.account.rules} - _COMPATIBLE):
+        raise CredentialRefused(
+            f"account {account} authenticates by {plugins[0]}, and the hook can set passwords of "
+            f"{NATIVE} only; change the account's plugin yourself, or write a hook"
+        )
+
+
+def _check_unread_account(found: _Inspection, call: HookCall) -> None:
+    account = found.server.account
+    if found.control.outcome is Outcome.NO_SESSION:
+        raise CredentialRefused(f"account {account} opens no session: {found.control.reason}")
+    _check_no_hidden_plugin(found)
+    if _is_first_generated_version(call):
+        raise CredentialRefused(
+            f"the hook cannot read the password that account {account} has now, and replacing it "
+            f"would lock out its clients; {found.grant_advice}, or create the secret from a file "
+            "with that password"
+        )
+
+
+def _check_policy(found: _Inspection) -> None:
+    if policies := _values(found.settings, "@policy"):
+        raise CredentialRefused(
+            f"the password policy {policies[0]} refuses hashes, and the hook sends no password "
+            "that a log could record; set strict_password_validation = OFF at the server"
+        )
+
+
+def _check_no_hidden_plugin(found: _Inspection) -> None:
+    account = found.server.account
+    if plugins := sorted(set(_values(found.settings, "@plugin")) - _BUILT_IN):
+        raise CredentialRefused(
+            f"the hook cannot see whether account {account} authenticates by {plugins[0]}, which "
+            f"it would replace; {found.grant_advice}"
+        )
+
+
+def _find_other_entry(found: _Inspection, call: HookCall) -> str:
+    """Return another entry of the same user name that the account's clients can be using."""
+    if found.control.is_accepted and _entry_of(found.control) != found.entry:
+        return _entry_of(found.control)
+    in_use = {rule_of(password) for password in passwords_of([call.previous, *call.active])}
+    if found.account is not None and not in_use & set(found.account.rules):
+        in_use |= {rule for rule in found.account.rules if rule.stored}
+    shared = (host for host, other in found.other_hosts.items() if in_use & set(other.rules))
+    return next((f"{found.name}@{host}" for host in shared), "")
+
+
+async def _revoke(server: Server, call: HookCall, timeout_s: float) -> HookResult:
+    password, retained = revoked_password(call), passwords_of(call.retained)
+    found = await _inspect(server, timeout_s, [*retained, password])
+    revoked, valid = rule_of(password), [rule_of(one) for one in retained]
+    if found.account is None:
+        if call.action is HookAction.ROLLBACK and _was_refused_unchanged(found, call):
+            return judge_revoked_login(call.revoked, await found.log_in(password), found.control)
+        _check_no_hidden_plugin(found)
+        rules = valid or [rule_of(text_of(call.retained[0]))]
+        await found.set_rules(rules)
+    else:
+        rules = [rule for rule in found.account.rules if rule != revoked]
+        if revoked in found.account.rules:
+            if call.action is HookAction.ROLLBACK or not rules:
+                rules.append(rule_of(text_of(call.retained[0])))
+            await found.set_rules(rules)
+    for host, other in found.other_hosts.items():
+        if revoked in other.rules:
+            raise HookFailed(
+                f"{found.name}@{host} still accepts the revoked password; drop that entry, or "
+                "change its password"
+            )
+    # In this order, the successful login resets the server's count of failed ones.
+    refused = await found.log_in(password)
+    control = await found.log_in(retained[0]) if retained else NO_CREDENTIAL
+    result = judge_revoked_login(call.revoked, refused, control)
+    if found.account is not None and revoked not in found.account.rules and not result.checked:
+        result = HookResult()  # the server's own list does not have it
+    sessions = _values(mariadb_client.rows_of(control.output), "@sessions")
+    return replace(
+        result if result.checked else _add_blind_spots(found, result),
+        other_passwords=_name_other_rules(found, rules, valid),
+        open_sessions=int(sessions[0]) if sessions else None,
     )
 
 
-def _name(account: str) -> str:
-    name, _at, host = account.partition("@")
-    return f"'{name}'@'{host or '%'}'"
+def _was_refused_unchanged(found: _Inspection, call: HookCall) -> bool:
+    """Return whether `prepare` stops before it changes this account, which cannot be read."""
+    try:
+        _check_setup(found, call)
+    except CredentialRefused:
+        return True
+    return False
 
 
-def _ways(accepted: Sequence[Credential]) -> str:
-    ways = (f"mysql_native_password USING '{_stored(text_of(one))}'" for one in accepted)
-    return "IDENTIFIED VIA " + " OR ".join(ways)
+def _name_other_rules(
+    found: _Inspection, rules: Sequence[Rule], valid: Sequence[Rule]
+) -> tuple[str, ...]:
+    account, rules = quote_account(found.server.account), list(dict.fromkeys(rules))
+    return tuple(
+        f"account {account} also accepts "
+        + ("an empty password" if rule == NO_PASSWORD else "a password of no active version")
+        + f", rule {number} of {len(rules)} in `SHOW CREATE USER {account}`; "
+        f"`ALTER USER {account} IDENTIFIED VIA ...` with the other rules removes it"
+        for number, rule in enumerate(rules, start=1)
+        if rule not in valid and rule.plugin not in _COMPATIBLE - {NATIVE}
+    )
 
 
-def _stored(password: str) -> str:
-    """Return what MariaDB stores of a password, as its function PASSWORD() does."""
-    once = hashlib.sha1(password.encode(), usedforsecurity=False).digest()
-    return "*" + hashlib.sha1(once, usedforsecurity=False).hexdigest().upper()
+def _add_blind_spots(found: _Inspection, result: HookResult) -> HookResult:
+    """Add to the reason why nothing was checked what else the hook could not see."""
+    reason = result.not_checked_reason
+    if found.account is None:
+        reason += (
+            "; a rotation replaces any other password or plugin of the account, unless you "
+            + found.grant_advice
+        )
+    elif found.other_hosts:
+        reason += f"; user {found.name} also has entries at {', '.join(found.other_hosts)}"
+    return replace(result, not_checked_reason=reason)
 
 
-async def _run(server: Server, script: str, timeout_s: float) -> None:
-    login = b"[client]\n"
-    if server.password is not None:
-        text = server.password.reveal().replace(b"\\", b"\\\\").replace(b'"', b'\\"')
-        login += b'password="' + text + b'"\n'
-    place = [f"--host={server.host}", f"--port={server.port}", "--protocol=tcp"]
-    if server.is_socket:
-        place = [f"--socket={server.host}"]
-    tls = ["--skip-ssl"]
-    if server.ca_file is not None:
-        tls = [f"--ssl-ca={server.ca_file}", "--ssl-verify-server-cert"]
-    arguments = ["--defaults-file={login}", "--batch", f"--user={server.user}", *place, *tls]
-    status, output = await run_client("mariadb", arguments, script.encode(), timeout_s, login)
-    if status == 0:
-        return
-    found = _ERROR.search(output)
-    if found is None or not found[2]:
-        raise HookFailed(f"MariaDB refused the connection: {first_line(output)}")
-    reason = _REASONS.get(found[1], f"error {found[1]}")
-    reason = reason.format(account=server.account, user=server.user)
-    raise HookFailed(f"MariaDB refused the change: {reason}")
+def _is_own_account(found: _Inspection) -> bool:
+    """Return whether the hook logs in by a password of the account that it changes."""
+    is_same = _values(found.settings, "@user") == [found.entry]
+    return is_same and (
+        found.server.password is not None
+        or found.account is None
+        or NO_PASSWORD in found.account.rules
+    )
+
+
+def _is_first_generated_version(call: HookCall) -> bool:
+    """Return whether the secret seems to have been created without a file."""
+    return call.previous.version == 1 and any(
+        map(GENERATED.fullmatch, passwords_of([call.previous]))
+    )
+
+
+def _entry_of(session: Login) -> str:
+    return next(iter(_values(mariadb_client.rows_of(session.output), "@user")), "")
+
+
+def _values(rows: Sequence[Sequence[str]], label: str) -> list[str]:
+    return [row[1] for row in rows if row[0] == label]

@@ -5,146 +5,318 @@ member of the service's role: the value's first characters are the end of its na
 password. For clients with a fixed user name, `postgresql-one-role` changes the role's one password.
 """
 
-import base64
-import hashlib
-import hmac
-import re
+from dataclasses import dataclass, replace
 from typing import Final
 
-from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
-from strongroom.cluster.hook.program import run_client
-from strongroom.cluster.hook.server import ONE_ROLE, Server, first_line, text_of
+from strongroom.cluster.hook import postgresql_client
+from strongroom.cluster.hook import postgresql_statements as sql
+from strongroom.cluster.hook.contract import (
+    Credential,
+    CredentialRefused,
+    HookAction,
+    HookCall,
+    HookResult,
+)
+from strongroom.cluster.hook.login import (
+    NO_CREDENTIAL,
+    Login,
+    Outcome,
+    explain_failed_login,
+    judge_new_login,
+    judge_revoked_login,
+    not_checked,
+)
+from strongroom.cluster.hook.server import (
+    GENERATED,
+    MANUAL,
+    ONE_ROLE,
+    Server,
+    passwords_of,
+    revoked_password,
+    text_of,
+)
 from strongroom.cluster.protocol.errors import HookFailed
 
 NAME_SIZE: Final = 8
 """Characters of a value that name its role."""
-_VALUE: Final = re.compile(r"[\w-]{24,}", re.ASCII)
-_ROUNDS: Final = 4096
-_NO_CONNECTION: Final = 2
-"""Exit status of psql if the server was not reached or refused the login."""
-_BEGIN: Final = r"""\set VERBOSITY sqlstate
-BEGIN;
-SET LOCAL search_path = pg_catalog;
-SELECT pg_advisory_xact_lock(hashtext('strongroom'));
-"""
-_ADD: Final = """DO $do$ BEGIN
-  IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = '{role}') THEN
-    CREATE ROLE "{role}" LOGIN IN ROLE "{account}";
-  END IF;
-END $do$;
-ALTER ROLE "{role}" PASSWORD '{verifier}' VALID UNTIL 'infinity';
-ALTER ROLE "{role}" SET role = "{account}";
-COMMENT ON ROLE "{role}" IS 'a version of {account}, by strongroom';
-"""
-# Only roles with our comment are changed: a value that was typed can name another one. A role with
-# open sessions stays until a later rotation, as these would fail without it.
-_REMOVE: Final = """DO $do$ DECLARE unused name; BEGIN
-  IF EXISTS (SELECT FROM pg_roles WHERE rolname = '{role}'
-    AND shobj_description(oid, 'pg_authid') = 'a version of {account}, by strongroom') THEN
-    ALTER ROLE "{role}" PASSWORD NULL VALID UNTIL '-infinity';
-  END IF;
-  FOR unused IN SELECT rolname FROM pg_roles WHERE rolvaliduntil = '-infinity'
-    AND shobj_description(oid, 'pg_authid') = 'a version of {account}, by strongroom'
-    AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE usesysid = pg_roles.oid)
-  LOOP
-    BEGIN
-      EXECUTE format('DROP ROLE %I', unused);
-    EXCEPTION WHEN dependent_objects_still_exist THEN NULL;
-    END;
-  END LOOP;
-END $do$;
-"""
-_CHANGE: Final = """ALTER ROLE "{account}" PASSWORD '{verifier}';
-"""
-_REASONS: Final = {
-    "42704": "there is no role {account}",
-    "42501": "user {user} lacks a right, see docs/how-to/scheduled-rotation.md#databases",
-    "25006": "the server is read-only; address must name the primary",
-}
+_LONGEST_NAME: Final = 63
+"""PostgreSQL truncates longer names."""
 
 
-async def change(server: Server, call: HookCall, timeout_s: float) -> None:
-    """Carry out a call. Raises HookFailed; neither its text nor the server gets a password."""
-    await _psql(server, _BEGIN + _statements(server, call) + "COMMIT;\n", timeout_s)
+@dataclass(frozen=True, slots=True, repr=False)
+class _Inspection:
+    """What the hook found out about the account, and how it connects."""
+
+    server: Server
+    timeout_s: float
+    database: str
+    """Where logins are checked."""
+    can_log_in: bool
+    is_expired: bool
+    may_have_password: bool
+    version_roles: list[str]
+    """The roles of versions that can log in."""
+    sessions: dict[str, int]
+
+    @property
+    def accepts_own_password(self) -> bool:
+        return self.can_log_in and not self.is_expired and self.may_have_password
+
+    async def commit(self, statements: str, end: str = "COMMIT") -> None:
+        script = f"{sql.BEGIN}{statements}{end};\n"
+        await postgresql_client.execute(self.server, script, self.timeout_s)
+
+    async def log_in(self, role: str, password: str) -> Login:
+        return await postgresql_client.log_in(
+            self.server, self.database, role, password, self.timeout_s
+        )
+
+    async def probe_account(self) -> Login:
+        return await postgresql_client.probe(
+            self.server, self.database, self.server.account, self.timeout_s
+        )
 
 
-async def test(server: Server, made: Credential, operation: str, timeout_s: float) -> None:
-    """Try all statements in a transaction that is rolled back. Raises HookFailed."""
-    steps = "".join(
-        _statements(server, HookCall(operation, action, server.secret, made, made))
-        for action in (HookAction.PREPARE, HookAction.ROLLBACK)
-    )
-    await _psql(server, _BEGIN + steps + "ROLLBACK;\n", timeout_s)
-
-
-def _statements(server: Server, call: HookCall) -> str:
-    accepts = call.action in (HookAction.PREPARE, HookAction.CONFIRM)
+async def change(server: Server, call: HookCall, timeout_s: float) -> HookResult:
+    """Carry out a call. Raises HookFailed; neither its text nor a statement has a password."""
+    found = await _inspect(server, timeout_s)
+    revokes = call.action in {HookAction.RETIRE, HookAction.ROLLBACK}
     if server.type == ONE_ROLE:
-        if call.action is HookAction.RETIRE:
-            return ""  # the new password has replaced it
-        wanted = call.new if accepts else call.previous
-        verifier = _verifier(text_of(wanted), call.operation, wanted.version)
-        return _CHANGE.format(account=server.account, verifier=verifier)
-    if accepts:
-        role, password = _role(server, call.new)
-        verifier = _verifier(password, call.operation, call.new.version)
-        return _ADD.format(account=server.account, role=role, verifier=verifier)
-    gone = call.previous if call.action is HookAction.RETIRE else call.new
-    if not _VALUE.fullmatch(text_of(gone)):
-        return ""  # set by hand, so that no role was made for it
-    return _REMOVE.format(account=server.account, role=_role(server, gone)[0])
+        return await (_revoke_password(found, call) if revokes else _set_password(found, call))
+    return await (_revoke_role(found, call) if revokes else _add_role(found, call))
 
 
-def _role(server: Server, credential: Credential) -> tuple[str, str]:
+async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
+    """Try the statements in a transaction that is rolled back, and the logins. Raises HookFailed.
+
+    A version's role can log in only once it is committed, so one exists for the time of the test.
+    """
+    found = await _inspect(server, timeout_s)
+    if server.type == ONE_ROLE:
+        _check_account_can_log_in(found)
+        await found.commit(_format_set_password(server, call, call.new), "ROLLBACK")
+        return await _test_account_login(found, call)
+    role, _password = _split_version(server, call.new)
+    remove = sql.REMOVE_ROLE.format(account=server.account, role=role)
+    await found.commit(_format_add_role(server, call) + remove, "ROLLBACK")
+    try:
+        return await _add_role(found, call)
+    finally:
+        await found.commit(sql.DROP_ROLE.format(role=role))
+
+
+async def _inspect(server: Server, timeout_s: float) -> _Inspection:
+    script = sql.INSPECT.format(account=server.account)
+    rows = await postgresql_client.execute(server, script, timeout_s)
+
+    def select(label: str) -> list[list[str]]:
+        return [row[1:] for row in rows if row[0] == label]
+
+    if not select("@account"):
+        raise HookFailed(f"PostgreSQL refused the change: there is no role {server.account}")
+    can_log_in, is_expired = select("@account")[0]
+    return _Inspection(
+        server,
+        timeout_s,
+        database=server.database or next((row[0] for row in select("@database")), "postgres"),
+        can_log_in=can_log_in == "t",
+        is_expired=is_expired == "t",
+        may_have_password=not select("@no-password"),
+        version_roles=[row[0] for row in select("@version")],
+        sessions={row[0]: int(row[-1]) for row in select("@sessions") if row[-1].isdigit()},
+    )
+
+
+# A role for each version
+
+
+async def _add_role(found: _Inspection, call: HookCall) -> HookResult:
+    server = found.server
+    role, password = _split_version(server, call.new)
+    control = await _log_in_as_version(found, passwords_of([call.previous, *call.active]))
+    if call.action is not HookAction.CONFIRM:
+        await _check_not_ordinary_password(found, call.previous)
+        await found.commit(_format_add_role(server, call))
+    elif role not in found.version_roles:
+        raise CredentialRefused("the role of the new version is gone, or cannot log in")
+    new = await found.log_in(role, password)
+    advice = ""
+    if new.outcome is Outcome.REFUSED:
+        advice = f"; pg_hba.conf must admit the members of the role, as +{server.account}"
+        # Without a version to compare with, the account itself shows what pg_hba.conf admits.
+        if (
+            control is NO_CREDENTIAL
+            and (await found.probe_account()).outcome is Outcome.WRONG_PASSWORD
+        ):
+            control = Login(Outcome.ACCEPTED)
+    return judge_new_login(control, new, advice)
+
+
+async def _check_not_ordinary_password(found: _Inspection, current: Credential) -> None:
+    """Raise CredentialRefused if the clients use the whole value, as the account's password."""
+    account = found.server.account
+    for password in passwords_of([current]):
+        if (
+            not found.accepts_own_password
+            or _role_of(found.server, password) in found.version_roles
+        ):
+            return
+        login = await found.log_in(account, password)
+        is_unknown = login.outcome in {Outcome.REFUSED, Outcome.NOT_TRIED}
+        if login.has_valid_password or (is_unknown and not GENERATED.fullmatch(password)):
+            raise CredentialRefused(
+                f"version {current.version} is an ordinary password of role {account}, and its "
+                "clients would be locked out, as this type gives each version another user name; "
+                f'create a new secret without a file, or use type "{ONE_ROLE}", see {MANUAL}'
+            )
+
+
+async def _revoke_role(found: _Inspection, call: HookCall) -> HookResult:
+    server, retained = found.server, passwords_of(call.retained)
+    value = revoked_password(call)
+    role, valid_roles = _role_of(server, value), {_role_of(server, one) for one in retained}
+    results = []
+    if role and role not in valid_roles:
+        await found.commit(sql.REMOVE_ROLE.format(account=server.account, role=role))
+        revoked = await found.log_in(role, value[NAME_SIZE:])
+        control = NO_CREDENTIAL
+        if revoked.outcome is Outcome.REFUSED:
+            control = await _log_in_as_version(found, retained)
+        result = judge_revoked_login(call.revoked, revoked, control)
+        # The server's own list of roles is a proof as well.
+        results.append(result if role in found.version_roles else HookResult())
+    was_version_role = role in found.version_roles or role in found.sessions
+    if call.action is HookAction.RETIRE and not was_version_role and found.accepts_own_password:
+        results.append(await _check_not_account_password(found, call.revoked, value))
+    after = await _inspect(server, found.timeout_s)
+    return replace(
+        next((result for result in results if not result.checked), HookResult()),
+        other_passwords=_name_other_logins(after, valid_roles),
+        open_sessions=after.sessions.get(role or server.account, 0),
+    )
+
+
+async def _check_not_account_password(
+    found: _Inspection, revoked: Credential, value: str
+) -> HookResult:
+    """Check a value that was set by hand, for which no role was made."""
+    account = found.server.account
+    login = await found.log_in(account, value)
+    if login.has_valid_password:
+        raise HookFailed(
+            f"version {revoked.version} is the password of role {account} itself, which the hook "
+            f'does not change; run `ALTER ROLE "{account}" PASSWORD NULL`'
+        )
+    return judge_revoked_login(revoked, login, NO_CREDENTIAL)
+
+
+def _name_other_logins(found: _Inspection, valid_roles: set[str]) -> tuple[str, ...]:
+    server = found.server
+    others = [
+        f'role {role} belongs to no active version; `ALTER ROLE "{role}" NOLOGIN` disables it'
+        for role in found.version_roles
+        if role not in valid_roles
+    ]
+    if found.accepts_own_password and server.user != server.account:
+        others.append(
+            f"role {server.account} can still log in by itself, with any password that it had; "
+            f'`ALTER ROLE "{server.account}" NOLOGIN` ends that, and does not affect the versions'
+        )
+    return tuple(others)
+
+
+async def _log_in_as_version(found: _Inspection, values: list[str]) -> Login:
+    """Log in with the first of the values that has a role."""
+    for value in values:
+        if (role := _role_of(found.server, value)) in found.version_roles:
+            return await found.log_in(role, value[NAME_SIZE:])
+    return NO_CREDENTIAL
+
+
+def _role_of(server: Server, value: str) -> str:
+    """Return the name of a value's role, or "" if it names none."""
+    name = f"{server.account}_{value[:NAME_SIZE]}"
+    return name[:_LONGEST_NAME] if GENERATED.fullmatch(value) else ""
+
+
+def _split_version(server: Server, credential: Credential) -> tuple[str, str]:
     """Return name and password of a version's role."""
-    text = text_of(credential)
-    if not _VALUE.fullmatch(text):
+    value = text_of(credential)
+    role = _role_of(server, value)
+    if not role:
         raise HookFailed(
             f"version {credential.version} names no role: that takes a value of "
             "`--generate password`, of 24 characters or more"
         )
-    return f"{server.account}_{text[:NAME_SIZE]}", text[NAME_SIZE:]
+    if len(role) <= len(server.account) + NAME_SIZE // 2:
+        raise CredentialRefused(
+            f"the name of role {server.account} is too long to tell its versions apart; shorten it"
+        )
+    return role, value[NAME_SIZE:]
 
 
-def _verifier(password: str, operation: str, version: int) -> str:
-    """Return what PostgreSQL stores of a password: SCRAM-SHA-256 (RFC 5803).
-
-    The salt must be unique, not secret; operations have random ids.
-    """
-    salt = hashlib.sha256(f"{operation}/{version}".encode()).digest()[:16]
-    key = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, _ROUNDS)
-    stored = hashlib.sha256(hmac.digest(key, b"Client Key", "sha256")).digest()
-    of_server = hmac.digest(key, b"Server Key", "sha256")
-    first, second, third = (base64.b64encode(raw).decode() for raw in (salt, stored, of_server))
-    return f"SCRAM-SHA-256${_ROUNDS}:{first}${second}:{third}"
+def _format_add_role(server: Server, call: HookCall) -> str:
+    role, password = _split_version(server, call.new)
+    return sql.ADD_ROLE.format(
+        account=server.account,
+        role=role,
+        verifier=sql.make_verifier(password, call.operation, call.new.version),
+        # The role of a test expires, in case the manager ends before it can drop it.
+        valid_until="now() + '10 min'" if call.action is HookAction.TEST else "'infinity'",
+    )
 
 
-async def _psql(server: Server, script: str, timeout_s: float) -> None:
-    settings = {
-        "host": server.host,
-        "port": str(server.port),
-        "user": server.user,
-        "dbname": "postgres",
-    }
-    login = b""
-    if server.password is not None:
-        text = server.password.reveal().replace(b"\\", b"\\\\").replace(b":", b"\\:")
-        login = b"*:*:*:*:" + text + b"\n"
-        settings["passfile"] = "{login}"
-    if server.ca_file is not None:
-        settings |= {"sslmode": "verify-full", "sslrootcert": str(server.ca_file)}
-    connection = " ".join(f"{name}={_quoted(value)}" for name, value in settings.items())
-    arguments = ["-X", "-q", "-w", "-v", "ON_ERROR_STOP=1", connection]
-    status, output = await run_client("psql", arguments, script.encode(), timeout_s, login)
-    if status == 0:
-        return
-    if status == _NO_CONNECTION:
-        raise HookFailed(f"PostgreSQL refused the connection: {first_line(output)}")
-    found = re.search(r"(?:ERROR|FATAL): +([0-9A-Z]{5})", output)
-    code = found[1] if found else "unknown"
-    reason = _REASONS.get(code, f"SQLSTATE {code}").format(account=server.account, user=server.user)
-    raise HookFailed(f"PostgreSQL refused the change: {reason}")
+# One role, whose password is replaced
 
 
-def _quoted(value: str) -> str:
-    return "'" + value.replace("\\", "\\\\").replace("'", "\\'") + "'"
+async def _set_password(found: _Inspection, call: HookCall) -> HookResult:
+    _check_account_can_log_in(found)
+    control = NO_CREDENTIAL
+    if call.action is HookAction.PREPARE:
+        control = await _log_in_as_account(found, call.previous)
+        await found.commit(_format_set_password(found.server, call, call.new))
+    return judge_new_login(control, await found.log_in(found.server.account, text_of(call.new)))
+
+
+async def _revoke_password(found: _Inspection, call: HookCall) -> HookResult:
+    account, password = found.server.account, revoked_password(call)
+    # `prepare` does not change a role that cannot log in, and its password need not be version 1.
+    is_unchanged = call.previous.version == 1 and (found.is_expired or not found.can_log_in)
+    if call.action is HookAction.ROLLBACK and not is_unchanged:
+        await found.commit(_format_set_password(found.server, call, call.previous))
+    revoked = await found.log_in(account, password)
+    if revoked.has_valid_password and call.action is HookAction.RETIRE:
+        raise HookFailed(
+            f"version {call.revoked.version} is still the one password of role {account}; "
+            f"`strongroom secret rotate {call.secret} --generate` replaces it"
+        )
+    result = judge_revoked_login(call.revoked, revoked, NO_CREDENTIAL)
+    return replace(result, open_sessions=found.sessions.get(account, 0))
+
+
+async def _test_account_login(found: _Inspection, call: HookCall) -> HookResult:
+    login = await _log_in_as_account(found, call.previous)
+    if login.is_accepted:
+        return HookResult()
+    return not_checked(explain_failed_login(login))
+
+
+def _check_account_can_log_in(found: _Inspection) -> None:
+    account = found.server.account
+    if found.is_expired:
+        raise CredentialRefused(
+            f"role {account} has expired, so no password logs in; run "
+            f"`ALTER ROLE \"{account}\" VALID UNTIL 'infinity'`"
+        )
+    if not found.can_log_in:
+        raise CredentialRefused(f'role {account} cannot log in; run `ALTER ROLE "{account}" LOGIN`')
+
+
+async def _log_in_as_account(found: _Inspection, credential: Credential) -> Login:
+    passwords = passwords_of([credential])
+    return await found.log_in(found.server.account, passwords[0]) if passwords else NO_CREDENTIAL
+
+
+def _format_set_password(server: Server, call: HookCall, credential: Credential) -> str:
+    verifier = sql.make_verifier(text_of(credential), call.operation, credential.version)
+    return sql.SET_PASSWORD.format(account=server.account, verifier=verifier)

@@ -1,135 +1,200 @@
 """Changes passwords of Redis users, which can have several at a time.
 
-Sends a few commands and QUIT, and reads lines until the server closes the connection. Redis keeps
-users in memory, so each change is also saved, as a restart would bring the old passwords back.
+Redis holds users in memory, so each change is also saved. Passwords that no version has are never
+removed, only named.
 """
 
-import asyncio
 import hashlib
-import ssl
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
-from itertools import pairwise
-from typing import Final
+from dataclasses import dataclass, replace
 
-from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
-from strongroom.cluster.hook.server import Server, text_of
+from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookCall, HookResult
+from strongroom.cluster.hook.login import (
+    CLEARTEXT,
+    NO_CREDENTIAL,
+    Login,
+    judge_new_login,
+    judge_revoked_login,
+    not_checked,
+)
+from strongroom.cluster.hook.redis_client import attempt, execute, fields_of, log_in, strings_of
+from strongroom.cluster.hook.redis_saving import check_saving, save_users
+from strongroom.cluster.hook.server import (
+    GENERATED,
+    Server,
+    explain_own_account,
+    passwords_of,
+    revoked_password,
+    text_of,
+)
 from strongroom.cluster.protocol.errors import HookFailed
 
-_ANSWER_BYTES: Final = 4 * 1024 * 1024
-_REASONS: Final = {
-    b"-WRONGPASS": "the password of user {user} is wrong",
-    b"-NOAUTH": "the server wants a password; name its password_file",
-    b"-NOPERM": "user {user} lacks a right, see docs/how-to/scheduled-rotation.md#databases",
-    b"-DENIED": "the server is in protected mode",
-}
 
-Command = Sequence[str]
+@dataclass(frozen=True, slots=True, repr=False)
+class _State:
+    """The account and its server."""
 
-
-async def change(server: Server, call: HookCall, timeout_s: float) -> None:
-    """Carry out a call. Raises HookFailed; neither its text nor the server gets a password."""
-    match call.action:
-        # Adding a password that is there changes nothing; removing one that is not is an error.
-        case HookAction.RETIRE:
-            old = _digest(call.previous)
-            rules = [f"#{_digest(call.new)}", f"#{old}", f"!{old}"]
-        case HookAction.ROLLBACK:
-            new = _digest(call.new)
-            rules = [f"#{_digest(call.previous)}", f"#{new}", f"!{new}"]
-        case _:
-            known = [call.new, *([call.previous] if call.previous.value is not None else [])]
-            rules = [f"#{_digest(one)}" for one in known]
-    async with _limit(timeout_s):
-        save = await _save_command(server)
-        await _ask(server, [("ACL", "SETUSER", server.account, *rules), save])
+    flags: list[str]
+    digests: list[str]
+    """Of the account's passwords, in the server's order."""
+    info: dict[str, str]
 
 
-async def test(server: Server, made: Credential, operation: str, timeout_s: float) -> None:
-    """Change a disabled user that exists only for the test. Raises HookFailed."""
-    name, digest = f"strongroom-{operation[:12]}", _digest(made)
-    rules = ("off", f"#{digest}", f"!{digest}")
-    async with _limit(timeout_s):
-        await _save_command(server)
-        await _ask(server, [("ACL", "SETUSER", name, *rules), ("ACL", "DELUSER", name)])
+async def change(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
+    """Carry out a call. Raises HookFailed, whose text has no password."""
+    state = await _fetch_state(server)
+    if call.action in {HookAction.RETIRE, HookAction.ROLLBACK}:
+        return _mention_replicas(state, await _revoke(server, call, state))
+    password, control = text_of(call.new), await _log_in_as_control(server, call)
+    if call.action is HookAction.PREPARE:
+        _check_setup(server, call, state)
+        was_rotated = _was_rotated(call, state)
+        # Also before the change: a server that cannot save must not be changed.
+        await save_users(server, state.info, was_rotated=was_rotated)
+        rules = [f"#{_digest(one)}" for one in (*passwords_of([call.previous]), password)]
+        await execute(server, ("ACL", "SETUSER", server.account, *rules))
+        await save_users(server, state.info, was_rotated=was_rotated)
+    elif _digest(password) not in state.digests:
+        raise CredentialRefused(f"user {server.account} no longer has the new password")
+    return _mention_replicas(state, judge_new_login(control, await log_in(server, password)))
 
 
-@asynccontextmanager
-async def _limit(timeout_s: float) -> AsyncIterator[None]:
-    try:
-        async with asyncio.timeout(timeout_s):
-            yield
-    except TimeoutError:
-        raise HookFailed(f"Redis did not answer within {timeout_s:g} s") from None
-
-
-async def _save_command(server: Server) -> Command:
-    """Return the command that saves users. Raises HookFailed without the account."""
-    users = await _ask(server, [("ACL", "USERS")])
-    if server.account.encode() not in users:
-        raise HookFailed(f"Redis has no user {server.account}")
-    about = await _ask(server, [("CONFIG", "GET", "aclfile"), ("INFO", "server")])
-    # An array of two strings, each after a line with its length.
-    if b"aclfile" in about and about[about.index(b"aclfile") + 2]:
-        return ("ACL", "SAVE")
-    if b"config_file:" in about:
+async def test(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
+    """Check the set-up, and change a disabled user that exists only for the test. Raises
+    HookFailed."""
+    state = await _fetch_state(server)
+    _check_setup(server, call, state)
+    if "nopass" in state.flags:
         raise HookFailed(
-            "a restart of Redis would bring the old password back: start it with an aclfile or a "
-            "configuration file"
+            f"user {server.account} needs no password, so the first rotation would lock out its "
+            f"clients; give them one, and run `ACL SETUSER {server.account} >PASSWORD`"
         )
-    return ("CONFIG", "REWRITE")
+    if call.previous.value is None and state.digests == [_own_digest(server)]:
+        raise HookFailed(explain_own_account(server.account))
+    await check_saving(server, state.info, was_rotated=_was_rotated(call, state))
+    name, digest = f"strongroom-{call.operation[:12]}", _digest(text_of(call.new))
+    await execute(
+        server,
+        ("ACL", "SETUSER", name, "off", f"#{digest}", f"!{digest}"),
+        ("ACL", "DELUSER", name),
+    )
+    if not server.may_send_password:
+        return not_checked(CLEARTEXT.reason)
+    control = await _log_in_as_control(server, call)
+    if control is not NO_CREDENTIAL and not control.is_accepted:
+        return not_checked(f"Redis refuses the secret's current version, {call.previous.version}")
+    return _mention_replicas(state, HookResult())
 
 
-async def _ask(server: Server, commands: Sequence[Command]) -> list[bytes]:
-    """Return the lines of the answers. Raises HookFailed if one is an error."""
-    login = b""
-    if server.password is not None:
-        login = _encoded([b"AUTH", server.user.encode(), server.password.reveal()])
-    sent = b"".join(_encoded([part.encode() for part in command]) for command in commands)
+async def _fetch_state(server: Server) -> _State:
+    user, *sections = await execute(
+        server, ("ACL", "GETUSER", server.account), ("INFO", "server"), ("INFO", "replication")
+    )
+    if user is None:
+        raise HookFailed(f"Redis has no user {server.account}")
+    lines = (line.partition(":") for section in sections for line in str(section).splitlines())
+    fields = fields_of(user)
+    return _State(
+        strings_of(fields.get("flags")),
+        strings_of(fields.get("passwords")),
+        {name: value for name, _colon, value in lines},
+    )
+
+
+def _check_setup(server: Server, call: HookCall, state: _State) -> None:
+    """Raise CredentialRefused if a rotation would lock out the clients or the hook."""
+    if state.info.get("role") == "slave" and "replica" not in server.allowed:
+        raise CredentialRefused(
+            "the hook's address is a replica, whose users the primary does not get; name the "
+            'primary, or set replica = "allow" if the clients use only this replica'
+        )
+    if "off" in state.flags:
+        raise CredentialRefused(
+            f"user {server.account} is disabled; run `ACL SETUSER {server.account} on`"
+        )
+    versions = map(_digest, passwords_of([call.previous, *call.active]))
+    if server.user == server.account and (
+        server.password is None or "nopass" in state.flags or _own_digest(server) in versions
+    ):
+        raise CredentialRefused(explain_own_account(server.account))
+
+
+async def _revoke(server: Server, call: HookCall, state: _State) -> HookResult:
+    password = revoked_password(call)
+    digest, retained = _digest(password), [_digest(one) for one in passwords_of(call.retained)]
+    was_accepted = digest in state.digests
+    if was_accepted:
+        restored = passwords_of([call.previous]) if call.action is HookAction.ROLLBACK else []
+        # Removing a password that another manager has just removed would be an error.
+        rules = [*(f"#{_digest(one)}" for one in restored), f"#{digest}", f"!{digest}"]
+        await execute(server, ("ACL", "SETUSER", server.account, *rules))
     try:
-        lines = (await _exchange(server, login + sent + _encoded([b"QUIT"]))).split(b"\r\n")
-    except ssl.SSLCertVerificationError as error:
-        raise HookFailed(
-            f"the certificate of Redis does not verify ({error.verify_message})"
-        ) from None
-    except (OSError, EOFError) as error:
-        reason = getattr(error, "strerror", None) or "the connection broke off"
-        raise HookFailed(f"Redis was not reached: {reason}") from None
-    for before, line in pairwise([b"", *lines]):
-        if line.startswith(b"-") and not before.startswith(b"$"):  # after $ comes a string
-            # The rest of the line can quote a command.
-            code = line.partition(b" ")[0]
-            reason = _REASONS.get(code, f"error {code[1:20].decode('ascii', 'replace')}")
-            raise HookFailed(f"Redis refused the change: {reason.format(user=server.user)}")
-    return lines
+        # A new password on the server shows that its `prepare` could save.
+        was_prepared = any(_digest(one) in state.digests for one in passwords_of([call.new]))
+        await save_users(server, state.info, was_rotated=was_prepared)
+    except CredentialRefused as error:
+        if was_accepted or call.action is HookAction.RETIRE:
+            raise HookFailed(error.message) from None
+        return not_checked(error.message)  # `prepare` stopped at this, before its change
+    after = await _fetch_state(server)
+    if digest in after.digests or ("nopass" in after.flags and call.action is HookAction.RETIRE):
+        raise HookFailed(f"user {server.account} still accepts version {call.revoked.version}")
+    sessions = await _count_sessions(server)
+    # Where no password may be sent, the server's own list of passwords is the proof.
+    if server.may_send_password and "nopass" not in after.flags:
+        judge_revoked_login(call.revoked, await log_in(server, password), NO_CREDENTIAL)
+    others = _name_other_passwords(server, after, {*retained, _own_digest(server)})
+    return HookResult(other_passwords=others, open_sessions=sessions)
 
 
-async def _exchange(server: Server, message: bytes) -> bytes:
-    if server.is_socket:
-        reader, writer = await asyncio.open_unix_connection(server.host)
-    else:
-        context = None
-        if server.ca_file is not None:
-            context = ssl.create_default_context(cafile=server.ca_file)
-        reader, writer = await asyncio.open_connection(server.host, server.port, ssl=context)
-    try:
-        writer.write(message)
-        await writer.drain()
-        answer = b""
-        while part := await reader.read(65_536):
-            answer += part
-            if len(answer) > _ANSWER_BYTES:
-                raise EOFError
-        return answer
-    finally:
-        writer.close()
+def _name_other_passwords(server: Server, state: _State, known: set[str]) -> tuple[str, ...]:
+    user = server.account
+    if "nopass" in state.flags:
+        return (f"user {user} accepts any password; `ACL SETUSER {user} >PASSWORD` ends that",)
+    return tuple(
+        f"user {user} also accepts a password of no active version, number {number} of "
+        f"{len(state.digests)} in `ACL GETUSER {user}`; `ACL SETUSER {user} !HASH` and `ACL SAVE` "
+        "(without an aclfile, `CONFIG REWRITE`) remove it"
+        for number, digest in enumerate(state.digests, start=1)
+        if digest not in known
+    )
 
 
-def _encoded(command: Sequence[bytes]) -> bytes:
-    parts = (b"$%d\r\n%s\r\n" % (len(part), part) for part in command)
-    return b"*%d\r\n" % len(command) + b"".join(parts)
+async def _count_sessions(server: Server) -> int | None:
+    """Return the account's connections; None without the right `+client|list`."""
+    (clients,) = await attempt(server, ("CLIENT", "LIST"))
+    if not isinstance(clients, str):
+        return None
+    lines = [line.split() for line in clients.splitlines()]
+    return sum(f"user={server.account}" in line and "cmd=client|list" not in line for line in lines)
 
 
-def _digest(credential: Credential) -> str:
+def _mention_replicas(state: _State, result: HookResult) -> HookResult:
+    if not result.checked or state.info.get("connected_slaves", "0") == "0":
+        return result
+    reason = "this holds for the primary only: Redis does not copy passwords to its replicas"
+    return replace(result, checked=False, not_checked_reason=reason)
+
+
+async def _log_in_as_control(server: Server, call: HookCall) -> Login:
+    current = passwords_of([call.previous])
+    return await log_in(server, current[0]) if current else NO_CREDENTIAL
+
+
+def _was_rotated(call: HookCall, state: _State) -> bool:
+    """Return whether the current version is a generated one that this server has received."""
+    return call.previous.version > 1 and any(
+        GENERATED.fullmatch(password) and _digest(password) in state.digests
+        for password in passwords_of([call.previous])
+    )
+
+
+def _own_digest(server: Server) -> str:
+    """Return the digest of the hook's password if it is one of the account's, or ""."""
+    if server.user != server.account or server.password is None:
+        return ""
+    return hashlib.sha256(server.password.reveal()).hexdigest()
+
+
+def _digest(password: str) -> str:
     """Return what Redis stores of a password."""
-    return hashlib.sha256(text_of(credential).encode()).hexdigest()
+    return hashlib.sha256(password.encode()).hexdigest()

@@ -1,20 +1,22 @@
 """Hooks that come with Strongroom: they change an account's password at a database server.
 
 A description names the server, the login of the hook there, and the account. Each kind of server
-has a module of its own, which never sends it a password, only what the server stores of one: so no
-log of the server has a password. Reference: docs/how-to/scheduled-rotation.md#databases.
+has a module of its own. Its statements contain no password, only what the server stores of one, so
+no log of the server has a password. Reference: docs/how-to/databases.md.
 """
 
 import codecs
 import ipaddress
 import re
 import ssl
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from strongroom.cluster.hook.contract import Credential
-from strongroom.cluster.hook.description import NO_CERTIFICATES, check_fields, read_file
+from strongroom.cluster.hook.contract import Credential, HookCall
+from strongroom.cluster.hook.description import NO_CERTIFICATES, check_fields, read_file, read_key
 from strongroom.cluster.hook.program import check_owned
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -23,7 +25,19 @@ ONE_ROLE: Final = "postgresql-one-role"
 PORTS: Final = {"postgresql": 5432, ONE_ROLE: 5432, "mariadb": 3306, "redis": 6379}
 """The types of servers, and the default port of each."""
 _NEEDED: Final = frozenset({"type", "address", "user", "account", "secret"})
-_OPTIONAL: Final = frozenset({"password_file", "ca_file"})
+_OPTIONAL: Final = frozenset(
+    {"password_file", "ca_file", "certificate_file", "key_file", "cleartext_check"}
+)
+_OPTIONAL_BY_TYPE: Final = {
+    "postgresql": {"database"},
+    ONE_ROLE: {"database"},
+    "redis": {"config_rewrite", "replica"},
+}
+_PERMISSIONS: Final = ("cleartext_check", "config_rewrite", "replica")
+"""Fields that take "allow" or "refuse"."""
+MANUAL: Final = "docs/how-to/databases.md"
+GENERATED: Final = re.compile(r"[\w-]{24,}", re.ASCII)
+"""What a value of `--generate password` looks like."""
 _NAME: Final = re.compile(r"[\w.%:/-]{1,63}(@[\w.%:/-]{1,255})?", re.ASCII)
 """Accounts and users: nothing that SQL or a connection string would have to quote."""
 _LAST_PORT: Final = 65_535
@@ -45,6 +59,22 @@ class Server:
     account: str
     secret: str
     """The only secret that this hook is for."""
+    client_certificate: tuple[Path, Path] | None = None
+    """The files with the certificate and the key that the hook presents."""
+    database: str = ""
+    """PostgreSQL: where logins are checked; empty: the hook chooses."""
+    allowed: frozenset[str] = frozenset()
+    """The fields that are set to "allow"."""
+
+    @property
+    def is_local(self) -> bool:
+        """Whether connections stay on this machine."""
+        return _is_local(self.host)
+
+    @property
+    def may_send_password(self) -> bool:
+        """Whether a check may send the account's password itself, and not only a proof of it."""
+        return self.is_local or self.ca_file is not None or "cleartext_check" in self.allowed
 
     @property
     def is_socket(self) -> bool:
@@ -56,10 +86,22 @@ def read_server(description: Path, fields: dict[str, str]) -> Server:
     """Return the server in a description. Raises HookFailed, naming the field."""
     if fields["type"] not in PORTS:
         raise HookFailed(f"type of {description.name} takes {', '.join(PORTS)}")
-    check_fields(description, fields, _NEEDED, _OPTIONAL)
+    check_fields(
+        description, fields, _NEEDED, _OPTIONAL.union(_OPTIONAL_BY_TYPE.get(fields["type"], ()))
+    )
     for field in ("user", "account"):
         if not _NAME.fullmatch(fields[field]):
             raise HookFailed(f"{field} of {description.name} takes letters, digits and . _ % : / -")
+    for field in _PERMISSIONS:
+        if fields.get(field, "refuse") not in {"allow", "refuse"}:
+            raise HookFailed(f'{field} of {description.name} takes "allow" or "refuse"')
+    # The other types depend on the server's state, and check this when they connect.
+    if (
+        fields["type"] == ONE_ROLE
+        and fields["user"] == fields["account"]
+        and "password_file" in fields
+    ):
+        raise HookFailed(explain_own_account(fields["account"]))
     host, port = _address(fields["address"], PORTS[fields["type"]])
     return Server(
         fields["type"],
@@ -70,7 +112,39 @@ def read_server(description: Path, fields: dict[str, str]) -> Server:
         _authority(description, fields, host),
         fields["account"],
         fields["secret"],
+        _read_client_certificate(description, fields),
+        fields.get("database", ""),
+        frozenset(field for field in _PERMISSIONS if fields.get(field) == "allow"),
     )
+
+
+def explain_own_account(account: str) -> str:
+    """Return why a hook must not change the password with which it logs in."""
+    return (
+        f"the hook logs in as {account}, whose password it changes, and would lock itself out; "
+        f"create a user for the hook, see {MANUAL}"
+    )
+
+
+def passwords_of(credentials: Iterable[Credential]) -> list[str]:
+    """Return the passwords of those versions that are still stored and are passwords."""
+    passwords = []
+    for credential in credentials:
+        with suppress(HookFailed):
+            passwords.append(text_of(credential))
+    return passwords
+
+
+def revoked_password(call: HookCall) -> str:
+    """Return the password that a call revokes. Raises HookFailed if a valid version shares it."""
+    password = text_of(call.revoked)
+    for retained in call.retained:
+        if password in passwords_of([retained]):
+            raise HookFailed(
+                f"version {call.revoked.version} has the same value as version "
+                f"{retained.version}, which is in use; it stays valid until that one is retired"
+            )
+    return password
 
 
 def text_of(credential: Credential) -> str:
@@ -91,7 +165,7 @@ def text_of(credential: Credential) -> str:
 def first_line(output: str) -> str:
     """Return the first line of a client's output, as the reason why it got no connection.
 
-    Only for output from before a password was sent.
+    Only for output from before a statement was sent.
     """
     line = next((line for line in output.splitlines() if line.strip()), "no reason given")
     return "".join(part for part in line if part.isprintable())[:_LINE]
@@ -137,6 +211,24 @@ def _authority(description: Path, fields: dict[str, str], host: str) -> Path | N
             '"" connects without TLS'
         )
     return None
+
+
+def _read_client_certificate(description: Path, fields: dict[str, str]) -> tuple[Path, Path] | None:
+    if "certificate_file" not in fields and "key_file" not in fields:
+        return None
+    if not all(fields.get(field) for field in ("certificate_file", "key_file", "ca_file")):
+        raise HookFailed(
+            f"a client certificate in {description.name} needs certificate_file, key_file and "
+            "ca_file"
+        )
+    chain, key = (description.parent / fields[name] for name in ("certificate_file", "key_file"))
+    check_owned(chain, "the hook's certificate_file")
+    read_key(key)
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(chain, key)
+    except OSError:
+        raise HookFailed("the hook's certificate_file and key_file do not fit together") from None
+    return chain, key
 
 
 def _is_local(host: str) -> bool:

@@ -32,9 +32,10 @@ MAY_REVEAL = {
     ),
     "cluster/manager/engine_start.py": "signs the engine's certificate",
     "cluster/hook/contract.py": "puts a new value into the message to the hook that takes it over",
-    "cluster/hook/mariadb.py": "logs the hook in, by a file in memory",
-    "cluster/hook/postgresql.py": "logs the hook in, by a file in memory",
-    "cluster/hook/redis.py": "logs the hook in",
+    "cluster/hook/mariadb_client.py": "logs the hook in, by a file in memory",
+    "cluster/hook/postgresql_client.py": "logs the hook in, by a file in memory",
+    "cluster/hook/redis.py": "tells the hook's own password from the account's others",
+    "cluster/hook/redis_client.py": "logs the hook in",
     "cluster/hook/server.py": "derives from a new password what a database stores of it",
     "cluster/manager/joining.py": (
         "opens what a joining manager was given, and keeps it in the seal file"

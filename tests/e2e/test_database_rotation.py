@@ -33,7 +33,7 @@ def on_postgresql() -> Iterator[tuple[dict[str, str], Admits]]:
         server.query("CREATE ROLE web")
         server.query(f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{password}'")
         server.query("GRANT web TO strongroom WITH ADMIN OPTION")
-        fields = {"address": str(server.base), "account": "web"}
+        fields = {"address": server.socket, "account": "web"}
         yield fields, lambda value: server.admits(f"web_{value[:8]}", value[8:])
 
 

@@ -1,4 +1,4 @@
-"""Servers of one test, on a socket alone: what the hooks that come with Strongroom are tried on."""
+"""Servers of one test, on a socket or on loopback: what the database hooks are tried on."""
 
 import os
 import shutil
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
+from strongroom.cluster.hook.contract import Credential, HookAction, HookCall, HookResult
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -19,6 +19,9 @@ from tests.support.running import wait_until
 SECRET = "db-password"
 MANAGERS = "4dm1n: of\\the \"hook's # own"
 """The password of the hook's login: characters that configuration files treat specially."""
+SEEMS_REMOTE = "127.1"
+"""Loopback, in a notation that a description takes for another machine."""
+_PROCESSES: dict[Path, subprocess.Popen[bytes]] = {}
 
 
 def describe(directory: Path, **fields: str) -> HookDirectory:
@@ -32,19 +35,52 @@ def describe(directory: Path, **fields: str) -> HookDirectory:
     return HookDirectory(directory, timeout_s=60.0)
 
 
+def version(number: int, value: str) -> Credential:
+    """Return a version with a value."""
+    return Credential(VersionNumber(number), SecretBytes(value.encode()))
+
+
 async def tell(
-    hooks: HookDirectory, action: HookAction, new: str, old: str, secret: str = SECRET
-) -> None:
-    """Call the hook for version 2, which follows version 1."""
-    credentials = (
-        Credential(VersionNumber(number), SecretBytes(value.encode()))
-        for number, value in ((2, new), (1, old))
+    hooks: HookDirectory,
+    action: HookAction,
+    new: str,
+    old: str,
+    secret: str = SECRET,
+    *,
+    active: Sequence[str] = (),
+    old_version: int = 1,
+) -> HookResult:
+    """Call the hook for the version that follows `old_version`."""
+    others = tuple(version(number, value) for number, value in enumerate(active, start=10))
+    pair = version(old_version + 1, new), version(old_version, old)
+    return await hooks.call("db", HookCall("op1", action, secret, *pair, others))
+
+
+async def run_hook_test(hooks: HookDirectory, current: str | None = None) -> HookResult:
+    """Do what `hook test` does, for a secret with this value or for none."""
+    return await hooks.test("db", "t" * 26, SECRET, version(1, current) if current else None)
+
+
+def restart(base: Path) -> None:
+    """End the MariaDB or Redis server in a directory, start it as before, and wait for it."""
+    _stop(base)
+    argv = [str(word) for word in _PROCESSES[base].args]
+    _start(argv, base)
+    is_redis = "redis-server" in argv
+    wait_until(
+        lambda: (
+            _PROCESSES[base].poll() is not None
+            or (
+                redis_says(base, "PING") == "PONG" if is_redis else mariadb_admits(base, "root", "")
+            )
+        ),
+        "the server responds",
     )
-    await hooks.call("db", HookCall("op1", action, secret, *credentials))
+    assert _PROCESSES[base].poll() is None, (base / "output").read_text()
 
 
 @contextmanager
-def mariadb() -> Iterator[Path]:
+def mariadb(*options: str, port: int = 0) -> Iterator[Path]:
     """Give the directory of a MariaDB server with `socket` and `log`, where root logs in freely."""
     _need("mariadbd", "mariadb-server")
     with _directory() as base:
@@ -54,7 +90,8 @@ def mariadb() -> Iterator[Path]:
         made.append("--auth-root-authentication-method=normal")
         subprocess.run(made, check=True, capture_output=True)
         argv = ["mariadbd", "--no-defaults", user, data, f"--socket={base}/socket"]
-        argv += ["--skip-networking", "--general-log", f"--general-log-file={base}/log"]
+        argv += [f"--port={port}", "--bind-address=127.0.0.1"] if port else ["--skip-networking"]
+        argv += ["--general-log", f"--general-log-file={base}/log", *options]
         with _running(argv, base):
             wait_until(lambda: mariadb_admits(base, "root", ""), "MariaDB answers")
             yield base
@@ -68,7 +105,9 @@ def mariadb_admits(base: Path, user: str, password: str, statement: str = "SELEC
 
 
 @contextmanager
-def redis(*settings: str) -> Iterator[Path]:
+def redis(
+    *settings: str, arguments: Sequence[str] = (), launcher: Sequence[str] = ()
+) -> Iterator[Path]:
     """Give the directory of a Redis server with `socket`, and `redis.conf` if it has settings."""
     _need("redis-server", "redis-server")
     with _directory() as base:
@@ -76,7 +115,7 @@ def redis(*settings: str) -> Iterator[Path]:
         if settings:
             (base / "redis.conf").write_text("\n".join((*settings, "")))
             argv.insert(1, f"{base}/redis.conf")
-        with _running(argv, base):
+        with _running([*launcher, *argv, *arguments], base):
             wait_until(lambda: redis_says(base, "PING") == "PONG", "Redis answers")
             yield base
 
@@ -109,10 +148,19 @@ def _directory() -> Iterator[Path]:
 
 @contextmanager
 def _running(argv: Sequence[str], base: Path) -> Iterator[None]:
-    with (base / "output").open("wb") as output:
-        server = subprocess.Popen(argv, stdout=output, stderr=output, cwd=base)
+    _start(argv, base)
     try:
         yield
     finally:
-        server.terminate()
-        server.wait()
+        _stop(base)
+        del _PROCESSES[base]
+
+
+def _start(argv: Sequence[str], base: Path) -> None:
+    with (base / "output").open("ab") as output:
+        _PROCESSES[base] = subprocess.Popen(argv, stdout=output, stderr=output, cwd=base)
+
+
+def _stop(base: Path) -> None:
+    _PROCESSES[base].terminate()
+    _PROCESSES[base].wait()

@@ -1,7 +1,8 @@
-"""A PostgreSQL server of one test, run by an unprivileged user, on a socket alone."""
+"""A PostgreSQL server of one test, run by an unprivileged user, on a socket and on loopback."""
 
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
@@ -12,23 +13,56 @@ from typing import Any, Final
 
 import pytest
 
+from tests.support.ports import free_ports
 from tests.support.running import wait_until
 
 _NOBODY: Final = 65_534
-_HBA: Final = "local all admin trust\nlocal all all scram-sha-256\n"
+_HBA: Final = ("local all all scram-sha-256", "host all all 127.0.0.1/32 scram-sha-256")
 
 
-@dataclass(frozen=True)
+@dataclass
 class PostgreSQL:
     """A running server; `admin` needs no password, everybody else does."""
 
     base: Path
     programs: Path
+    port: int
+    argv: list[str]
+    process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Start the server, and wait until it responds."""
+        with (self.base / "log").open("ab") as log:
+            self.process = subprocess.Popen(self.argv, stdout=log, stderr=log, **_user(self.base))
+        wait_until(lambda: self.admits("admin", ""), "PostgreSQL responds")
+
+    def stop(self) -> None:
+        """End the server and its sessions."""
+        if self.process is not None:
+            self.process.send_signal(signal.SIGINT)
+            self.process.wait()
+
+    def set_hba(self, *lines: str) -> None:
+        """Put the lines of pg_hba.conf, or the default ones, into effect."""
+        content = "\n".join(("local all admin trust", *(lines or _HBA), ""))
+        file = self.base / "data" / "pg_hba.conf"
+        if file.read_text() == content:
+            return
+        file.write_text(content)
+        if self.process is not None:
+            loaded = self.query("SELECT pg_conf_load_time()")
+            self.query("SELECT pg_reload_conf()")
+            wait_until(lambda: self.query("SELECT pg_conf_load_time()") != loaded, "it is loaded")
 
     @property
     def database(self) -> str:
         """What libpq is told, without a user."""
-        return f"host={self.base} dbname=postgres"
+        return f"host={self.base} port={self.port} dbname=postgres"
+
+    @property
+    def socket(self) -> str:
+        """The path of its socket."""
+        return f"{self.base}/.s.PGSQL.{self.port}"
 
     @property
     def log(self) -> str:
@@ -79,7 +113,7 @@ class PostgreSQL:
 
 
 @contextmanager
-def postgresql() -> Iterator[PostgreSQL]:
+def postgresql(**more: object) -> Iterator[PostgreSQL]:
     """Give a server that logs every statement. Skips the test where there is none to start."""
     programs = _programs()
     base = Path(tempfile.mkdtemp(prefix="postgresql-"))  # a socket's path must be short
@@ -88,24 +122,24 @@ def postgresql() -> Iterator[PostgreSQL]:
     try:
         made = ["initdb", "-D", base / "data", "-U", "admin", "-E", "UTF8", "--no-locale", "-N"]
         subprocess.run(_argv(programs, made), check=True, capture_output=True, **_user(base))
-        (base / "data" / "pg_hba.conf").write_text(_HBA)
+        (port,) = free_ports(1)
         settings = {
-            "listen_addresses": "",
+            "listen_addresses": "127.0.0.1",
+            "port": port,
             "unix_socket_directories": base,
             "log_statement": "all",
             "fsync": "off",
+            **more,
         }
         flags = [part for key, value in settings.items() for part in ("-c", f"{key}={value}")]
         argv = _argv(programs, ["postgres", "-D", base / "data", *flags])
-        with (base / "log").open("wb") as log:
-            server = subprocess.Popen(argv, stdout=log, stderr=log, **_user(base))
+        running = PostgreSQL(base, programs, port, argv)
+        running.set_hba()
         try:
-            running = PostgreSQL(base, programs)
-            wait_until(lambda: running.admits("admin", ""), "PostgreSQL answers")
+            running.start()
             yield running
         finally:
-            server.terminate()
-            server.wait()
+            running.stop()
     finally:
         shutil.rmtree(base)
 

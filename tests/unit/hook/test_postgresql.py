@@ -1,14 +1,16 @@
 """The hooks for PostgreSQL against a real server that logs every statement."""
 
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
-from tests.support.database import MANAGERS, describe, tell
+from tests.support.database import MANAGERS, SEEMS_REMOTE, describe, run_hook_test, tell
+from tests.support.hook_endpoint import Authority
 from tests.support.postgresql import PostgreSQL, postgresql
 
 OLD, NEW = "aaaaaaaa-canary-old-0123456789", "BBBB_bb-" + "canary-new-0123456789-_"
@@ -18,29 +20,33 @@ ACCEPTED = (HookAction.PREPARE, HookAction.PREPARE, HookAction.CONFIRM)
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[PostgreSQL]:
-    with postgresql() as server:
+    with postgresql(log_connections="on") as server:
         yield server
 
 
 @pytest.fixture
 def server(running: PostgreSQL) -> PostgreSQL:
     """The server with the service's role, and the hook's, which is no superuser."""
-    for role in running.query(
-        "SELECT rolname FROM pg_roles WHERE rolname !~ '^(pg_|admin)'"
-    ).split():
-        running.query(f'DROP ROLE "{role}"')
+    running.set_hba()
+    running.query("DROP DATABASE IF EXISTS app")
+    roles = running.query(
+        "SELECT quote_ident(rolname) FROM pg_roles WHERE rolname !~ '^(pg_|admin)'"
+    )
     password = MANAGERS.replace("'", "''")
-    running.query(f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{password}'")
-    running.query("CREATE ROLE web LOGIN PASSWORD 'first'")
-    running.query("GRANT web TO strongroom WITH ADMIN OPTION")
-    running.query("CREATE ROLE red LOGIN")
+    running.query(
+        "".join(f"DROP OWNED BY {role}; DROP ROLE {role};" for role in roles.split())
+        + f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{password}';"
+        "CREATE ROLE web LOGIN PASSWORD 'first';"
+        "GRANT web TO strongroom WITH ADMIN OPTION;"
+        "CREATE ROLE red LOGIN"
+    )
     return running
 
 
 def hook(server: PostgreSQL, tmp_path: Path, **fields: str) -> HookDirectory:
     content = {
         "type": "postgresql",
-        "address": str(server.base),
+        "address": server.socket,
         "user": "strongroom",
         "account": "web",
         **fields,
@@ -87,7 +93,8 @@ async def test_session_of_a_retired_version_goes_on(server: PostgreSQL, tmp_path
     hooks = hook(server, tmp_path)
     await tell(hooks, HookAction.PREPARE, OLD, "-")
     with server.session(f"web_{OLD[:8]}", OLD[8:]) as ask:
-        await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        result = await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        assert (result.checked, result.open_sessions) == (True, 1)
         assert not admits(server, OLD)
         assert ask("SELECT session_user") == f"web_{OLD[:8]}"
     await tell(hooks, HookAction.RETIRE, NEW, OLD)
@@ -156,3 +163,153 @@ async def test_test_changes_nothing_and_says_what_is_wrong(
 async def test_hook_is_for_the_secret_it_names(server: PostgreSQL, tmp_path: Path) -> None:
     with pytest.raises(HookFailed, match="is for secret 'db-password' only"):
         await tell(hook(server, tmp_path), HookAction.PREPARE, NEW, OLD, secret="other")
+
+
+def version_roles(server: PostgreSQL) -> list[str]:
+    return server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'").split()
+
+
+@pytest.mark.parametrize("has_version", [False, True])
+async def test_hba_that_admits_the_account_by_name_is_refused(
+    server: PostgreSQL, tmp_path: Path, has_version: bool
+) -> None:
+    """Only for the application's database: a login to `postgres` would not show it."""
+    server.query("CREATE DATABASE app OWNER web")
+    hooks = hook(server, tmp_path)
+    if has_version:
+        assert await tell(hooks, HookAction.PREPARE, OLD, "-") == HookResult()
+    by_name = f"web_{OLD[:8]}" if has_version else "web"
+    server.set_hba("local postgres all scram-sha-256", f"local app {by_name} scram-sha-256")
+    with pytest.raises(HookFailed, match=r"pg_hba.conf must admit .* as \+web"):
+        await run_hook_test(hooks, OLD)
+    for _attempt in range(2):
+        with pytest.raises(CredentialRefused, match=r"no pg_hba\.conf entry") as refused:
+            await tell(hooks, HookAction.PREPARE, NEW, OLD)
+    assert NEW[:8] not in refused.value.message
+    await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+    assert version_roles(server) == ([by_name] if has_version else [])
+
+
+@pytest.mark.parametrize(
+    ("method", "reason"),
+    [("reject", "cannot log in as the account"), ("trust", "without a password")],
+)
+async def test_login_that_proves_nothing_is_not_checked(
+    server: PostgreSQL, tmp_path: Path, method: str, reason: str
+) -> None:
+    server.set_hba("local all strongroom scram-sha-256", f"local all all {method}")
+    hooks = hook(server, tmp_path, type="postgresql-one-role")
+    for action in (HookAction.PREPARE, HookAction.RETIRE):
+        result = await tell(hooks, action, "second", "first")
+        assert not result.checked
+        assert reason in result.not_checked_reason
+    server.set_hba()
+    assert server.admits("web", "second")
+
+
+async def test_ordinary_password_is_not_replaced_by_a_role(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    hooks = hook(server, tmp_path)
+    with pytest.raises(HookFailed, match="version 1 is an ordinary password"):
+        await run_hook_test(hooks, "first")
+    server.query(f"ALTER ROLE web PASSWORD '{OLD[::-1]}'")  # it looks like a generated one
+    with pytest.raises(CredentialRefused, match="version 1 is an ordinary password"):
+        await tell(hooks, HookAction.PREPARE, NEW, OLD[::-1])
+    assert version_roles(server) == []
+    with pytest.raises(HookFailed, match='ALTER ROLE "web" PASSWORD NULL'):
+        await tell(hooks, HookAction.RETIRE, NEW, OLD[::-1])
+
+
+async def test_retire_names_the_other_logins_until_its_commands_are_run(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    hooks, lost, pinned = hook(server, tmp_path), "l" * 32, "p" * 32
+    for value in (lost, pinned, OLD, NEW):
+        await tell(hooks, HookAction.PREPARE, value, "-")
+    server.stop()
+    with pytest.raises(HookFailed, match="refused the connection"):
+        await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
+    server.start()
+    result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
+    assert (admits(server, lost), server.admits("web", "first")) == (True, True)
+    for other in result.other_passwords:
+        server.query(other.split("`")[1])
+    assert (admits(server, lost), server.admits("web", "first")) == (False, False)
+    assert [admits(server, value) for value in (pinned, OLD, NEW)] == [True, False, True]
+    result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
+    assert result == HookResult(open_sessions=0)
+
+
+async def test_settings_of_the_account_carry_over(server: PostgreSQL, tmp_path: Path) -> None:
+    server.query(
+        """ALTER ROLE web CONNECTION LIMIT 7;
+        ALTER ROLE web SET search_path = '$user', 'Odd, "name''s', public;
+        ALTER ROLE web SET statement_timeout = '9s';
+        ALTER ROLE web SET datestyle = 'SQL, DMY';
+        ALTER ROLE web SET log_min_duration_statement = 50;
+        ALTER ROLE web IN DATABASE postgres SET timezone = 'Asia/Tokyo'"""
+    )
+    hooks = hook(server, tmp_path)
+    with pytest.raises(HookFailed, match="log_min_duration_statement") as refused:
+        await run_hook_test(hooks)
+    server.query(refused.value.message.split("`")[1])
+    await tell(hooks, HookAction.PREPARE, NEW, "-")
+    show = (
+        "SELECT name, setting FROM pg_settings WHERE source LIKE '%user' UNION SELECT 'limit', "
+        "rolconnlimit::text FROM pg_roles WHERE rolname = session_user ORDER BY 1"
+    )
+    expected = server.query(show, user="web", password="first")
+    assert len(expected.splitlines()) == 6
+    assert server.query(show, user=f"web_{NEW[:8]}", password=NEW[8:]) == expected
+
+
+async def test_expired_role_is_refused_and_retains_its_password(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    server.query("ALTER ROLE web VALID UNTIL '2001-01-01'")
+    hooks = hook(server, tmp_path, type="postgresql-one-role")
+    with pytest.raises(HookFailed, match="role web has expired"):
+        await run_hook_test(hooks)
+    with pytest.raises(CredentialRefused, match="role web has expired") as refused:
+        await tell(hooks, HookAction.PREPARE, NEW, OLD)
+    await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+    server.query(refused.value.message.split("`")[1])
+    assert server.admits("web", "first")
+    with pytest.raises(HookFailed, match="version 1 is still the one password of role web"):
+        await tell(hooks, HookAction.RETIRE, NEW, "first")
+    with pytest.raises(CredentialRefused, match="password authentication failed"):
+        await tell(hooks, HookAction.CONFIRM, NEW, "first")
+
+
+@pytest.mark.parametrize(
+    ("method", "permission", "is_checked"),
+    [("password", "refuse", False), ("password", "allow", True), ("scram-sha-256", "refuse", True)],
+)
+async def test_password_crosses_the_network_in_clear_only_with_permission(
+    server: PostgreSQL, tmp_path: Path, method: str, permission: str, is_checked: bool
+) -> None:
+    server.set_hba(
+        "host all strongroom 127.0.0.1/32 scram-sha-256", f"host all all 127.0.0.1/32 {method}"
+    )
+    remote = {"address": f"{SEEMS_REMOTE}:{server.port}", "ca_file": ""}
+    hooks = hook(server, tmp_path, **remote, type="postgresql-one-role", cleartext_check=permission)
+    start = len(server.log)
+    result = await tell(hooks, HookAction.PREPARE, "second", "first")
+    assert result.checked == is_checked
+    assert ('connection authenticated: identity="web"' in server.log[start:]) == is_checked
+
+
+async def test_client_certificate_is_presented(server: PostgreSQL, tmp_path: Path) -> None:
+    authority, data = Authority(), server.base / "data"
+    for file in (*authority.issue(data, "server", server=True), authority.write(data)):
+        shutil.chown(file, data.stat().st_uid)
+    server.query("ALTER SYSTEM SET ssl_ca_file = 'ca.crt'")
+    server.query("ALTER SYSTEM SET ssl = on")
+    server.set_hba("hostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-ca")
+    tls = {"address": f"127.0.0.1:{server.port}", "ca_file": str(authority.write(tmp_path))}
+    with pytest.raises(HookFailed, match="requires a valid client certificate"):
+        await run_hook_test(hook(server, tmp_path, **tls))
+    chain, key = authority.issue(tmp_path, "client", server=False)
+    hooks = hook(server, tmp_path, **tls, certificate_file=str(chain), key_file=str(key))
+    assert await run_hook_test(hooks) == HookResult()

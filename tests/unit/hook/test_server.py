@@ -47,6 +47,10 @@ def test_connection_without_tls_must_be_asked_for(tmp_path: Path, address: str) 
         ({"port": "1"}, "has a field that hooks do not know"),
         ({"ca_file": "db.password"}, "ca_file holds no PEM certificates"),
         ({"ca_file": "missing.crt"}, "ca_file cannot be read"),
+        ({"cleartext_check": "yes"}, 'takes "allow" or "refuse"'),
+        ({"database": "app"}, "has a field that hooks do not know"),
+        ({"key_file": "db.password"}, "needs certificate_file, key_file and ca_file"),
+        ({"type": "postgresql-one-role", "user": "web"}, "would lock itself out"),
         ({"password_file": "missing"}, "password_file cannot be read"),
     ],
 )

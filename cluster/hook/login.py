@@ -1,0 +1,96 @@
+"""Judges the logins with which the database hooks check their own result.
+
+A refused login alone proves little: the server may not admit the account from a manager at all. So
+a login with a credential that is in use, the control, is compared with the login under test.
+"""
+
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final
+
+from strongroom.cluster.hook.contract import Credential, CredentialRefused, HookResult
+from strongroom.cluster.protocol.errors import HookFailed
+
+
+class Outcome(Enum):
+    """How a login ended. A server that cannot be reached is no outcome: that raises HookFailed."""
+
+    ACCEPTED = auto()
+    NO_SESSION = auto()
+    """The password is right, but a limit or a missing privilege prevents the session."""
+    WRONG_PASSWORD = auto()
+    """The server admits the account from here, and refuses this password."""
+    REFUSED = auto()
+    """The server refuses the login, perhaps whatever the password is."""
+    NOT_TRIED = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """The outcome of one login."""
+
+    outcome: Outcome
+    reason: str = ""
+    """Why it was not accepted, without a value."""
+    output: str = ""
+    """What the session's query returned; never part of a message."""
+
+    @property
+    def is_accepted(self) -> bool:
+        """Whether the login opened a session."""
+        return self.outcome is Outcome.ACCEPTED
+
+    @property
+    def has_valid_password(self) -> bool:
+        """Whether the server took the password as right."""
+        return self.outcome in {Outcome.ACCEPTED, Outcome.NO_SESSION}
+
+
+NO_CREDENTIAL: Final = Login(Outcome.NOT_TRIED, "there is no current password to log in with")
+CLEARTEXT: Final = Login(
+    Outcome.NOT_TRIED,
+    "a login would send the password over the network in clear; set ca_file in the hook's "
+    'description, or cleartext_check = "allow"',
+)
+
+
+def not_checked(reason: str) -> HookResult:
+    """Return the result of a change that was made, but not verified."""
+    return HookResult(checked=False, not_checked_reason=reason)
+
+
+def judge_new_login(control: Login, new: Login, advice: str = "") -> HookResult:
+    """Return whether the new credential was verified. Raises CredentialRefused if clients that log
+    in today would be refused with it; `advice` then follows the reason."""
+    if new.is_accepted:
+        return HookResult()
+    # A wrong password needs no control. So a repeated `prepare` reaches the same verdict where its
+    # first attempt has replaced the only password.
+    if new.outcome is Outcome.WRONG_PASSWORD or (
+        new.outcome is Outcome.REFUSED and control.has_valid_password
+    ):
+        raise CredentialRefused(f"the server refuses the new credential: {new.reason}{advice}")
+    if new.outcome is Outcome.NO_SESSION and control.is_accepted:
+        raise HookFailed(f"the new credential opens no session: {new.reason}")
+    return not_checked(explain_failed_login(new))
+
+
+def judge_revoked_login(credential: Credential, revoked: Login, control: Login) -> HookResult:
+    """Return whether a revocation was verified. Raises HookFailed if the password still works."""
+    if revoked.has_valid_password:
+        raise HookFailed(
+            f"the server still accepts version {credential.version}; look for another account "
+            "or a proxy that has its password"
+        )
+    if revoked.outcome is Outcome.WRONG_PASSWORD or (
+        revoked.outcome is Outcome.REFUSED and control.has_valid_password
+    ):
+        return HookResult()
+    return not_checked(explain_failed_login(revoked))
+
+
+def explain_failed_login(login: Login) -> str:
+    """Return why a login proves nothing."""
+    if login.outcome is Outcome.NOT_TRIED:
+        return login.reason
+    return f"this manager cannot log in as the account: {login.reason}"

@@ -1,0 +1,103 @@
+"""Reads and writes how a MariaDB account authenticates: a list of rules, any of which admits.
+
+ALTER USER replaces the whole list, so a change must start from the list as it is.
+"""
+
+import hashlib
+import json
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from strongroom.cluster.protocol.errors import HookFailed
+
+NATIVE: Final = "mysql_native_password"
+_RULE: Final = re.compile(r"(\w+)(?: USING '((?:[^'\\]|\\.|'')*)')?")
+_RULES: Final = re.compile(
+    rf"CREATE USER \S+ IDENTIFIED (?:BY PASSWORD '(?P<hash>[*\w]*)'"
+    rf"|VIA (?P<rules>{_RULE.pattern}(?: OR {_RULE.pattern})*))"
+)
+_PLAIN: Final = re.compile(r"[\w*+/=.:@$ -]*", re.ASCII)
+_OLD_HASH_SIZE: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """An authentication plugin, and what it stores of a password."""
+
+    plugin: str
+    stored: str = field(default="", repr=False)
+
+
+NO_PASSWORD: Final = Rule(NATIVE)
+"""Admits everybody; the first password replaces it."""
+_NO_LOGIN: Final = Rule(NATIVE, "invalid")
+"""Admits nobody: MariaDB's placeholder for a password."""
+
+
+@dataclass(frozen=True, slots=True)
+class Account:
+    """One entry of mysql.global_priv."""
+
+    rules: tuple[Rule, ...]
+    is_locked: bool
+
+
+def rule_of(password: str) -> Rule:
+    """Return the rule for a password, with the hash that the function PASSWORD() computes."""
+    once = hashlib.sha1(password.encode(), usedforsecurity=False).digest()
+    return Rule(NATIVE, "*" + hashlib.sha1(once, usedforsecurity=False).hexdigest().upper())
+
+
+def parse_privileges(text: str) -> Account:
+    """Return the account in the column Priv of mysql.global_priv. Raises HookFailed."""
+    try:
+        entry = json.loads(text)
+        # An empty element of auth_or stands for the rule at the top level.
+        parts = [part or entry for part in entry.get("auth_or") or [entry]]
+        rules = [
+            _make_rule(part.get("plugin") or NATIVE, part.get("authentication_string", ""))
+            for part in parts
+        ]
+        return _make_account(rules, is_locked=bool(entry.get("account_locked")))
+    except (ValueError, AttributeError, TypeError):
+        raise HookFailed("mysql.global_priv has an entry that the hook cannot read") from None
+
+
+def parse_definition(output: str) -> Account:
+    """Return the account in the output of SHOW CREATE USER, run in a session of that account."""
+    found = _RULES.search(output)
+    rules = [NO_PASSWORD]
+    if found is not None and found["rules"]:
+        rules = [_make_rule(*rule) for rule in _RULE.findall(found["rules"]) if rule[0] != "OR"]
+    elif found is not None:
+        rules = [_make_rule(NATIVE, found["hash"])]
+    return _make_account(rules, is_locked=False)
+
+
+def quote_account(account: str) -> str:
+    """Return an account of a description as SQL."""
+    name, _at, host = account.partition("@")
+    return f"'{name}'@'{host or '%'}'"
+
+
+def format_rules(rules: Sequence[Rule]) -> str:
+    """Return the clause that sets rules. Raises HookFailed for one that would need quoting."""
+    clauses = []
+    for rule in dict.fromkeys(rules):
+        if not _PLAIN.fullmatch(rule.stored) or not rule.plugin.isidentifier():
+            raise HookFailed("the account has an authentication rule that the hook cannot copy")
+        clauses.append(f"{rule.plugin} USING '{rule.stored}'" if rule.stored else rule.plugin)
+    return "IDENTIFIED VIA " + " OR ".join(clauses)
+
+
+def _make_rule(plugin: str, stored: str) -> Rule:
+    if plugin != NATIVE or not stored.startswith("*"):
+        is_old = plugin == NATIVE and len(stored) == _OLD_HASH_SIZE
+        return Rule("mysql_old_password" if is_old else plugin, stored)
+    return Rule(plugin, stored.upper())
+
+
+def _make_account(rules: Sequence[Rule], *, is_locked: bool) -> Account:
+    return Account(tuple(rule for rule in rules if rule != _NO_LOGIN), is_locked)

@@ -1,0 +1,86 @@
+"""Runs MariaDB's client, as the hook's user or as the account. Passwords go by a file in memory."""
+
+import re
+from typing import Final
+
+from strongroom.cluster.hook.login import Login, Outcome
+from strongroom.cluster.hook.program import run_client
+from strongroom.cluster.hook.server import Server, first_line
+from strongroom.cluster.protocol.errors import HookFailed
+
+_ERROR: Final = re.compile(r"^ERROR (\d+) \(\w+\)( at line)?", re.MULTILINE)
+_REASONS: Final = {
+    1396: "there is no account {account}",
+    1227: "user {user} needs the right CREATE USER",
+    1290: "the server is read-only; address must name the primary",
+}
+_NO_SELECT: Final = frozenset({1044, 1142, 1143})
+_AFTER_AUTHENTICATION: Final = {
+    1203: "the account has too many connections",
+    1226: "the account has reached a resource limit",
+    1820: "the password has expired",
+    1862: "the password has expired",
+    4151: "the account is locked",
+}
+_DENIED: Final = frozenset({1045, 1130, 1251, 1275, 1524, 1698, 2059, 4150})
+
+
+async def execute(server: Server, script: str, timeout_s: float) -> list[list[str]] | None:
+    """Return the rows of a script, or None without the right to read them. Raises HookFailed."""
+    password = None if server.password is None else server.password.reveal()
+    status, output = await _run(server, [f"--user={server.user}"], password, script, timeout_s)
+    if status == 0:
+        return rows_of(output)
+    found = _ERROR.search(output)
+    if found is None or not found[2]:
+        raise HookFailed(f"MariaDB refused the connection: {first_line(output)}")
+    if int(found[1]) in _NO_SELECT and script.startswith("SELECT"):
+        return None
+    reason = _REASONS.get(int(found[1]), f"error {found[1]}")
+    reason = reason.format(account=server.account, user=server.user)
+    raise HookFailed(f"MariaDB refused the change: {reason}")
+
+
+async def log_in(server: Server, password: str, script: str, timeout_s: float) -> Login:
+    """Run a script as the account. Raises HookFailed if the server is not reached."""
+    options = [f"--user={server.account.partition('@')[0]}"]
+    if not server.may_send_password:
+        # The plugins that send the password itself are files there; the built-in one sends a proof.
+        options.append("--plugin-dir=/dev/null")
+    status, output = await _run(server, options, password.encode(), script, timeout_s)
+    if status == 0:
+        return Login(Outcome.ACCEPTED, output=output)
+    found = _ERROR.search(output)
+    code = int(found[1]) if found else 0
+    if code in _AFTER_AUTHENTICATION:
+        return Login(Outcome.NO_SESSION, _AFTER_AUTHENTICATION[code])
+    if found is not None and found[2]:
+        return Login(Outcome.NO_SESSION, f"error {code}")
+    if code in _DENIED:
+        return Login(Outcome.REFUSED, first_line(output))
+    raise HookFailed(f"MariaDB was not reached: {first_line(output)}")
+
+
+def rows_of(output: str) -> list[list[str]]:
+    """Return the rows whose first column starts with `@`, which sets them apart from warnings."""
+    return [line.split("\t") for line in output.splitlines() if line.startswith("@")]
+
+
+async def _run(
+    server: Server, options: list[str], password: bytes | None, script: str, timeout_s: float
+) -> tuple[int, str]:
+    login = b"[client]\n"
+    if password is not None:
+        login += b'password="' + password.replace(b"\\", b"\\\\").replace(b'"', b'\\"') + b'"\n'
+    place = [f"--host={server.host}", f"--port={server.port}", "--protocol=tcp"]
+    if server.is_socket:
+        place = [f"--socket={server.host}"]
+    tls = ["--skip-ssl"]
+    if server.ca_file is not None:
+        tls = [f"--ssl-ca={server.ca_file}", "--ssl-verify-server-cert"]
+    if server.client_certificate is not None:
+        chain, key = server.client_certificate
+        tls += [f"--ssl-cert={chain}", f"--ssl-key={key}"]
+    arguments = ["--defaults-file={login}", "--batch", "--raw", "--skip-column-names"]
+    arguments += [*options, *place, *tls]
+    return await run_client("mariadb", arguments, script.encode(), timeout_s, login)
