@@ -18,6 +18,7 @@ SKIPS_ALLOWED_IN_CI: tuple[tuple[str, str], ...] = (
     ("tests/e2e/test_systemd.py", "containers and minimal roots have no systemd"),
     ("tests/e2e/test_ui.py", "only .ci/run installs the browser"),
     ("tests/e2e/test_database_rotation.py", "only .ci/run installs the servers"),
+    ("tests/e2e/test_urgent_rotation.py", "only .ci/run installs the servers"),
     ("tests/unit/hook/test_mariadb.py", "only .ci/run installs the server"),
     ("tests/unit/hook/test_postgresql.py", "only .ci/run installs the server"),
     ("tests/unit/hook/test_redis.py", "only .ci/run installs the server"),

@@ -70,7 +70,8 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
 
     @router.post("/secrets/{name}/rotation", status_code=202)
     async def start_rotation(request: Request, name: str) -> Response:
-        """Start a rotation to a generated value, as the schedule or the body says."""
+        """Start a rotation to a generated value, as the schedule or the body says. With
+        `overlap_s` 0 it also ends the overlaps that are running; otherwise it may be `queued`."""
         context = await edge.context(request)
         answer = await scheduled.start(context, name, await decoded(request, RotationDraft))
         return edge.answer(answer.body, 202)
@@ -80,14 +81,16 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
         request: Request,
         name: str,
         wait: Annotated[float, Query(ge=0, le=WAIT_LIMIT_S)] = 0.0,
+        operation: str = "",
     ) -> Response:
-        """Show a secret's schedule and its newest rotation; with `wait`, answer when the new
-        version is in place, when the rotation failed, or after so many seconds."""
+        """Show a secret's schedule, its revocations, and its newest rotation or the one with the id
+        `operation`; with `wait`, answer when the new version is in place, when the rotation failed,
+        or after so many seconds."""
         principal = await edge.principal(request)
         with edge.waiting(principal, wait):
             found = await long_poll(
                 edge.store.view,
-                lambda: scheduled.inspect(principal, name),
+                lambda: scheduled.inspect(principal, name, operation),
                 _is_settled,
                 wait,
             )
@@ -97,6 +100,12 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
     async def give_rotation_up(request: Request, name: str) -> Response:
         """Cancel the rotation that is under way."""
         return edge.answer(await scheduled.give_up(await edge.context(request), name))
+
+    @router.delete("/secrets/{name}/revocations/{version}")
+    async def abandon_revocation(request: Request, name: str, version: int) -> Response:
+        """Stop owing the revocation of a version; the hook is not called."""
+        context = await edge.context(request)
+        return edge.answer(await scheduled.abandon_revocation(context, name, version))
 
     @router.get("/hooks", tags=["hooks"])
     async def list_hooks(request: Request) -> Response:

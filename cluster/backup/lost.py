@@ -9,14 +9,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from strongroom.cluster.control.operations.nodes import (
-    MUST_ROTATE,
-    ROTATING,
-    rotation_context,
-)
+from strongroom.cluster.control.operations.nodes import rotation_context
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize, in_reach
 from strongroom.cluster.control.requests import JSON, Answer, RequestContext, Requests
+from strongroom.cluster.control.rules.eviction_report import MUST_ROTATE, ROTATING
 from strongroom.cluster.control.rules.rotation import open_rotation
 from strongroom.cluster.dispatcher.presence import unsettled
 from strongroom.cluster.protocol.errors import ClusterError

@@ -33,6 +33,8 @@ from strongroom.cluster.protocol.errors import Unavailable
 
 WIPE_S: Final = 4.0
 """How long to wait for the node's wipe. A manager waits 2 s for the report, then records it."""
+_ROTATING: Final = "rotating"
+_MUST_ROTATE: Final = "must be rotated"
 
 _WHERE: Final = (
     ("VERSION", "version"),
@@ -92,8 +94,10 @@ def add_node_verbs(verbs: Verbs) -> None:
         "evict",
         help="remove a node; with --rotate also rotate its secrets",
         description="Removes the node as `node rm` does. --rotate also rotates the secrets that it "
-        "may have received: those with a schedule at once; the others are listed in `secret ls` "
-        "and `status` until you rotate them. Can be repeated on an evicted node.",
+        "may have received: those with a schedule at once and without an overlap, and it waits "
+        "until their hooks have revoked the old versions. The others, and pinned versions, are "
+        "listed in `secret ls` and `status` until you replace them. Can be repeated on an evicted "
+        "node.",
     )
     evict.add_argument("name", metavar="NAME")
     evict.add_argument(
@@ -187,7 +191,7 @@ def _evict(args: Namespace) -> int:
     exposure = None if args.detach else _wait_for_wipe(connection, answer)
     code = ExitCode.DONE
     if args.rotate and not args.detach:
-        code = _wait_for_rotations(args, connection, answer)
+        code, answer = _wait_for_rotations(args, connection, answer)
     _print_eviction(args, answer, exposure)
     return code
 
@@ -213,26 +217,61 @@ def _exposure_of(connection: Connection, answer: answers.Answer) -> answers.Answ
 
 def _wait_for_rotations(
     args: Namespace, connection: Connection, answer: answers.Answer
-) -> ExitCode:
-    """Wait until each rotating secret has a primary version that the node has not received."""
-    report = answers.rows(answer, "secrets")
-    waiting = {cell(row.get("secret")) for row in report if row.get("outcome") == "rotating"}
+) -> tuple[ExitCode, answers.Answer]:
+    """Wait until no version that the node had works any more, or only an operator can end that.
+
+    Returns the eviction's report with what is known by then.
+    """
+    report = {cell(row.get("secret")): row for row in answers.rows(answer, "secrets")}
+    started = {name for name, row in report.items() if row.get("outcome") == _ROTATING}
+    waiting = set(started)
     end_s = connection.clock.monotonic_s() + args.timeout
     while waiting:
         exposure = _exposure_of(connection, answer)
         if exposure is not None:
-            rows = answers.rows(exposure, "receipts")
-            primary = (r for r in rows if r.get("version_state") == "primary")
-            waiting &= {cell(r.get("secret")) for r in primary if not r.get("config")}
-        if waiting and connection.clock.monotonic_s() >= end_s:
-            return complain(
-                f"still rotating after {args.timeout:g} s: {', '.join(sorted(waiting))}; the "
-                "rotations continue, see `strongroom secret rotation NAME`",
-                ExitCode.STILL_WAITING,
-            )
-        if waiting:
-            time.sleep(PAUSE_S)
-    return ExitCode.DONE
+            outcomes = _present_outcomes(exposure)
+            waiting = {one for one in started if outcomes.get(one, {}).get("outcome") == _ROTATING}
+            report |= {one: _updated(report[one], outcomes.get(one, {})) for one in started}
+        if not waiting or connection.clock.monotonic_s() >= end_s:
+            break
+        time.sleep(PAUSE_S)
+    left = {name for name in started if report[name].get("outcome") == _MUST_ROTATE}
+    answer = {
+        **answer,
+        "rotating": answers.number(answer, "rotating", 0) - len(left),
+        "must_rotate": answers.number(answer, "must_rotate", 0) + len(left),
+        "secrets": list(report.values()),
+    }
+    if failed := sorted(name for name in left if report[name].get("is_primary")):
+        why = f"not rotated: {', '.join(failed)}; see `strongroom secret rotation NAME`"
+        return complain(why), answer
+    if waiting:
+        why = (
+            f"still rotating after {args.timeout:g} s: {', '.join(sorted(waiting))}; the "
+            "rotations continue, see `strongroom secret rotation NAME`"
+        )
+        return complain(why, ExitCode.STILL_WAITING), answer
+    return ExitCode.DONE, answer
+
+
+def _present_outcomes(exposure: answers.Answer) -> dict[str, answers.Answer]:
+    """Return the outcome of each secret by its name."""
+    if "secrets" in exposure:
+        return {cell(row.get("secret")): row for row in answers.rows(exposure, "secrets")}
+    # An older manager tells only whether the node had the primary version.
+    return {
+        cell(row.get("secret")): {"outcome": _ROTATING}
+        for row in answers.rows(exposure, "receipts")
+        if row.get("version_state") == "primary" and not row.get("config")
+    }
+
+
+def _updated(row: answers.Answer, present: answers.Answer) -> answers.Answer:
+    """Return a row of the report for a secret that was rotating."""
+    if present.get("outcome") in {_ROTATING, _MUST_ROTATE}:
+        return {**row, **present}
+    detail = present.get("detail")
+    return {**row, "is_primary": False, "detail": f"done: {detail}" if detail else "done"}
 
 
 def _print_eviction(

@@ -3,7 +3,7 @@ command prints them."""
 
 from argparse import Namespace
 
-from strongroom.cluster.cli import secret_versions
+from strongroom.cluster.cli import secret_rotation, secret_versions
 from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
@@ -102,11 +102,12 @@ def add_commands(parser: Parser) -> None:
     rotate.set_defaults(run=_rotate)
 
     rotation = verbs.add_parser(
-        "rotation", help="show a secret's schedule and the state of its last rotation"
+        "rotation",
+        help="show a secret's schedule, its last rotation, and what must still be revoked",
     )
     rotation.add_argument("name", metavar="NAME")
     add_connection(rotation)
-    rotation.set_defaults(run=secret_versions.show)
+    rotation.set_defaults(run=secret_rotation.show)
 
     add_version_verbs(verbs)
 
@@ -215,13 +216,7 @@ def _rotate(args: Namespace) -> int:
     from strongroom.cluster.cli.rollout import follow
 
     if args.give_up:
-        return secret_versions.give_up(args)
-    if args.generate is not None and policy_query(args):
-        return complain(
-            "--generate does not go with flags of a rollout such as --canary; set them for the "
-            "service with `strongroom service update NAME --update-canary N`",
-            ExitCode.USAGE,
-        )
+        return secret_rotation.give_up(args)
     if args.generate is not None:
         return secret_versions.rotate(args)
     value = read_secret_value(args.file)

@@ -1,15 +1,15 @@
-"""Versions of a secret: generated values, schedules, rotations, and how long versions are kept.
+"""Versions of a secret: generated values, schedules, and how long versions are kept.
 
 Holds `strongroom secret versions`, `rollback`, `update` and `prune`, and flags that other verbs
 share. Requests contain only what the flags name; the manager validates the combination.
 """
 
 import argparse
-import time
 from argparse import Namespace
 from collections.abc import Sequence
 from typing import Final
 
+from strongroom.cluster.cli import secret_rotation
 from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
@@ -19,23 +19,21 @@ from strongroom.cluster.cli.arguments import (
     duration,
     positive,
 )
-from strongroom.cluster.cli.connection import PAUSE_S, Connection, connect, path_of
+from strongroom.cluster.cli.connection import Connection, connect, path_of
 from strongroom.cluster.cli.output import (
     ExitCode,
     cell,
-    clear_progress,
     complain,
     print_json,
-    print_object,
     print_result,
     print_rows,
     say,
-    show_progress,
     warn,
 )
+from strongroom.cluster.cli.update_flags import policy_of
 from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.answers import Answer, nested, number, text
-from strongroom.cluster.protocol.errors import ClusterError, Conflict, SecretNotFound, Unavailable
+from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.protocol.errors import ClusterError, Conflict, SecretNotFound
 
 # Generated values: flags.
 
@@ -109,15 +107,12 @@ def add_give_up(parser: Parser) -> None:
     parser.add_argument(
         "--give-up",
         action="store_true",
-        help="take back the rotation that is in progress; nodes keep or get the old version",
+        help="cancel the rotation that is in progress; nodes keep or get the old version, unless "
+        "the new one is confirmed already",
     )
 
 
-# Generated values: requests, and waiting for rotations. A rotation is durable before the wait
-# starts, so after a timeout it continues.
-
-POLL_S: Final = 10.0
-POLL_MARGIN_S: Final = 10.0
+# Generated values: requests.
 
 
 def has_schedule(args: Namespace) -> bool:
@@ -172,7 +167,7 @@ def schedule_new(args: Namespace, connection: Connection, created: Answer) -> Ex
         return ExitCode.DONE
     if args.format == "table" and not args.quiet:
         say(line)
-    return start(args, connection, {**created, **scheduled})
+    return secret_rotation.start(args, connection, {}, {**created, **scheduled})
 
 
 def set_schedule(args: Namespace, connection: Connection) -> Answer:
@@ -204,169 +199,32 @@ def kept_hook(args: Namespace, answer: Answer) -> str:
 def warn_of_hook(answer: Answer) -> None:
     """Warn if a version was set by hand, which does not call the secret's hook."""
     if hook := answer.get("hook_not_called"):
-        warn(f"hook {hook} was not called: check that the third party accepts this version")
+        warn(
+            f"hook {hook} was not called: check that the third party accepts this version; the "
+            "one that it replaced is not revoked"
+        )
 
 
 def rotate(args: Namespace) -> ExitCode:
     """Rotate to a value that the manager generates."""
     if args.file is not None:
         return complain("give a file or --generate, not both", ExitCode.USAGE)
-    if terms_of(args):
+    if args.expires:
         return complain(
-            "--overlap and --expires do not go with --generate; set them for the secret with "
-            f"`strongroom secret update {args.name}`",
+            "--expires does not go with --generate; set it afterwards with "
+            f"`strongroom secret update {args.name} --expires`",
             ExitCode.USAGE,
         )
-    return start(args, connect(args))
-
-
-def start(args: Namespace, connection: Connection, created: Answer | None = None) -> ExitCode:
-    """Start a rotation and wait until its new version is in place.
-
-    `created`: the answer to the creation by the same command, for its JSON output.
-    """
-    asked: Answer = {}
-    if args.generate not in (None, SCHEDULE) and not has_schedule_flags(args):
-        asked = {"generator": args.generate, **_length(args)}
-    answer = connection.write("POST", path_of("secrets", args.name, "rotation"), asked)
-    return follow(args, connection, {**(created or {}), **answer})
-
-
-def has_schedule_flags(args: Namespace) -> bool:
-    """Return whether this verb has the schedule's flags, so that the rotation follows them."""
-    return hasattr(args, "rotate_every")
-
-
-def give_up(args: Namespace) -> ExitCode:
-    """Take back the rotation that is in progress."""
-    answer = connect(args).write("DELETE", path_of("secrets", args.name, "rotation"))
-    line = (
-        f"the rotation of {args.name} is being taken back; see `strongroom secret rotation "
-        f"{args.name}`"
-    )
-    print_result(args, answer, line, "name")
-    return ExitCode.DONE
-
-
-def show(args: Namespace) -> int:
-    """Show the schedule and the newest rotation."""
-    print_object(args, connect(args).get(path_of("secrets", args.name, "rotation")))
-    return ExitCode.DONE
-
-
-def follow(args: Namespace, connection: Connection, answer: Answer) -> ExitCode:
-    """Wait for the rotation that `answer` names, and print its result."""
-    if getattr(args, "detach", False):
-        line = (
-            f"the rotation of {args.name} has started; see `strongroom secret rotation {args.name}`"
-        )
-        print_result(args, answer, line, "name")
-        return ExitCode.DONE
-    try:
-        rotation = _wait(args, connection, answer)
-    except KeyboardInterrupt:
+    if policy_of(args).keys() - {"on_failure"}:
         return complain(
-            f"interrupted; the rotation continues, see `strongroom secret rotation {args.name}`",
-            ExitCode.INTERRUPTED,
+            "--generate does not go with flags of a rollout such as --canary; set them for the "
+            "service with `strongroom service update NAME --update-canary N`",
+            ExitCode.USAGE,
         )
-    clear_progress()
-    if rotation is not None and _waits_for_rollout(args, connection, rotation):
-        from strongroom.cluster.cli import rollout
-
-        begun = {**answer, "rollout": rotation["rollout"], "rotation": rotation}
-        return rollout.follow(args, connection, begun, f"version {rotation.get('version')}")
-    if args.format == "json":
-        print_json({**answer, "rotation": rotation})
-    return _outcome(args, rotation, is_used=_is_used(connection, args.name))
-
-
-def _waits_for_rollout(args: Namespace, connection: Connection, rotation: Answer) -> bool:
-    """Return whether the rotation's rollout goes out in groups or has stopped: the rollout tells
-    why, and what to do."""
-    is_over = rotation.get("settled") is True and rotation.get("step") != "failed"
-    if is_over or not isinstance(rotation.get("rollout"), str):
-        return False
-    try:
-        found = connection.get(path_of("rollouts", text(rotation, "rollout")))
-    except ClusterError:
-        return False
-    if found.get("policy") is None or found.get("state") in {"finished", "superseded"}:
-        return False
-    is_limited = getattr(args, "timeout_given", True)
-    return found.get("state") != "running" or not (is_limited or rotation.get("hook"))
-
-
-def _wait(args: Namespace, connection: Connection, answer: Answer) -> Answer | None:
-    """Return the last state seen of the rotation, or None."""
-    clock = connection.clock
-    end_s = clock.monotonic_s() + args.timeout
-    seen: Answer | None = None
-    while True:
-        wait_s = min(max(end_s - clock.monotonic_s(), 0.0), POLL_S)
-        try:
-            found = connection.get(
-                path_of("secrets", args.name, "rotation"),
-                [("wait", f"{wait_s:.3f}")],
-                timeout_s=wait_s + POLL_MARGIN_S,
-            )
-            seen = nested(found, "rotation")
-        except Unavailable:
-            time.sleep(PAUSE_S)
-        if seen is not None and _is_settled(seen, answer):
-            return seen
-        if clock.monotonic_s() >= end_s:
-            return seen
-        if seen is not None:
-            show_progress(f"{args.name}: {text(seen, 'step')} {seen.get('error') or ''}")
-            if seen.get("settled") is True:
-                time.sleep(PAUSE_S)
-
-
-def _is_settled(rotation: Answer, answer: Answer) -> bool:
-    """Return whether the requested rotation has reached the point that commands wait for."""
-    queued = answer.get("queued") is True and rotation.get("operation") == answer.get("operation")
-    return rotation.get("settled") is True and not queued
-
-
-def _is_used(connection: Connection, name: str) -> bool:
-    """Return whether a service refers to the secret, as far as this operator may know."""
-    try:
-        secret = connection.get(path_of("secrets", name))
-    except ClusterError:
-        return True
-    return bool(secret.get("used_by") or secret.get("used_by_others"))
-
-
-def _outcome(args: Namespace, rotation: Answer | None, *, is_used: bool) -> ExitCode:
-    if rotation is None:
-        return complain(
-            "no manager reports the state of the rotation; it continues, see "
-            f"`strongroom secret rotation {args.name}`",
-            _STILL,
-        )
-    error = rotation.get("error")
-    if rotation.get("step") == "failed":
-        return complain(
-            f"the rotation of {args.name} failed: {error}; version {rotation.get('previous')} was "
-            f"not replaced, see `strongroom secret rotation {args.name}`"
-        )
-    if rotation.get("settled") is not True:
-        why = f"; last error: {error}" if error else ""
-        return complain(
-            f"the rotation of {args.name} is in step {rotation.get('step')} after "
-            f"{args.timeout:g} s{why}; it continues, see `strongroom secret rotation {args.name}`",
-            _STILL,
-        )
-    if args.format != "json":
-        where = "in place on every node that is up" if is_used else "stored; no service uses it yet"
-        line = f"version {number(rotation, 'version')} is {where}"
-        if rotation.get("hook"):
-            line += ", and the third party confirmed it"
-        say(args.name if args.quiet else line)
-    return ExitCode.DONE
-
-
-_STILL: Final = ExitCode.STILL_WAITING
+    asked: Answer = {**terms_of(args), **policy_of(args)}
+    if args.generate != SCHEDULE:
+        asked |= {"generator": args.generate, **_length(args)}
+    return secret_rotation.start(args, connect(args), asked)
 
 
 def _length(args: Namespace) -> Answer:
@@ -405,7 +263,8 @@ def add_terms(parser: Parser, *, keep: bool, never: bool = False) -> None:
         "--overlap",
         type=duration,
         metavar="TIME",
-        help="how long the old version stays active after a rotation: 10m, 0s, ...",
+        help="how long the old version stays active after a rotation: 10m, 0s, ...; `rotate "
+        "--generate --overlap 0s` also ends an overlap that is running",
     )
     parser.add_argument(
         "--expires",
@@ -470,14 +329,22 @@ def add_version_verbs(verbs: Verbs) -> None:
     update.set_defaults(run=_update)
     add_terms(update, keep=True, never=True)
     add_schedule_change(update)
+    update.add_argument(
+        "--abandon-revocation",
+        type=positive,
+        metavar="VERSION",
+        help="stop trying to revoke this version, and stop reporting it; the third party accepts "
+        "it until you revoke it there",
+    )
     for verb in (versions, rollback, update):
         verb.add_argument("name", metavar="NAME")
         add_connection(verb)
     prune = verbs.add_parser(
         "prune",
         help="destroy the values of retired versions that are not kept",
-        description="A rollback to a destroyed version is impossible. Versions that are in use, or "
-        "that an unfinished rollout could return to, are never destroyed.",
+        description="A rollback to a destroyed version is impossible. Versions that are in use, "
+        "that an unfinished rollout could return to, or that a hook must still revoke, are never "
+        "destroyed.",
     )
     prune.add_argument("names", metavar="NAME", nargs="*")
     prune.add_argument("--all", action="store_true", help="prune every secret that you may use")
@@ -493,7 +360,9 @@ def _versions(args: Namespace) -> int:
         connect(args).get(path_of("secrets", args.name, "versions")), "versions"
     )
     rows = versions if args.format == "json" else [{**one, **_short(one)} for one in versions]
-    print_rows(args, rows, _COLUMNS, key="number")
+    has_hook = any(one.get("revocation") for one in versions)
+    columns = (*_COLUMNS, ("REVOCATION", "revocation")) if has_hook else _COLUMNS
+    print_rows(args, rows, columns, key="number")
     return ExitCode.DONE
 
 
@@ -533,13 +402,24 @@ def _update(args: Namespace) -> int:
         except Conflict:
             # The new overlap may fit only the new schedule.
             is_late = True
+    abandoned = _abandon_revocation(args, connection)
     scheduled = update_schedule(args, connection)
-    if is_late or not (terms or scheduled):
+    if is_late or not (terms or scheduled or abandoned):
         answer = connection.write("PATCH", path, terms)
-    answer |= scheduled or {}
+    answer |= {**abandoned, **(scheduled or {})}
     kept = kept_hook(args, answer)
     print_result(args, answer, f"secret {args.name} updated{kept}", "name")
+    secret_rotation.warn_of_owed(args, answer)
     return ExitCode.DONE
+
+
+def _abandon_revocation(args: Namespace, connection: Connection) -> answers.Answer:
+    version = args.abandon_revocation
+    if version is None:
+        return {}
+    answer = connection.write("DELETE", path_of("secrets", args.name, "revocations", str(version)))
+    warn(f"version {version} will not be revoked: check that the third party refuses it")
+    return answer
 
 
 def _prune(args: Namespace) -> int:

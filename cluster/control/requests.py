@@ -290,6 +290,8 @@ class Decision:
     status: int = 200
     shown_once: Mapping[str, JSON] = field(default_factory=dict)
     """Added to the first answer only and never stored: a token's text. A repeat gets null."""
+    detail: str = ""
+    """For the audit entry, if action and resource do not say what was done."""
 
     def __repr__(self) -> str:
         return f"Decision(status={self.status})"
@@ -469,7 +471,9 @@ class _Attempt:
         record = self._record(decision, expires_at)
         touched = {_target(step) for step in decision.steps}
         still = [step for step in standing if _target(step) not in touched]
-        entry = msgspec.structs.replace(entries[0], request_id=self._context.request_id)
+        entry = msgspec.structs.replace(
+            entries[0], request_id=self._context.request_id, detail=decision.detail
+        )
         return Write(steps=(*decision.steps, *charged, *still, Create(record)), audit=(entry,))
 
     def answer(self, revision: int) -> Answer:

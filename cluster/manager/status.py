@@ -28,7 +28,7 @@ from strongroom.cluster.control.policy import (
     sees_all,
 )
 from strongroom.cluster.control.requests import JSON, Requests
-from strongroom.cluster.control.rules import service_ids
+from strongroom.cluster.control.rules import rotation_report, service_ids
 from strongroom.cluster.control.rules.authorities import (
     CONTROL,
     WORKLOAD,
@@ -38,6 +38,7 @@ from strongroom.cluster.control.rules.placement import short_of_tasks, shortages
 from strongroom.cluster.control.rules.retention import expiring as expiring_of
 from strongroom.cluster.control.rules.retention import expiring_shown, findings
 from strongroom.cluster.control.rules.shown import failing_rotations
+from strongroom.cluster.dispatcher import unacknowledged
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.engine.etcd_member import UPGRADE_PAGE, may_read_stale
 from strongroom.cluster.engine.interface import EngineStatus
@@ -211,9 +212,11 @@ class ClusterStatus:
             self._continued_elsewhere(),
             map(_unhealthy, object_findings.exposed_secrets(view, principal)),
             self._rotating(),
+            rotation_report.findings(view, principal, self.requests.clock.now_s()),
             self._replacing_authority(),
             self._replacing_root_key(),
             map(_unhealthy, object_findings.nodes_down(view, principal)),
+            map(_unhealthy, unacknowledged.findings(view, self.presence.acks)),
             map(_unhealthy, object_findings.failing_services(view, principal)),
             map(_unhealthy, object_findings.services_not_notified(view, principal)),
             map(_unhealthy, object_findings.services_without_room(view, principal)),

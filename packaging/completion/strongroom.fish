@@ -38,7 +38,7 @@ function __strongroom_words
         case 'strongroom secret rollback'
             string split -- ' ' '--to --timeout --detach --context --format --quiet --verbose'
         case 'strongroom secret update'
-            string split -- ' ' '--keep --overlap --expires --generate --length --rotate-every --hook --no-rotate-every --no-hook --context --format --quiet --verbose'
+            string split -- ' ' '--keep --overlap --expires --generate --length --rotate-every --hook --no-rotate-every --no-hook --abandon-revocation --context --format --quiet --verbose'
         case 'strongroom secret prune'
             string split -- ' ' '--all --keep --context --format --quiet --verbose'
         case 'strongroom secret label'

@@ -128,6 +128,10 @@ TABLE = (
     ),
     Row("DELETE", "/v1/secrets/{name}/rotation", OPERATORS, "/v1/secrets/held/rotation"),
     Row("DELETE", "/v1/secrets/{name}/schedule", OPERATORS, "/v1/secrets/idle/schedule"),
+    Row(
+        "DELETE", "/v1/secrets/{name}/revocations/{version}", "admin",
+        "/v1/secrets/held/revocations/1",
+    ),
     Row("GET", "/v1/hooks", READERS),
     Row("POST", "/v1/hooks/{name}/test", "admin", "/v1/hooks/party/test"),
     Row("POST", "/v1/secrets/{name}/rollback", OPERATORS, "/v1/secrets/idle/rollback", {}),

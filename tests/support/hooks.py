@@ -3,7 +3,13 @@
 import asyncio
 from dataclasses import dataclass, field
 
-from strongroom.cluster.hook.contract import HookAction, HookCall
+from strongroom.cluster.hook.contract import (
+    Credential,
+    CredentialRefused,
+    HookAction,
+    HookCall,
+    HookResult,
+)
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
 
@@ -16,6 +22,7 @@ class Told:
     action: HookAction
     version: int
     previous: int
+    active: tuple[int, ...] = ()
 
 
 @dataclass
@@ -33,6 +40,10 @@ class CredentialIssuer(HookDirectory):
     unknown: set[str] = field(default_factory=set)
     hangs: asyncio.Event | None = None
     """No call goes on until it is set."""
+    kind: str = "program"
+    result: HookResult = field(default_factory=HookResult)
+    locks_out: bool = False
+    """Whether `prepare` finds that the new credential cannot log in."""
 
     def check(self, name: str, secret: str = "") -> None:
         """Refuse the names in `unknown`."""
@@ -41,12 +52,13 @@ class CredentialIssuer(HookDirectory):
 
     def listed(self) -> list[tuple[str, str, str]]:
         """Return one hook."""
-        return [("party", "program", "")]
+        return [("party", self.kind, "")]
 
-    async def call(self, name: str, call: HookCall) -> None:
+    async def call(self, name: str, call: HookCall) -> HookResult:
         """Carry a call out, as often as it comes."""
         self.check(name)
-        self.told.append(Told(call.operation, call.action, call.new.version, call.previous.version))
+        versions = call.new.version, call.previous.version, tuple(c.version for c in call.active)
+        self.told.append(Told(call.operation, call.action, *versions))
         if self.hangs is not None:
             await self.hangs.wait()
         if call.action in self.refuses:
@@ -54,12 +66,18 @@ class CredentialIssuer(HookDirectory):
         self._carry_out(call)
         if call.action in self.lost:
             raise HookFailed("the hook did not end within 30 s; it was killed")
+        if self.locks_out and call.action is HookAction.PREPARE:
+            raise CredentialRefused("the server refuses the new credential")
+        return self.result
 
-    async def test(self, name: str, operation: str, secret: str) -> None:
+    async def test(
+        self, name: str, operation: str, secret: str, current: Credential | None = None
+    ) -> HookResult:
         """Take the test for what the secret's name says; tell nobody."""
         self.check(name)
         if HookAction.TEST in self.refuses:
             raise HookFailed(f"no right for {secret}")
+        return self.result
 
     def actions(self) -> list[HookAction]:
         """Return what it was told to do, in order."""
@@ -68,7 +86,7 @@ class CredentialIssuer(HookDirectory):
     def _carry_out(self, call: HookCall) -> None:
         new = call.new.value.reveal() if call.new.value is not None else b""
         old = call.previous.value.reveal() if call.previous.value is not None else b""
-        self.seen |= {new, old}
+        self.seen |= {new, old, *(one.value.reveal() for one in call.active if one.value)}
         match call.action:
             case HookAction.PREPARE:
                 self.accepted.add(new)

@@ -1,19 +1,22 @@
 """The rotation duty: starts scheduled rotations and carries out all rotations, step by step.
 
 The manager that holds the placement duty runs it. Each round starts the rotations that are due and
-makes the next move of every unfinished one. Each move is an asyncio task of its own, so a hook that
-hangs delays only its own secret. `rules.rotation` decides the moves. Source:
-docs/how-to/scheduled-rotation.md#steps.
+makes the next move of every unfinished one, or attempts a revocation that is owed. Each move is an
+asyncio task of its own, one at a time for a secret, so a hook that hangs delays only its own
+secret. `rules.rotation` decides the moves. Source: docs/how-to/scheduled-rotation.md#steps.
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, assert_never
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from functools import partial
+from typing import Final, assert_never
 
 import msgspec
 import structlog
 
+from strongroom.cluster.control.duties.hook_calls import CallOutcome, CallRequest, HookCaller
 from strongroom.cluster.control.duties.reconcile_loop import (
     DutyHolder,
     Pause,
@@ -21,11 +24,23 @@ from strongroom.cluster.control.duties.reconcile_loop import (
     RecordClocks,
     changes_of,
 )
+from strongroom.cluster.control.duties.revocations import Revoker
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.rules.generators import Maker, recipe
 from strongroom.cluster.control.rules.retention import retire_if_crowded, value_removals
-from strongroom.cluster.control.rules.rollouts import AT_ONCE, UNCHANGED, new_primary
+from strongroom.cluster.control.rules.revocations import (
+    RevocationState,
+    has_room_to_fail,
+    owed_revocations,
+    revocation_state,
+    secrets_owing,
+    state_steps,
+    with_revoked,
+    with_successor_confirmed,
+)
+from strongroom.cluster.control.rules.rollouts import AT_ONCE, PolicyChange, new_primary
 from strongroom.cluster.control.rules.rotation import (
+    LONGEST_BACK_OFF_S,
     Call,
     Generate,
     Move,
@@ -37,18 +52,17 @@ from strongroom.cluster.control.rules.rotation import (
     after_failure,
     after_success,
     attempted_at_s,
-    candidate_removal,
     facts_for,
     new_rotation,
     next_move,
     next_time,
     open_rotation,
-    rotations_of,
     with_attempt,
     with_new_version,
 )
+from strongroom.cluster.control.rules.rotation_queue import dequeue, end_for_next
 from strongroom.cluster.control.rules.versions import made_primary
-from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
+from strongroom.cluster.hook.contract import CredentialRefused, HookAction
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -57,11 +71,12 @@ from strongroom.cluster.protocol.errors import (
     IntegrityError,
     StaleVersion,
     Unavailable,
-    VersionNotFound,
 )
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, VersionNumber
+from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import (
     Kind,
+    OwedRevocation,
     RotationRecord,
     RotationSchedule,
     RotationStep,
@@ -69,12 +84,9 @@ from strongroom.cluster.store.records import (
     SecretValueRecord,
     value_id,
 )
-from strongroom.cluster.store.steps import Create, Remove, Replace, Step
+from strongroom.cluster.store.steps import Create, Replace, Step, Write
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy
-
-if TYPE_CHECKING:
-    from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 log = structlog.get_logger(__name__)
 
@@ -89,7 +101,7 @@ class RotationMoves:
 
     holder: DutyHolder
     entropy: Entropy
-    hooks: HookDirectory
+    caller: HookCaller
     maker: Maker
 
     async def carry_out(self, stored: Stored[RotationRecord], move: Move) -> None:
@@ -140,8 +152,13 @@ class RotationMoves:
             await self.write_state(stored, after_abort(stored.record, full.message, now_s))
             return
         grown = with_new_version(room.record, stored.record, now_s)
-        request_id = stored.record.request_id
-        after = made_primary(grown, stored.record.version or 0, now_s, request_id=request_id)
+        after = made_primary(
+            grown,
+            stored.record.version or 0,
+            now_s,
+            overlap_s=_overlap_s(stored.record, secret.record),
+            request_id=stored.record.request_id,
+        )
         gone = value_removals(view, stored.record.secret_id, room.destroyed)
         await self._change_primary(stored, secret, after, RotationStep.CONFIRM, gone)
 
@@ -167,7 +184,8 @@ class RotationMoves:
         more: Sequence[Step] = (),
     ) -> None:
         # A rollback goes to all tasks at once.
-        how = AT_ONCE if then is RotationStep.ROLLBACK else UNCHANGED
+        forward = PolicyChange(on_failure=stored.record.on_failure)
+        how = AT_ONCE if then is RotationStep.ROLLBACK else forward
         change = new_primary(
             self.holder.store.view, secret, after, self.entropy.id(), stored.record.started_by, how
         )
@@ -186,55 +204,55 @@ class RotationMoves:
         begun = with_attempt(stored.record, self.holder.clock.now_s())
         told = f"hook {begun.hook} is told {action.value} of version {begun.version}"
         await self.commit([Replace(stored, begun)], begun, told)
-        call = self._message(begun, action)
+        new = begun.version or VersionNumber(0)
+        request = CallRequest(begun.hook, begun.id, action, new, begun.previous)
+        outcome: CallOutcome | HookFailed
         try:
-            await self.hooks.call(begun.hook, call)
+            outcome = await self.caller.call(self._secret(begun).record, request)
         except HookFailed as error:
-            log.warning(
-                "rotation.hook_failed",
-                secret=begun.name,
-                operation=begun.id,
-                action=action.value,
-                reason=error.message,
-            )
-            after = after_failure(begun, error.message, self.holder.clock.now_s())
-        else:
-            after = after_success(begun, self.holder.clock.now_s())
-        finally:
-            _wipe(call)
-        current = self.holder.store.view.rotations.get(begun.id)
-        if current is not None and current.record == begun:
-            await self.write_state(current, after)
+            outcome = error
+        ended: list[RotationRecord] = []
+
+        def record_outcome(view: View) -> Write | None:
+            current = view.rotations.get(begun.id)
+            # A request may have changed its terms meanwhile, which does not concern the call.
+            if current is None or _progress(current.record) != _progress(begun):
+                return None
+            move, secret = self._after_call(current.record, request, outcome)
+            ended[:] = [move.record]
+            if move.record == current.record:
+                return None
+            steps = state_steps(view, current, move, secret)
+            return self._write(steps, move.record, move.record.step.value)
+
+        await self.holder.store.update(record_outcome)
+        for rotation in ended:
+            _log_end(rotation)
+
+    def _after_call(
+        self, rotation: RotationRecord, request: CallRequest, outcome: CallOutcome | HookFailed
+    ) -> tuple[WriteState, SecretRecord | None]:
+        """Return the rotation's next state, and the secret's record if the call changed it."""
+        now_s = self.holder.clock.now_s()
+        if isinstance(outcome, HookFailed):
+            is_final = isinstance(outcome, CredentialRefused)
+            return after_failure(rotation, outcome.message, now_s, is_final=is_final), None
+        move = after_success(rotation, now_s)
+        if self.holder.store.view.format < FORMAT_3:
+            return move, None
+        secret = self._secret(rotation).record
+        if request.revokes is not None:
+            others = outcome.other_passwords
+            return move, with_revoked(secret, request.revokes, outcome.revoked, others)
+        move = replace(move, record=msgspec.structs.replace(move.record, login=outcome.check))
+        return move, with_successor_confirmed(secret, rotation)
 
     async def write_state(self, stored: Stored[RotationRecord], move: WriteState) -> None:
-        """Write a rotation's new state; if it is finished, remove the secret's older rotations."""
-        view, after = self.holder.store.view, move.record
-        if after == stored.record:
-            return
-        steps: list[Step] = [Replace(stored, after)]
-        if move.drop:
-            steps += candidate_removal(view, stored.record)
-        if after.finished_at is not None:
-            steps += _older(view, after)
-            _log_end(after)
-        await self.commit(steps, after, after.step.value)
-
-    def _message(self, rotation: RotationRecord, action: HookAction) -> HookCall:
-        return HookCall(
-            operation=rotation.id,
-            action=action,
-            secret=rotation.name,
-            new=self._credential(rotation, rotation.version or VersionNumber(0)),
-            previous=self._credential(rotation, rotation.previous),
-        )
-
-    def _credential(self, rotation: RotationRecord, number: VersionNumber) -> Credential:
-        value: SecretBytes | None
-        try:
-            value = self.holder.store.open_value(rotation.secret_id, number)
-        except VersionNotFound:
-            value = None
-        return Credential(number, value)
+        """Write a rotation's new state."""
+        if move.record != stored.record:
+            steps = state_steps(self.holder.store.view, stored, move)
+            await self.commit(steps, move.record, move.record.step.value)
+            _log_end(move.record)
 
     def _secret(self, rotation: RotationRecord) -> Stored[SecretRecord]:
         stored = self.holder.store.view.secrets.get(rotation.secret_id)
@@ -244,37 +262,40 @@ class RotationMoves:
 
     async def commit(self, steps: Sequence[Step], rotation: RotationRecord, detail: str) -> None:
         """Commit steps of a rotation with the guard and an audit entry."""
+        await self.holder.store.commit(self._write(steps, rotation, detail))
+
+    def _write(self, steps: Sequence[Step], rotation: RotationRecord, detail: str) -> Write:
         resource = Resource(Kind.SECRET.value, rotation.name)
-        write = self.holder.write(
+        return self.holder.write(
             steps, Action.ROTATION_STEP, resource, f"{rotation.id}: {detail}", rotation.request_id
         )
-        await self.holder.store.commit(write)
 
 
-def _older(view: View, over: RotationRecord) -> Iterable[Step]:
-    for stored in rotations_of(view, over.secret_id):
-        if stored.record.id != over.id and stored.record.finished_at is not None:
-            yield Remove(stored)
+def _overlap_s(rotation: RotationRecord, secret: SecretRecord) -> float | None:
+    """Return the requested overlap, unless the primary was exposed after the request."""
+    exposed_at = secret.primary.exposed_at
+    is_exposed_since = exposed_at is not None and exposed_at > rotation.started_at
+    return 0.0 if is_exposed_since else rotation.overlap_s
+
+
+def _progress(rotation: RotationRecord) -> tuple[RotationStep, int]:
+    return rotation.step, rotation.attempts
 
 
 def _log_end(rotation: RotationRecord) -> None:
     if rotation.step is RotationStep.DONE:
         log.info("rotation.done", secret=rotation.name, version=rotation.version)
-    else:
+    elif rotation.step is RotationStep.FAILED:
         log.warning("rotation.failed", secret=rotation.name, reason=rotation.error)
-
-
-def _wipe(call: HookCall) -> None:
-    for credential in (call.new, call.previous):
-        if credential.value is not None:
-            credential.value.wipe()
 
 
 RECHECK_S: Final = 15.0
 DEBOUNCE_S: Final = 0.01
 BACK_OFF_S: Final = 0.2
 MAX_OPEN: Final = 8
-"""The most scheduled rotations, and the most moves, at the same time."""
+"""The most scheduled rotations at work, and the most moves of each `_Lane`, at the same time."""
+WORKING_S: Final = 60.0
+"""How long a rotation counts towards `MAX_OPEN`; one that takes longer is waiting for something."""
 OVERDUE_S: Final = 60.0
 SPREAD_S: Final = 30.0
 """Rotations overdue by `OVERDUE_S` start at random moments within this time."""
@@ -285,6 +306,14 @@ _CONCERNS: Final = changes_of(
 )
 
 
+class _Lane(Enum):
+    """Moves that share a limit, so that hooks that hang in one lane do not delay the others."""
+
+    URGENT = auto()
+    ROTATION = auto()
+    REVOCATION = auto()
+
+
 class RotationDuty:
     """The rotation duty; create a new instance each time this manager takes it."""
 
@@ -292,9 +321,14 @@ class RotationDuty:
         self._store, self._clock = holder.store, holder.clock
         self._times = RecordClocks(holder.clock)
         self._entropy = entropy
-        self._moves = RotationMoves(holder, entropy, hooks, Maker(entropy))
+        caller = HookCaller(holder, hooks)
+        self._moves = RotationMoves(holder, entropy, caller, Maker(entropy))
+        self._revoker = Revoker(holder, caller)
         self._loop = ReconcileLoop(holder.store.view, _CONCERNS, self._reconcile)
         self._running: dict[str, asyncio.Task[None]] = {}
+        """Secret id -> its move in progress."""
+        self._lanes: dict[str, _Lane] = {}
+        """Secret id -> the lane of that move."""
         self._starts_at: dict[str, float] = {}
         """Secret id -> when its overdue rotation starts."""
         self._broken: set[str] = set()
@@ -332,25 +366,78 @@ class RotationDuty:
         self._collect()
         now_s = self._clock.now_s()
         self._next_look_s = now_s + RECHECK_S
+        # A damaged record must stop only the secrets that need it.
+        for secret in secrets_owing(self._store.view):
+            if secret.record.queued is not None:
+                with self._store.view.suspensions.skip_if_damaged("rotations"):
+                    await self._start_queued(secret.record.id, now_s)
         await self._start_due(now_s)
+        for secret in secrets_owing(self._store.view):
+            with self._store.view.suspensions.skip_if_damaged("rotations"):
+                self._begin_revocation(secret, now_s)
         unfinished = self._unfinished()
         self._times.keep_only({stored.record.id for stored in unfinished})
         for stored in unfinished:
-            if stored.record.id in self._running or stored.record.id in self._broken:
+            with self._store.view.suspensions.skip_if_damaged("rotations"):
+                self._begin_next_move(stored)
+
+    def _begin_next_move(self, stored: Stored[RotationRecord]) -> None:
+        rotation = stored.record
+        if rotation.secret_id in self._running or rotation.id in self._broken:
+            return
+        move = self._next_move(rotation)
+        if isinstance(move, Wait):
+            self._look_by(move.until)
+            return
+        lane = _Lane.URGENT if rotation.overlap_s == 0 else _Lane.ROTATION
+        work = partial(self._moves.carry_out, stored, move)
+        self._begin_move(rotation.secret_id, rotation.id, lane, work)
+
+    def _begin_revocation(self, stored: Stored[SecretRecord], now_s: float) -> None:
+        if stored.record.id in self._running:
+            return
+        if (owed := self._next_revocation(stored.record, now_s)) is not None:
+            work = partial(self._revoker.attempt, stored, owed)
+            self._begin_move(stored.record.id, owed.operation, _Lane.REVOCATION, work)
+
+    def _next_revocation(self, secret: SecretRecord, now_s: float) -> OwedRevocation | None:
+        """Return a revocation that is due and not the open rotation's own, or None.
+
+        A first attempt goes before that rotation's next move, a repeated one after it.
+        """
+        view = self._store.view
+        running = open_rotation(view, SecretId(secret.id))
+        for owed in sorted(owed_revocations(view, secret), key=lambda one: one.attempts):
+            if running is not None and running.record.id == owed.operation:
                 continue
-            if len(self._running) == MAX_OPEN:
-                return  # the end of a move begins the next round
-            move = self._next_move(stored.record)
-            if isinstance(move, Wait):
-                self._look_by(move.until)
-                continue
-            task = asyncio.create_task(self._make(stored, move), name="rotation")
-            task.add_done_callback(lambda _: self._loop.wake())
-            self._running[stored.record.id] = task
+            if running and owed.attempts and not isinstance(self._next_move(running.record), Wait):
+                return None
+            state = revocation_state(view, secret, owed, now_s)
+            if state not in {RevocationState.DUE, RevocationState.FAILING}:
+                continue  # the end of an overlap changes the secret's record, which begins a round
+            # A later time was written by a clock that was ahead.
+            if not now_s < owed.next_try_at <= now_s + LONGEST_BACK_OFF_S:
+                return owed
+            self._look_by(owed.next_try_at)
+        return None
+
+    def _begin_move(
+        self,
+        secret_id: str,
+        operation: str,
+        lane: _Lane,
+        work: Callable[[], Coroutine[None, None, None]],
+    ) -> None:
+        if sum(one is lane for one in self._lanes.values()) == MAX_OPEN:
+            return  # the end of a move begins the next round
+        task = asyncio.create_task(self._make(operation, work), name="rotation")
+        task.add_done_callback(lambda _: self._loop.wake())
+        self._running[secret_id], self._lanes[secret_id] = task, lane
 
     def _collect(self) -> None:
         """Remove the finished moves. Raises the exception that ended one."""
         done = [key for key, task in self._running.items() if task.done()]
+        self._lanes = {key: lane for key, lane in self._lanes.items() if key not in done}
         for task in [self._running.pop(key) for key in done]:
             task.result()
 
@@ -374,33 +461,52 @@ class RotationDuty:
 
     # --- starting -------------------------------------------------------------------------------
 
+    async def _start_queued(self, secret_id: str, now_s: float) -> None:
+        stored = await self._free_secret(secret_id, now_s, is_scheduled=False)
+        if stored is None or stored.record.queued is None:
+            return
+        after, rotation = dequeue(stored.record, stored.record.queued, now_s)
+        schedule = after.schedule
+        if schedule is not None and schedule.next_at is not None and schedule.next_at <= now_s:
+            after = self._with_next_time(after, schedule, now_s)
+        steps: list[Step] = [Replace(stored, after), Create(rotation)]
+        await self._moves.commit(steps, rotation, "begins after it was queued")
+
     async def _start_due(self, now_s: float) -> None:
-        room = MAX_OPEN - len(self._unfinished())
-        for stored in self._store.view.secrets_scheduled():
-            schedule = stored.record.schedule
+        room = MAX_OPEN - sum(_is_working(one.record, now_s) for one in self._unfinished())
+        for found in self._store.view.secrets_scheduled():
+            schedule = found.record.schedule
             if schedule is None or schedule.next_at is None:
                 continue
             if now_s < schedule.next_at:
                 self._look_by(schedule.next_at)
-            elif await self._is_free(stored.record, now_s) and room > 0:
-                room -= await self._start(stored, schedule, now_s)
+            elif room > 0 and has_room_to_fail(found.record):
+                with self._store.view.suspensions.skip_if_damaged("rotations"):
+                    free = await self._free_secret(found.record.id, now_s, is_scheduled=True)
+                    if free and free.record.schedule == schedule and free.record.queued is None:
+                        room -= await self._start(free, schedule, now_s)
 
-    async def _is_free(self, secret: SecretRecord, now_s: float) -> bool:
-        """Return whether the secret has no open rotation.
-
-        Ends one that is only left to retire the old credential, if the hook has failed at that.
-        """
-        running = open_rotation(self._store.view, SecretId(secret.id))
+    async def _free_secret(
+        self, secret_id: str, now_s: float, *, is_scheduled: bool
+    ) -> Stored[SecretRecord] | None:
+        """Return the secret if it has no open rotation; first end one that need not be awaited."""
+        view = self._store.view
+        stored, running = view.secrets.get(secret_id), open_rotation(view, SecretId(secret_id))
+        if stored is None or secret_id in self._running:
+            return None
         if running is None:
-            return True
-        rotation = running.record
-        if (
-            rotation.step is RotationStep.RETIRE
-            and rotation.error
-            and rotation.id not in self._running
-        ):
-            await self._moves.write_state(running, after_abort(rotation, rotation.error, now_s))
-        return False
+            return stored
+        end = end_for_next(view, stored.record, running.record, now_s, is_scheduled=is_scheduled)
+        if end is not None:
+            await self._moves.write_state(running, end)
+        return None  # that write begins the next round
+
+    def _with_next_time(
+        self, secret: SecretRecord, schedule: RotationSchedule, now_s: float
+    ) -> SecretRecord:
+        next_at = next_time(schedule.every_s, now_s, self._entropy)
+        later = msgspec.structs.replace(schedule, next_at=next_at)
+        return msgspec.structs.replace(secret, schedule=later, updated_at=now_s)
 
     async def _start(
         self, stored: Stored[SecretRecord], schedule: RotationSchedule, now_s: float
@@ -412,10 +518,7 @@ class RotationDuty:
             self._look_by(begins_at)
             return False
         del self._starts_at[secret.id]
-        later = msgspec.structs.replace(
-            schedule, next_at=next_time(schedule.every_s, now_s, self._entropy)
-        )
-        after = msgspec.structs.replace(secret, schedule=later, updated_at=now_s)
+        after = self._with_next_time(secret, schedule, now_s)
         rotation = new_rotation(secret, self._entropy.id(), now_s, BY_SCHEDULE)
         await self._moves.commit(
             [Replace(stored, after), Create(rotation)], rotation, f"begins by {BY_SCHEDULE}"
@@ -429,13 +532,18 @@ class RotationDuty:
 
     # --- moves ----------------------------------------------------------------------------------
 
-    async def _make(self, stored: Stored[RotationRecord], move: Move) -> None:
+    async def _make(self, operation: str, work: Callable[[], Coroutine[None, None, None]]) -> None:
         """Make one move; if another write came first, the next round decides again."""
         try:
-            await self._moves.carry_out(stored, move)
+            await work()
         except IntegrityError as error:
-            self._broken.add(stored.record.id)
-            log.error("rotation.stopped", operation=stored.record.id, code=error.code)  # noqa: TRY400  # a trace may show a value
+            self._broken.add(operation)
+            log.error("rotation.stopped", operation=operation, code=error.code)  # noqa: TRY400  # a trace may show a value
         except (StaleVersion, AlreadyExists, Unavailable) as error:
-            log.info("rotation.again", operation=stored.record.id, code=error.code)
+            log.info("rotation.again", operation=operation, code=error.code)
             await asyncio.sleep(BACK_OFF_S)
+
+
+def _is_working(rotation: RotationRecord, now_s: float) -> bool:
+    """Return whether a rotation is not just waiting: for its overlap, a node or an operator."""
+    return rotation.step is not RotationStep.RETIRE and 0 <= now_s - rotation.started_at < WORKING_S

@@ -20,13 +20,13 @@ import structlog
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.retention import (
     expiring,
-    needed_versions,
     next_warning,
     retire_steps,
+    retire_unneeded,
     with_warnings_recorded,
 )
 from strongroom.cluster.control.rules.rollouts import outdated
-from strongroom.cluster.control.rules.versions import RetireResult, may_retire, next_due, retire_due
+from strongroom.cluster.control.rules.versions import RetireResult, may_retire, next_due
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records import (
     DeliveryRecord,
@@ -297,9 +297,11 @@ def _changes(
     view: View, secrets: Iterable[Stored[SecretRecord]], now_s: float
 ) -> Iterator[tuple[Stored[SecretRecord], RetireResult]]:
     for stored in secrets:
-        after = retire_due(stored.record, now_s, needed_versions(view, stored.record))
-        if after.record is not stored.record:
-            yield stored, after
+        # A damaged record must stop only the secrets that need it.
+        with view.suspensions.skip_if_damaged("retirement"):
+            after = retire_unneeded(view, stored.record, now_s)
+            if after.record is not stored.record:
+                yield stored, after
 
 
 def _pieces(

@@ -17,10 +17,13 @@ from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.pages import Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import JSON, Requests
+from strongroom.cluster.control.rules.eviction_report import eviction_outcomes
 from strongroom.cluster.control.rules.receipts import (
     EVICTED,
+    REMOVED,
     find_node,
     find_secret,
+    held_versions,
     is_live,
     must_rotate,
     namesakes,
@@ -56,6 +59,7 @@ ROWS: Final = 10_000
 
 NODES: Final = 12
 """Nodes on a page of the matrix."""
+_GONE: Final = frozenset({EVICTED, REMOVED})
 
 
 def topology(view: View, now_s: float) -> dict[str, JSON]:
@@ -325,11 +329,16 @@ class Exposure:
     def of_node(self, principal: Principal, name: str) -> dict[str, JSON]:
         """Return every version that a node may have received, and which of them are live.
 
-        `name`: a name, also of an evicted node, or an id. Raises NodeNotFound.
+        `name`: a name, also of an evicted node, or an id. For an evicted node, `secrets` has the
+        present outcome of each secret, as in the report of the eviction. Raises NodeNotFound.
         """
         resource = Resource(Kind.NODE.value, name[:64])
         self._requests.check(principal, Action.NODE_EXPOSURE, resource)
-        return node_exposure(self._requests.store.view, find_node(self._requests.store.view, name))
+        view = self._requests.store.view
+        node_id = find_node(view, name)
+        held = held_versions(view, node_id) if node_state(view, node_id) in _GONE else {}
+        outcomes = eviction_outcomes(view, held, self._requests.clock.now_s())
+        return {**node_exposure(view, node_id), "secrets": outcomes}
 
 
 def node_exposure(view: View, node_id: NodeId) -> dict[str, JSON]:

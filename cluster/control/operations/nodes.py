@@ -14,6 +14,7 @@ opens no secret value.
 
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -23,16 +24,21 @@ from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.pages import WHOLE, Listed, Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.eviction_report import (
+    MUST_ROTATE,
+    NOTHING,
+    ROTATING,
+    eviction_outcomes,
+)
 from strongroom.cluster.control.rules.receipts import (
     find_node,
     held_versions,
-    is_live,
     node_state,
     version_of,
 )
 from strongroom.cluster.control.rules.task_history import Ending, history_steps
-from strongroom.cluster.control.rules.versions import pinned_versions
-from strongroom.cluster.protocol.errors import ClusterError, NodeNotFound
+from strongroom.cluster.control.rules.versions import with_overlaps_ended
+from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, NodeNotFound
 from strongroom.cluster.protocol.ids import (
     ID_SIZE,
     NodeId,
@@ -61,9 +67,6 @@ more secrets."""
 log = structlog.get_logger(__name__)
 
 SECRETS_PER_WRITE: Final = 30
-ROTATING: Final = "rotating"
-MUST_ROTATE: Final = "must be rotated"
-NOTHING: Final = "nothing to do"
 
 
 class Nodes:
@@ -135,17 +138,17 @@ class Nodes:
             only_if(stored.record)
             now_s = self._requests.clock.now_s()
             revoked = msgspec.structs.replace(stored.record, revoked_at=now_s, join=None)
-            tasks = view.tasks_of_node(NodeId(revoked.id))[:TASKS_PER_WRITE]
             reason = f"node {revoked.name} was evicted by {context.principal.name}"
-            endings = [Ending(task.record, reason, _ended(view, revoked.id)) for task in tasks]
-            steps: list[Step] = [
-                Replace(stored, revoked),
-                *(Remove(task) for task in tasks),
-                *history_steps(view, endings, now_s),
-            ]
-            claim = view.names.get(name_id(Kind.NODE, revoked.name))
-            if claim is not None and claim.record.owner == revoked.id:
-                steps.append(Remove(claim))
+            steps: list[Step] = [Replace(stored, revoked)]
+            # A damaged record must not keep a node in the cluster; placement removes its tasks.
+            with suppress(IntegrityError):
+                tasks = view.tasks_of_node(NodeId(revoked.id))[:TASKS_PER_WRITE]
+                endings = [Ending(task.record, reason, _ended(view, revoked.id)) for task in tasks]
+                steps += [*(Remove(task) for task in tasks), *history_steps(view, endings, now_s)]
+            with suppress(IntegrityError):
+                claim = view.names.get(name_id(Kind.NODE, revoked.name))
+                if claim is not None and claim.record.owner == revoked.id:
+                    steps.append(Remove(claim))
             return Decision(steps, {"id": revoked.id, "name": revoked.name})
 
         return await self._requests.run_once(context, Action.NODE_REMOVE, _resource(name), decide)
@@ -245,7 +248,8 @@ class Evictions:
             held = held_versions(self._requests.store.view, node_id)
             await self._mark(context.principal, node_id, held)
             failed = await self._start(context, held)
-            report = _report(self._requests.store.view, held, failed)
+            now_s = self._requests.clock.now_s()
+            report = eviction_outcomes(self._requests.store.view, held, now_s, failed)
         return Answer(200, self._body(node_id, report))
 
     async def _evicted(self, context: RequestContext, name: str) -> NodeId:
@@ -269,26 +273,23 @@ class Evictions:
         node_id: NodeId,
         held: dict[SecretId, frozenset[VersionNumber]],
     ) -> None:
-        """Mark every version that the node held and that may still be issued or brought back."""
+        """Mark every version that the node held and that has a value, and end its overlap."""
         store = self._requests.store
+        now_s = self._requests.clock.now_s()
         name = _name_of(store.view, node_id)
 
         def decide(view: View) -> Write | None:
-            unmarked = list(_unmarked(view, held))[:SECRETS_PER_WRITE]
+            unmarked = list(_unmarked(view, held, name, now_s))[:SECRETS_PER_WRITE]
             if not unmarked:
                 return None
             now = self._requests.clock.now()
             resource = Resource(Kind.NODE.value, name)
-            names = " ".join(stored.record.name for stored in unmarked)
+            names = " ".join(stored.record.name for stored, _ in unmarked)
             detail = f"operation {operation_id(node_id)}: {names}"
             entry = authorize(principal, Action.SECRET_EXPOSE, resource, now, detail)
-            steps = tuple(
-                Replace(s, _marked(s.record, held[SecretId(s.record.id)], name, now.timestamp()))
-                for s in unmarked
-            )
-            return Write(steps, (entry,))
+            return Write(tuple(Replace(stored, after) for stored, after in unmarked), (entry,))
 
-        while any(True for _ in _unmarked(store.view, held)):
+        while any(True for _ in _unmarked(store.view, held, name, now_s)):
             await store.update(decide)
 
     async def _start(
@@ -298,7 +299,8 @@ class Evictions:
     ) -> dict[SecretId, str]:
         """Start the rotations of scheduled secrets; return the errors of those that did not start.
 
-        A rotation that is under way is joined, so a repeated call starts nothing twice.
+        They are urgent, because their primary versions are marked. A rotation whose value no node
+        has yet is joined, so a repeated call starts nothing twice.
         """
         failed: dict[SecretId, str] = {}
         if self._scheduled is None:
@@ -359,12 +361,14 @@ def _name_of(view: View, node_id: NodeId) -> str:
 
 
 def _unmarked(
-    view: View, held: dict[SecretId, frozenset[VersionNumber]]
-) -> Iterable[Stored[SecretRecord]]:
+    view: View, held: dict[SecretId, frozenset[VersionNumber]], node: str, now_s: float
+) -> Iterable[tuple[Stored[SecretRecord], SecretRecord]]:
+    """Yield the secrets that marking changes, each with its changed record."""
     for secret_id in sorted(held):
-        stored = view.secrets.get(secret_id)
-        if stored is not None and any(_lacks_mark(stored.record, n) for n in held[secret_id]):
-            yield stored
+        if (stored := view.secrets.get(secret_id)) is not None:
+            after = _marked(stored.record, held[secret_id], node, now_s)
+            if after.versions != stored.record.versions:
+                yield stored, after
 
 
 def _lacks_mark(secret: SecretRecord, number: VersionNumber) -> bool:
@@ -381,7 +385,8 @@ def _marked(
         else version
         for version in secret.versions
     )
-    return msgspec.structs.replace(secret, versions=versions, updated_at=now_s)
+    marked = msgspec.structs.replace(secret, versions=versions, updated_at=now_s)
+    return with_overlaps_ended(marked, now_s, numbers)
 
 
 def scheduled_primary(
@@ -392,45 +397,6 @@ def scheduled_primary(
     if stored is None or stored.record.schedule is None:
         return None
     return stored.record if stored.record.primary.number in numbers else None
-
-
-def _report(
-    view: View,
-    held: dict[SecretId, frozenset[VersionNumber]],
-    failed: dict[SecretId, str],
-) -> list[dict[str, JSON]]:
-    """Return the outcome for each secret that still exists, by name."""
-    rows = []
-    for secret_id, numbers in held.items():
-        stored = view.secrets.get(secret_id)
-        if stored is not None:
-            services = [one.record for one in view.services_referring_to(secret_id)]
-            pinned = pinned_versions(secret_id, services)
-            rows.append(_outcome(stored.record, numbers, pinned, failed.get(secret_id)))
-    return sorted(rows, key=lambda row: str(row["secret"]))
-
-
-def _outcome(
-    secret: SecretRecord,
-    numbers: Collection[VersionNumber],
-    pinned: frozenset[int],
-    failure: str | None,
-) -> dict[str, JSON]:
-    live = sorted(number for number in numbers if is_live(secret, number))
-    primary = secret.primary.number
-    detail = ""
-    if not live:
-        outcome = NOTHING
-    elif primary in live and (secret.schedule is None or failure is not None):
-        outcome = MUST_ROTATE
-        detail = failure or "run `strongroom secret rotate` with a new value"
-    elif primary in live:
-        outcome = ROTATING
-    elif pinned.isdisjoint(live):
-        outcome, detail = NOTHING, "rotated; the previous version retires when its overlap ends"
-    else:
-        outcome, detail = MUST_ROTATE, "rotated, but a spec still pins the previous version"
-    return {"secret": secret.name, "versions": live, "outcome": outcome, "detail": detail}
 
 
 def _count(report: Iterable[dict[str, JSON]], outcome: str) -> int:

@@ -19,34 +19,34 @@ from strongroom.cluster.control.policy import (
 )
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.generators import Maker, is_format, recipe
-from strongroom.cluster.control.rules.rotation import (
-    GIVEN_UP,
-    after_abort,
-    candidate_removal,
-    new_rotation,
-    next_time,
-    open_rotation,
+from strongroom.cluster.control.rules.revocations import (
+    has_room_to_fail,
+    owed_revocations,
+    state_steps,
+    without_revocation,
 )
+from strongroom.cluster.control.rules.rotation import new_rotation, next_time, open_rotation
+from strongroom.cluster.control.rules.rotation_queue import admit_request, end_on_request
+from strongroom.cluster.control.rules.rotation_report import progress_shown
 from strongroom.cluster.control.rules.shown import shown_rotation, shown_schedule
-from strongroom.cluster.hook.contract import OWN_HOOKS
+from strongroom.cluster.control.rules.versions import VersionTerms, check_terms, overlap_of
+from strongroom.cluster.hook.contract import OWN_HOOKS, Credential
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import Conflict, HookFailed, InvalidRequest, NotFound
-from strongroom.cluster.protocol.ids import SecretId, check_name
+from strongroom.cluster.protocol.ids import SecretId, VersionNumber, check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records import (
-    RotationRecord,
+    FailureAction,
     RotationSchedule,
-    RotationStep,
     SecretRecord,
 )
-from strongroom.cluster.store.steps import Create, Replace, Step
+from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy
 
 SHORTEST_S: Final = 60.0
 LONGEST_S: Final = 366 * 86_400.0
-_BEFORE_PUSH: Final = frozenset({RotationStep.GENERATE, RotationStep.PREPARE, RotationStep.PUSH})
 
 
 class ScheduleDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -61,10 +61,13 @@ class ScheduleDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class RotationDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How the next value is made; empty: as in the secret's schedule."""
+    """How the next value is made and rolled out; empty: as the secret and its services say."""
 
     generator: str = ""
     length: int = 0
+    overlap_s: float | None = None
+    """0 makes the rotation urgent: it also ends the overlaps that are running."""
+    on_failure: FailureAction | None = None
 
 
 class Scheduled:
@@ -108,7 +111,7 @@ class Scheduled:
             after = msgspec.structs.replace(
                 stored.record, schedule=schedule, updated_at=self._requests.clock.now_s()
             )
-            return Decision([Replace(stored, after)], {"name": name, **shown_schedule(schedule)})
+            return Decision([Replace(stored, after)], _schedule_changed(view, after))
 
         return await self._requests.run_once(
             context, action, lambda view: [SECRETS.resource(view, name)], decide
@@ -133,7 +136,7 @@ class Scheduled:
                 stored.record, schedule=after, updated_at=self._requests.clock.now_s()
             )
             steps = [] if before == after else [Replace(stored, record)]
-            return Decision(steps, {"name": name, **shown_schedule(after)})
+            return Decision(steps, _schedule_changed(view, record))
 
         return await self._requests.run_once(
             context, Action.SECRET_UPDATE, lambda view: [SECRETS.resource(view, name)], decide
@@ -144,35 +147,22 @@ class Scheduled:
     ) -> Answer:
         """Start a rotation, as in the secret's schedule unless `draft` differs.
 
-        If one is under way and its new version is not primary yet, the answer names that one;
-        otherwise the next rotation is queued. Raises InvalidRequest without a schedule and a draft.
+        It is urgent without an overlap, which is the default for an exposed primary version. If
+        another one is open, `rules.rotation_queue` decides. In the answer, `requested_operation` is
+        the rotation that carries the request out; if that is `queued`, `operation` and `step` are
+        of the one before it. Raises InvalidRequest without a schedule and a draft.
         """
         asked = draft or RotationDraft()
         if asked.generator:
             recipe(asked.generator, asked.length)
+        check_terms(VersionTerms(overlap_s=asked.overlap_s))
 
         def decide(view: View) -> Decision:
             stored = SECRETS.get(view, name)
             self._check_format(view, asked.generator, hook_of(stored.record))
             if is_format(asked.generator):  # the hook would be given the caller's text
                 check_hook_right(context.principal, stored.record, self._requests.clock.now())
-            running = open_rotation(view, SecretId(stored.record.id))
-            if running is not None:
-                return self._queued(stored, running)
-            rotation = new_rotation(
-                stored.record,
-                self._entropy.id(),
-                self._requests.clock.now_s(),
-                context.principal.name,
-                recipe(asked.generator, asked.length) if asked.generator else None,
-                request_id=context.request_id,
-            )
-            # Writing the secret's record makes one of two concurrent starts conflict.
-            touched = msgspec.structs.replace(
-                stored.record, updated_at=self._requests.clock.now_s()
-            )
-            steps: list[Step] = [Replace(stored, touched), Create(rotation)]
-            return Decision(steps, _started(rotation, queued=False))
+            return self._admit(view, context, stored, asked)
 
         return await self._requests.run_once(
             context, Action.SECRET_ROTATE, lambda view: [SECRETS.resource(view, name)], decide
@@ -186,21 +176,62 @@ class Scheduled:
             running = open_rotation(view, SecretId(secret.id))
             if running is None:
                 raise NotFound(f"no rotation of secret {name!r} is under way")
-            after = after_abort(running.record, GIVEN_UP, self._requests.clock.now_s())
-            steps: list[Step] = [Replace(running, after.record)]
-            if after.drop:
-                steps += candidate_removal(view, running.record)
-            return Decision(steps, _started(after.record, queued=False))
+            after = end_on_request(view, running.record, self._requests.clock.now_s())
+            answer: dict[str, JSON] = {
+                "name": name,
+                "operation": after.record.id,
+                "step": after.record.step.value,
+                "queued": False,
+                "revocations_owed": [one.version for one in owed_revocations(view, secret)],
+            }
+            return Decision(state_steps(view, running, after), answer)
 
         return await self._requests.run_once(
             context, Action.SECRET_ROTATE, lambda view: [SECRETS.resource(view, name)], decide
         )
 
-    def inspect(self, principal: Principal, name: str) -> dict[str, JSON]:
-        """Return a secret's schedule and its newest rotation. Raises SecretNotFound."""
+    async def abandon_revocation(self, context: RequestContext, name: str, version: int) -> Answer:
+        """Stop owing the revocation of a version, without calling the hook. Raises NotFound.
+
+        Only for those who may use hooks: afterwards nothing reports that the version may work.
+        """
+
+        def decide(view: View) -> Decision:
+            stored = SECRETS.get(view, name)
+            owed = {one.version: one for one in owed_revocations(view, stored.record)}
+            if version not in owed:
+                raise NotFound(
+                    f"no revocation of version {version} of secret {name!r} is owed; see "
+                    f"`strongroom secret rotation {name}`"
+                )
+            running = open_rotation(view, SecretId(stored.record.id))
+            if running is not None and running.record.id == owed[VersionNumber(version)].operation:
+                raise Conflict(
+                    f"the rotation that is under way revokes version {version}; first end it with "
+                    f"`strongroom secret rotate {name} --give-up`"
+                )
+            return Decision(
+                [Replace(stored, without_revocation(stored.record, version))],
+                {"name": name, "abandoned": version},
+                detail=f"the revocation of version {version} is abandoned",
+            )
+
+        return await self._requests.run_once(
+            context, Action.HOOK_USE, lambda view: [SECRETS.resource(view, name)], decide
+        )
+
+    def inspect(self, principal: Principal, name: str, operation: str = "") -> dict[str, JSON]:
+        """Return a secret's schedule, its newest rotation or `operation`, and its revocations.
+
+        Raises SecretNotFound.
+        """
         view = self._requests.store.view
         self._requests.check(principal, Action.SECRET_INSPECT, SECRETS.resource(view, name))
-        return shown_rotation(view, SECRETS.get(view, name).record)
+        secret = SECRETS.get(view, name).record
+        return {
+            **shown_rotation(view, secret, operation),
+            **progress_shown(view, secret, self._requests.clock.now_s()),
+        }
 
     def hooks(self, principal: Principal) -> list[dict[str, JSON]]:
         """Return the hooks of this manager: name, kind and problem."""
@@ -213,7 +244,8 @@ class Scheduled:
     async def test_hook(self, context: RequestContext, name: str, secret: str = "") -> Answer:
         """Test a hook of this manager, for `secret` or else one that has it; changes nothing.
 
-        The answer's `problem` is "" if the hook works. The audit has the test before it runs.
+        The answer's `problem` is "" if the hook works, and `not_checked` says why no login was
+        tried. The audit has the test before it runs.
         """
         check_name(name)
         if secret:
@@ -228,12 +260,27 @@ class Scheduled:
         answer = await self._requests.run_once(
             context, Action.HOOK_USE, Resource("hook", name), decide
         )
-        problem = ""
+        tested = str(answer.body["secret"])
+        problem, not_checked, current = "", "", self._open_primary(tested)
         try:
-            await self._hooks.test(name, self._entropy.id(), str(answer.body["secret"]))
+            result = await self._hooks.test(name, self._entropy.id(), tested, current)
+            not_checked = result.not_checked_reason
         except HookFailed as error:
             problem = error.message
-        return Answer(answer.status, {**answer.body, "problem": problem})
+        finally:
+            if current is not None and current.value is not None:
+                current.value.wipe()
+        found: dict[str, JSON] = {"problem": problem, "not_checked": not_checked}
+        return Answer(answer.status, {**answer.body, **found})
+
+    def _open_primary(self, name: str) -> Credential | None:
+        """Return the primary version of a secret, or None if there is no such secret."""
+        store = self._requests.store
+        stored = SECRETS.find(store.view, name) if name else None
+        if stored is None:
+            return None
+        number = stored.record.primary.number
+        return Credential(number, store.open_value(SecretId(stored.record.id), number))
 
     def _schedule(self, name: str) -> RotationSchedule | None:
         stored = self._requests.store.view.secret_by_name(name)
@@ -281,25 +328,59 @@ class Scheduled:
             else before.next_at,
         )
 
-    def _queued(self, stored: Stored[SecretRecord], running: Stored[RotationRecord]) -> Decision:
-        """Return the running rotation if its value is not out yet, else queue the next one."""
-        if running.record.step in _BEFORE_PUSH:
-            return Decision([], _started(running.record, queued=False))
-        schedule = stored.record.schedule
-        if schedule is None:
-            raise Conflict("a rotation of this secret is under way; wait until it is over")
-        now_s = self._requests.clock.now_s()
-        due = msgspec.structs.replace(schedule, next_at=now_s)
-        after = msgspec.structs.replace(stored.record, schedule=due, updated_at=now_s)
-        return Decision([Replace(stored, after)], _started(running.record, queued=True))
+    def _admit(
+        self,
+        view: View,
+        context: RequestContext,
+        stored: Stored[SecretRecord],
+        asked: RotationDraft,
+    ) -> Decision:
+        secret, now_s = stored.record, self._requests.clock.now_s()
+        if asked.overlap_s is not None or asked.on_failure is not None:
+            require_format(view, FORMAT_3, "--generate with --overlap or --on-failure")
+        overlap_s = overlap_of(VersionTerms(overlap_s=asked.overlap_s), secret.primary, None, now_s)
+        is_urgent = overlap_s == 0 or (overlap_s is None and secret.primary.exposed_at is not None)
+        if is_urgent and view.format >= FORMAT_3:
+            overlap_s = 0.0
+        if not has_room_to_fail(secret, is_urgent=is_urgent):
+            raise Conflict(
+                f"too many revocations of secret {secret.name!r} fail; fix its hook, see "
+                f"`strongroom secret rotation {secret.name}`"
+            )
+        made = recipe(asked.generator, asked.length) if asked.generator else None
+        wanted = msgspec.structs.replace(
+            new_rotation(
+                secret,
+                self._entropy.id(),
+                now_s,
+                context.principal.name,
+                made,
+                request_id=context.request_id,
+            ),
+            overlap_s=overlap_s,
+            on_failure=asked.on_failure,
+        )
+        running = open_rotation(view, SecretId(secret.id))
+        admitted = admit_request(view, stored, running, wanted, is_urgent=is_urgent)
+        ahead = admitted.waits_for
+        answer: dict[str, JSON] = {
+            "name": secret.name,
+            "operation": admitted.operation if ahead is None else ahead.id,
+            "step": admitted.step if ahead is None else ahead.step.value,
+            "queued": ahead is not None,
+            "requested_operation": admitted.operation,
+            "urgent": is_urgent,
+        }
+        return Decision(admitted.steps, answer)
 
 
-def _started(rotation: RotationRecord, *, queued: bool) -> dict[str, JSON]:
+def _schedule_changed(view: View, secret: SecretRecord) -> dict[str, JSON]:
+    """Return the answer to a change of the schedule, with what is owed to a hook that it lost."""
+    owed = owed_revocations(view, secret)
     return {
-        "name": rotation.name,
-        "operation": rotation.id,
-        "step": rotation.step.value,
-        "queued": queued,
+        "name": secret.name,
+        **shown_schedule(secret.schedule),
+        "revocations_owed": [one.version for one in owed if one.hook != hook_of(secret)],
     }
 
 

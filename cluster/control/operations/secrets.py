@@ -28,11 +28,12 @@ from strongroom.cluster.control.policy import (
 )
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.retention import (
-    needed_versions,
     retire_if_crowded,
     retire_steps,
+    retire_unneeded,
     value_removals,
 )
+from strongroom.cluster.control.rules.revocations import check_nothing_owed
 from strongroom.cluster.control.rules.rollouts import (
     AT_ONCE,
     UNCHANGED,
@@ -50,7 +51,6 @@ from strongroom.cluster.control.rules.versions import (
     first_version,
     made_primary,
     overlap_of,
-    retire_due,
     rollback_target,
     rotated,
 )
@@ -140,14 +140,14 @@ class SecretVersions:
     async def prune(self, context: RequestContext, name: str, keep: int | None = None) -> Answer:
         """Destroy the values of retired versions except the newest `keep`; None: the secret's own.
 
-        Versions that may still be issued, or that a rollout may return to, keep their values.
+        Versions that may still be issued, that a rollout may return to, or whose revocation is owed
+        keep their values.
         """
         check_terms(VersionTerms(keep=keep))
 
         def decide(view: View) -> Decision:
             stored = SECRETS.get(view, name)
-            needed = needed_versions(view, stored.record)
-            after = retire_due(stored.record, self._requests.clock.now_s(), needed, keep)
+            after = retire_unneeded(view, stored.record, self._requests.clock.now_s(), keep)
             kept = [
                 version.number
                 for version in after.record.versions
@@ -306,7 +306,8 @@ class Secrets(Contents[SecretRecord]):
         """Remove a secret and its values.
 
         Raises SecretInUse, which names what still uses it: a current or previous spec (a rollback
-        needs it), a running task of a removed service, or its own rotation.
+        needs it), a running task of a removed service, or its own rotation. Raises Conflict while a
+        revocation is owed.
         """
 
         def decide(view: View) -> Decision:
@@ -315,6 +316,7 @@ class Secrets(Contents[SecretRecord]):
             rotating = open_rotation(view, secret_id) is not None
             own = f"its own rotation (`strongroom secret rotate {name} --give-up`)"
             steps = self._removal(view, context.principal, stored, [own] if rotating else ())
+            check_nothing_owed(stored.record)
             return Decision([*steps, *rotation_removals(view, secret_id)], {"name": name})
 
         return await self._requests.run_once(

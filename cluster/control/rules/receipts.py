@@ -132,8 +132,8 @@ def held_versions(view: View, node_id: NodeId) -> dict[SecretId, frozenset[Versi
 
 
 def must_rotate(secret: SecretRecord) -> str:
-    """Return why a secret must be rotated (an evicted node had a version in use), or ""."""
-    exposed = [v for v in secret.versions if v.state in LIVE and v.exposed_at is not None]
+    """Return why a secret must be rotated (an evicted node had a version that works), or ""."""
+    exposed = [v for v in secret.versions if v.exposed_at is not None and _may_work(secret, v)]
     if not exposed:
         return ""
     nodes = ", ".join(sorted({version.exposed_by for version in exposed}))
@@ -141,6 +141,15 @@ def must_rotate(secret: SecretRecord) -> str:
         return f"must be rotated: node {nodes} was evicted"
     numbers = ", ".join(str(version.number) for version in exposed)
     return f"version {numbers} must be retired: node {nodes} was evicted"
+
+
+def _may_work(secret: SecretRecord, version: SecretVersion) -> bool:
+    """Return whether a version is in use, or its revocation is owed."""
+    return (
+        version.state is VersionState.PRIMARY
+        or (version.state is VersionState.ACTIVE and version.revoked is None)
+        or any(owed.version == version.number for owed in secret.revocations)
+    )
 
 
 def receipts_shown(

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.control.rules.revocations import owed_revocations
 from strongroom.cluster.control.rules.rotation import needed_by_rotations
 from strongroom.cluster.control.rules.versions import (
     RetireResult,
@@ -46,13 +47,22 @@ def retire_if_crowded(view: View, secret: SecretRecord, now_s: float) -> RetireR
     """
     if active_count(secret) < CROWDED:
         return RetireResult(secret)
-    after = retire_due(secret, now_s, needed_versions(view, secret))
+    after = retire_unneeded(view, secret, now_s)
     if active_count(after.record) >= MAX_ACTIVE:
         raise Conflict(
             f"secret {secret.name!r} has {MAX_ACTIVE} active versions; wait until an overlap ends, "
             "rotate with a shorter one, or let services pin fewer"
         )
     return after
+
+
+def retire_unneeded(
+    view: View, secret: SecretRecord, now_s: float, keep: int | None = None
+) -> RetireResult:
+    """Return `retire_due` of a secret, without what is needed or must be passed to a hook."""
+    owed = owed_revocations(view, secret)
+    retained = {number for one in owed for number in (one.version, one.successor) if number}
+    return retire_due(secret, now_s, needed_versions(view, secret), keep, retained)
 
 
 def needed_versions(view: View, secret: SecretRecord) -> frozenset[int]:

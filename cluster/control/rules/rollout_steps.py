@@ -20,11 +20,12 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.rules.retention import needed_versions, value_removals
+from strongroom.cluster.control.rules.retention import retire_unneeded, value_removals
+from strongroom.cluster.control.rules.revocations import with_primary_replaced
 from strongroom.cluster.control.rules.rollouts import Facts, affects, desired_version
 from strongroom.cluster.control.rules.service_draft import check_usable
 from strongroom.cluster.control.rules.service_ids import restored_spec
-from strongroom.cluster.control.rules.versions import made_primary, retire_due, rollback_target
+from strongroom.cluster.control.rules.versions import made_primary, rollback_target
 from strongroom.cluster.protocol.errors import Conflict, InvariantViolation, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, TaskId, VersionNumber
 from strongroom.cluster.store.indexes import includes_new_tasks, is_holding
@@ -492,8 +493,9 @@ def _version_back(view: View, rollout: RolloutRecord, now_s: float, request_id: 
         taken_back=True,
         request_id=request_id,
     )
+    back = with_primary_replaced(view, secret.record, back, rollout.id)
     # Here and not by `duties.sweep`: the failed version must not be issued any more.
-    over = retire_due(back, now_s, needed_versions(view, back))
+    over = retire_unneeded(view, back, now_s)
     return [Replace(secret, over.record), *value_removals(view, secret_id, over.destroyed)]
 
 

@@ -18,6 +18,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from strongroom.cluster.control.policy import hook_of
+from strongroom.cluster.control.rules.revocations import with_primary_replaced
 from strongroom.cluster.control.rules.service_draft import checked_update
 from strongroom.cluster.control.rules.versions import follows_primary, passed_over
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, ServiceId, VersionNumber
@@ -321,6 +322,7 @@ def new_primary(
     if _good_version(view, SecretId(after.id), left) != left and not hook_of(after):
         # Its rollout did not prove it. With a hook it is nevertheless what the third party knows.
         after = passed_over(after, left)
+    after = with_primary_replaced(view, stored.record, after, rollout_id)
     rollout = rotation_rollout(view, stored.record, after, rollout_id, by, change)
     steps: tuple[Step, ...] = (Replace(stored, after), Create(rollout), *supersede(view, rollout))
     return NewPrimary(rollout, steps)

@@ -2,27 +2,33 @@
 
     generate --> prepare --> push --> confirm --> retire --> done
                     |          |         |           |
-                    |          |         `> revert   `> done, saying what stays valid
+                    |          |         `> revert   `> done, with the revocation owed
                     `----------`----> rollback <--'  --> failed
 
 The hook is called in prepare, confirm, retire and rollback; a rotation without a hook skips these
 steps. Until push, the old version is primary and the new one is not issued. A rotation that fails
 later makes the old version primary again. Each call is recorded before it is made, so if the holder
-of the duty fails, the next one repeats the call with the same operation id. Source:
-docs/how-to/scheduled-rotation.md#steps.
+of the duty fails, the next one repeats the call with the same operation id. A revocation that a
+rotation ends without stays owed (`revocations`). Source: docs/how-to/scheduled-rotation.md#steps.
 """
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, assert_never
 
 import msgspec
 
 from strongroom.cluster.control.rules.generators import Recipe
-from strongroom.cluster.control.rules.versions import pinned_versions
+from strongroom.cluster.control.rules.versions import (
+    find_version,
+    in_overlap,
+    pinned_by,
+    pinned_versions,
+)
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.ids import SecretId, VersionNumber
+from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import (
     NodeState,
     RolloutRecord,
@@ -110,6 +116,9 @@ def candidate_removal(view: View, rotation: RotationRecord) -> list[Remove]:
     """Return the step that removes the new value, if it exists and never became a version."""
     if rotation.version is None or rotation.rollout is not None:
         return []
+    secret = view.secrets.get(rotation.secret_id)
+    if secret is not None and find_version(secret.record, rotation.version) is not None:
+        return []
     found = view.secret_values.version(rotation.secret_id, rotation.version)
     return [Remove(found)] if found is not None else []
 
@@ -137,6 +146,7 @@ _MOST_DOUBLINGS: Final = 20
 
 BY_HAND: Final = "the secret was rotated or rolled back by hand meanwhile"
 GIVEN_UP: Final = "given up by an operator"
+SUPERSEDED: Final = "an urgent rotation took over before the new version was confirmed"
 _REPLACED: Final = "the new version is not primary any more: it was rolled back, or replaced"
 _STAYS: Final = "the third party may still accept the new credential"
 
@@ -147,11 +157,13 @@ class Facts:
 
     secret: SecretRecord | None
     moving: bool
-    """Whether any rollout of the secret is unfinished."""
+    """Whether a rollout of the secret has yet to reach a node that is up."""
     reached: bool
     """Whether every node that is up has the new version in place."""
     pinned: Collection[int]
     """Versions that specs pin."""
+    stores_revocations: bool = True
+    """Whether a revocation stays owed after the rotation's end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +202,10 @@ class WriteState:
 
     record: RotationRecord
     drop: bool = False
+    is_revoked: bool = False
+    """Whether the hook has just carried out the rotation's revocation."""
+    hook_error: str = ""
+    """Why it has not, if the record does not say so."""
 
 
 _NOT_REACHED: Final = Wait("the new version is not in place on every node that is up")
@@ -226,7 +242,7 @@ def with_attempt(rotation: RotationRecord, now_s: float) -> RotationRecord:
     """Return the rotation with another attempt, to be written before the hook is called."""
     attempts = rotation.attempts + 1
     return msgspec.structs.replace(
-        rotation, attempts=attempts, next_try_at=now_s + _back_off_s(attempts)
+        rotation, attempts=attempts, next_try_at=now_s + back_off_s(attempts)
     )
 
 
@@ -234,10 +250,11 @@ def attempted_at_s(rotation: RotationRecord) -> float | None:
     """Return when the last attempt of the current step began, or None."""
     if not rotation.attempts:
         return None
-    return rotation.next_try_at - _back_off_s(rotation.attempts)
+    return rotation.next_try_at - back_off_s(rotation.attempts)
 
 
-def _back_off_s(attempts: int) -> float:
+def back_off_s(attempts: int) -> float:
+    """Return how long after this many attempts the next one is made."""
     # Attempts to retire are unlimited, and an unlimited power would overflow a float.
     doublings = min(attempts - 1, _MOST_DOUBLINGS)
     return min(FIRST_BACK_OFF_S * 2.0**doublings, LONGEST_BACK_OFF_S)
@@ -251,22 +268,25 @@ def after_success(rotation: RotationRecord, now_s: float) -> WriteState:
         case RotationStep.CONFIRM:
             return WriteState(_at(rotation, RotationStep.RETIRE))
         case RotationStep.RETIRE:
-            return WriteState(_over(rotation, RotationStep.DONE, "", now_s))
+            return WriteState(_over(rotation, RotationStep.DONE, "", now_s), is_revoked=True)
         case _:
-            return _dropped(rotation, rotation.error, now_s)
+            return replace(_dropped(rotation, rotation.error, now_s), is_revoked=True)
 
 
-def after_failure(rotation: RotationRecord, why: str, now_s: float) -> WriteState:
-    """Return what follows after the hook failed: another attempt, or the rollback."""
+def after_failure(
+    rotation: RotationRecord, why: str, now_s: float, *, is_final: bool = False
+) -> WriteState:
+    """Return what follows after the hook failed: another attempt, or the rollback.
+
+    `is_final`: the third party refuses the new credential, so another attempt would not help.
+    """
     if rotation.step is RotationStep.ROLLBACK:
         if rotation.attempts < ATTEMPTS:
             return WriteState(rotation)
-        stays = "the third party may still accept the new credential"
-        return _dropped(
-            rotation, f"{rotation.error}; taking it back failed too ({why}); {stays}", now_s
-        )
+        error = f"{rotation.error}; taking it back failed too ({why}); {_STAYS}"
+        return replace(_dropped(rotation, error, now_s), hook_error=f"rollback: {why}")
     noted = msgspec.structs.replace(rotation, error=f"{rotation.step.value}: {why}")
-    if rotation.attempts < ATTEMPTS or rotation.step is RotationStep.RETIRE:
+    if (rotation.attempts < ATTEMPTS and not is_final) or rotation.step is RotationStep.RETIRE:
         return WriteState(noted)
     if rotation.step is RotationStep.CONFIRM:
         return WriteState(_at(noted, RotationStep.REVERT, noted.error))
@@ -326,22 +346,24 @@ def _confirm(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s
 def _retire(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float) -> Move:
     if secret.primary.number == rotation.previous:
         # The third party may already refuse the old credential: an operator must check.
-        why = "the secret was rolled back after the third party confirmed the new credential"
+        why = "the secret was rolled back after the hook confirmed the new credential"
         return WriteState(_failed(rotation, f"{why}; check which of the two it accepts", now_s))
-    previous = _version(secret, rotation.previous)
+    previous = find_version(secret, rotation.previous)
     if previous is None or previous.state is VersionState.RETIRED:
         return _call(rotation, HookAction.RETIRE, now_s)
     if rotation.previous in facts.pinned:
         why = f"version {rotation.previous} is pinned by a service: its credential was not retired"
         return WriteState(_over(rotation, RotationStep.DONE, why, now_s))
-    if previous.retire_at is not None and now_s < previous.retire_at:
+    if in_overlap(previous, now_s):
         return Wait(f"version {rotation.previous} is still active", previous.retire_at)
     # It may still be active for a node that is down, which delays neither confirm nor retire.
-    return _call(rotation, HookAction.RETIRE, now_s) if facts.reached else _NOT_REACHED
+    if facts.reached or previous.exposed_at is not None:
+        return _call(rotation, HookAction.RETIRE, now_s)
+    return _NOT_REACHED
 
 
 def _revert(rotation: RotationRecord, secret: SecretRecord) -> Move:
-    previous = _version(secret, rotation.previous)
+    previous = find_version(secret, rotation.previous)
     if secret.primary.number != rotation.version or previous is None or previous.destroyed:
         return WriteState(_at(rotation, RotationStep.ROLLBACK, rotation.error))
     return Revert()
@@ -351,12 +373,16 @@ def _rollback(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_
     if not rotation.hook:
         return _dropped(rotation, rotation.error, now_s)
     if rotation.rollout is not None and rotation.version is not None:
-        version = _version(secret, rotation.version)
+        version = find_version(secret, rotation.version)
         if version is not None and version.state is VersionState.PRIMARY:
             why = f"version {version.number} was made primary by hand; check the third party"
             return WriteState(_failed(rotation, f"{rotation.error}; {why}", now_s))
-        if facts.moving or (version is not None and version.state is VersionState.ACTIVE):
+        if rotation.version in facts.pinned and facts.stores_revocations:
+            return WriteState(_failed(rotation, rotation.error, now_s))
+        if facts.moving or rotation.version in facts.pinned:
             return Wait(f"version {rotation.version} is still in use")
+        if version is not None and in_overlap(version, now_s):
+            return Wait(f"version {rotation.version} is still active", version.retire_at)
     return _call(rotation, HookAction.ROLLBACK, now_s)
 
 
@@ -391,10 +417,6 @@ def _dropped(rotation: RotationRecord, why: str, now_s: float) -> WriteState:
     return WriteState(_failed(rotation, why, now_s), drop=rotation.rollout is None)
 
 
-def _version(secret: SecretRecord, number: VersionNumber) -> SecretVersion | None:
-    return next((v for v in secret.versions if v.number == number), None)
-
-
 _NEEDS_IT: frozenset[TargetState] = frozenset(
     {TargetState.PENDING, TargetState.RELEASED, TargetState.FAILED}
 )
@@ -405,15 +427,28 @@ def facts_for(view: View, rotation: RotationRecord) -> Facts:
     stored = view.secrets.get(rotation.secret_id)
     found = view.rollouts.get(rotation.rollout) if rotation.rollout is not None else None
     rollout = found.record if found is not None else None
-    services = [s.record for s in view.services_referring_to(rotation.secret_id)]
     return Facts(
         secret=stored.record if stored is not None else None,
-        moving=any(
-            other.record.secret_id == rotation.secret_id and other.record.finished_at is None
-            for other in view.rollouts.values()
-        ),
+        moving=is_rolling_out(view, rotation.secret_id),
         reached=rollout is None or _has_reached(view, rollout),
-        pinned=pinned_versions(rotation.secret_id, services),
+        pinned=pinned_now(view, rotation.secret_id),
+        stores_revocations=view.format >= FORMAT_3,
+    )
+
+
+def pinned_now(view: View, secret_id: SecretId) -> frozenset[int]:
+    """Return the versions that services pin, also by a spec that an open rollout retains."""
+    services = [stored.record for stored in view.services_referring_to(secret_id)]
+    rollouts = (one.record for one in view.rollouts.values() if one.record.finished_at is None)
+    held = (one.spec for rollout in rollouts for one in rollout.held_specs)
+    return pinned_versions(secret_id, services) | pinned_by(secret_id, held)
+
+
+def is_rolling_out(view: View, secret_id: SecretId) -> bool:
+    """Return whether a rollout of the secret has yet to reach a node that is up."""
+    return any(
+        stored.record.secret_id == secret_id and not _has_reached(view, stored.record)
+        for stored in view.rollouts.values()
     )
 
 
@@ -425,5 +460,7 @@ def _has_reached(view: View, rollout: RolloutRecord) -> bool:
 
 
 def _is_up(view: View, target: RolloutTarget) -> bool:
-    status = view.node_statuses.get(target.node_id)
+    node, status = view.nodes.get(target.node_id), view.node_statuses.get(target.node_id)
+    if node is None or node.record.revoked_at is not None:
+        return False
     return status is not None and status.record.state is NodeState.READY

@@ -9,8 +9,11 @@ from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.holders import referring_services, services_in_reach
 from strongroom.cluster.control.rules.receipts import must_rotate, volumes_shown
+from strongroom.cluster.control.rules.revocations import owed_revocations
 from strongroom.cluster.control.rules.rollouts import desired_version
-from strongroom.cluster.control.rules.rotation import BY_HAND, GIVEN_UP, latest_rotation
+from strongroom.cluster.control.rules.rotation import BY_HAND, GIVEN_UP, SUPERSEDED, latest_rotation
+from strongroom.cluster.control.rules.rotation_queue import QUEUED
+from strongroom.cluster.control.rules.rotation_report import check_shown
 from strongroom.cluster.control.rules.versions import pinned_versions
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.protocol.wire import NOT_ASKED
@@ -48,10 +51,17 @@ def shown_schedule(schedule: RotationSchedule | None) -> dict[str, JSON]:
     }
 
 
-def shown_rotation(view: View, secret: SecretRecord) -> dict[str, JSON]:
-    """Return a secret's schedule and its latest rotation."""
-    rotation = latest_rotation(view, SecretId(secret.id))
-    return {**shown_schedule(secret.schedule), "rotation": _shown(rotation)}
+def shown_rotation(view: View, secret: SecretRecord, operation: str = "") -> dict[str, JSON]:
+    """Return a secret's schedule and its latest rotation, or the one with the id `operation`."""
+    secret_id = SecretId(secret.id)
+    if not operation:
+        shown = _shown(latest_rotation(view, secret_id))
+    elif secret.queued is not None and secret.queued.operation == operation:
+        shown = {"operation": operation, "step": QUEUED, "done": False, "settled": False}
+    else:
+        rotations = (stored.record for stored in view.rotations_of(secret_id))
+        shown = _shown(next((one for one in rotations if one.id == operation), None))
+    return {**shown_schedule(secret.schedule), "rotation": shown}
 
 
 def _shown(rotation: RotationRecord | None) -> dict[str, JSON] | None:
@@ -65,6 +75,7 @@ def _shown(rotation: RotationRecord | None) -> dict[str, JSON] | None:
         "version": rotation.version,
         "previous": rotation.previous,
         "hook": rotation.hook,
+        "login": check_shown(rotation.login),
         "attempts": rotation.attempts,
         "next_try_at": iso_time(rotation.next_try_at) if rotation.next_try_at else None,
         "failing": is_failing(rotation),
@@ -88,7 +99,7 @@ def is_failing(rotation: RotationRecord) -> bool:
 
     One that an operator ended, by a value by hand or otherwise, needs none.
     """
-    if rotation.finished_at is not None and rotation.error in {BY_HAND, GIVEN_UP}:
+    if rotation.finished_at is not None and rotation.error in {BY_HAND, GIVEN_UP, SUPERSEDED}:
         return False
     return bool(rotation.error) and rotation.step is not RotationStep.DONE
 
@@ -179,10 +190,12 @@ def versions_shown(view: View, principal: Principal, secret: SecretRecord) -> li
     mounted."""
     pins = _pins(view, principal, secret)
     nodes = _nodes(view, secret)
+    owed = {one.version for one in owed_revocations(view, secret)}
     return [
         {
             **version_shown(version),
             "request_id": version.request_id,
+            "revocation": "owed" if version.number in owed else "done" if version.revoked else "",
             "pinned_by": pins.get(version.number, _NOBODY)[0],
             "pinned_by_others": pins.get(version.number, _NOBODY)[1],
             "nodes": sorted(nodes.get(version.number, ())),

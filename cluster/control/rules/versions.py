@@ -6,8 +6,8 @@
 
 Exactly one version is primary. An active version is due at its `retire_at`, or, without one, as
 soon as nothing needs it. A retired version is never issued. The values of the `keep` retired
-versions that were primary last stay sealed in the store for a rollback. Numbers are never reused.
-Source: docs/explanation/versions.md.
+versions that were primary last stay sealed in the store for a rollback, and those whose revocation
+is owed for the hook. Numbers are never reused. Source: docs/explanation/versions.md.
 """
 
 from collections.abc import Collection, Iterable
@@ -185,8 +185,8 @@ def rotated(
 ) -> SecretRecord:
     """Return `secret` with a new primary version; the caller stores its value.
 
-    `overlap_s`: how long the previous version stays active; None: the secret's own overlap;
-    `first_version`: of the cluster's record.
+    `overlap_s`: how long the previous version stays active; None: the secret's own overlap, or
+    none if that version is exposed; `first_version`: of the cluster's record.
     """
     number = max(secret.next_number, first_version)
     newest = SecretVersion(
@@ -243,6 +243,38 @@ def made_primary(
 
     versions = tuple(after(version) for version in secret.versions)
     return msgspec.structs.replace(secret, versions=versions, updated_at=now_s)
+
+
+def find_version(secret: SecretRecord, number: int) -> SecretVersion | None:
+    """Return a version's metadata, or None if the secret does not list it."""
+    return next((version for version in secret.versions if version.number == number), None)
+
+
+def with_version(secret: SecretRecord, changed: SecretVersion) -> SecretRecord:
+    """Return `secret` with new metadata for one of its versions."""
+    versions = tuple(changed if one.number == changed.number else one for one in secret.versions)
+    return msgspec.structs.replace(secret, versions=versions)
+
+
+def in_overlap(version: SecretVersion, now_s: float) -> bool:
+    """Return whether a version is active, and the overlap that it was given has not ended."""
+    ends_at = version.retire_at
+    return version.state is VersionState.ACTIVE and ends_at is not None and now_s < ends_at
+
+
+def with_overlaps_ended(
+    secret: SecretRecord, now_s: float, numbers: Collection[int] | None = None
+) -> SecretRecord:
+    """Return `secret` with its active versions, or those among `numbers`, due now."""
+    versions = tuple(
+        msgspec.structs.replace(version, retire_at=now_s)
+        if version.state is VersionState.ACTIVE
+        and (version.retire_at is None or now_s < version.retire_at)
+        and (numbers is None or version.number in numbers)
+        else version
+        for version in secret.versions
+    )
+    return msgspec.structs.replace(secret, versions=versions)
 
 
 def passed_over(secret: SecretRecord, number: int) -> SecretRecord:
@@ -307,12 +339,17 @@ def may_retire(secret: SecretRecord) -> bool:
 
 
 def retire_due(
-    secret: SecretRecord, now_s: float, needed: Collection[int], keep: int | None = None
+    secret: SecretRecord,
+    now_s: float,
+    needed: Collection[int],
+    keep: int | None = None,
+    retained: Collection[int] = (),
 ) -> RetireResult:
     """Return `secret` with due versions retired and values beyond `keep` marked as destroyed.
 
     `needed`: versions that must not change, because a spec, rollout or rotation needs them. `keep`:
-    None: the secret's own. If nothing is due, the result holds the same record object.
+    None: the secret's own. `retained`: versions that may retire, but whose values must stay. If
+    nothing is due, the result holds the same record object.
     """
     retired = {
         version.number
@@ -328,7 +365,7 @@ def retire_due(
         for version in secret.versions
     ]
     kept = secret.keep if keep is None else keep
-    destroyed = {number for number in _beyond(before, kept) if number not in needed}
+    destroyed = {number for number in _beyond(before, kept) if number not in {*needed, *retained}}
     if not retired and not destroyed:
         return RetireResult(secret)
     after = [
@@ -398,6 +435,8 @@ def _retire_at(
 ) -> float | None:
     if overlap_s is not None:
         return now_s + overlap_s
+    if left.exposed_at is not None:
+        return now_s
     if not secret.overlap_s:
         return None
     # The secret's default overlap ends with the credential: it was not chosen for this version.

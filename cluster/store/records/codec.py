@@ -142,7 +142,18 @@ NEW_IN_2: Final = frozenset(
 )
 """Kinds ("name") and fields ("service.spec.account") that format 1 does not have. Structs with such
 fields are declared with `omit_defaults=True`, so that defaults are not written either."""
-NEW_IN_3: Final[frozenset[str]] = frozenset()
+NEW_IN_3: Final = frozenset(
+    {
+        "node-status.unacknowledged_since",
+        "rotation.login",
+        "rotation.on_failure",
+        "rotation.overlap_s",
+        "secret.other_passwords",
+        "secret.queued",
+        "secret.revocations",
+        "secret.versions.revoked",
+    }
+)
 """Kinds and fields that format 2 does not have."""
 INTRODUCED: Final[Mapping[int, Iterable[str]]] = {FORMAT_2: NEW_IN_2, FORMAT_3: NEW_IN_3}
 """The kinds and fields that each format introduced."""

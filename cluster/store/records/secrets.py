@@ -10,6 +10,7 @@ import msgspec
 
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, VersionNumber
 from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.services import FailureAction
 
 
 class VersionState(StrEnum):
@@ -20,7 +21,54 @@ class VersionState(StrEnum):
     RETIRED = "retired"
 
 
-class SecretVersion(msgspec.Struct, frozen=True):
+class HookCheck(msgspec.Struct, frozen=True):
+    """Whether a manager saw the result of a hook's call, by a login at the third party."""
+
+    checked: bool
+    reason: str = ""
+    """Why it did not."""
+
+
+class Revoked(msgspec.Struct, frozen=True):
+    """A hook's successful revocation of a version."""
+
+    at: float
+    check: HookCheck
+    open_sessions: int | None = None
+    """Sessions that were still open and may have logged in with the version; None: unknown."""
+
+
+class OwedRevocation(msgspec.Struct, frozen=True):
+    """A version that is not primary, and that the third party may still accept."""
+
+    version: VersionNumber
+    hook: str
+    operation: str
+    """Passed to the hook, the same in every attempt."""
+    successor: VersionNumber | None = None
+    """The version that the third party accepts instead; None: the hook has confirmed none yet."""
+    is_rollback: bool = False
+    """Whether it is the new version of a failed rotation, so that the action is `rollback`."""
+    attempts: int = 0
+    next_try_at: float = 0.0
+    error: str = ""
+    """Why the last attempt failed."""
+
+
+class QueuedRotation(msgspec.Struct, frozen=True):
+    """A requested rotation that starts after the open one; fields as in `RotationRecord`."""
+
+    operation: str
+    generator: str
+    requested_at: float
+    requested_by: str
+    request_id: str
+    length: int = 0
+    overlap_s: float | None = None
+    on_failure: FailureAction | None = None
+
+
+class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     """A version's metadata, without a field for the value."""
 
     number: VersionNumber
@@ -47,6 +95,7 @@ class SecretVersion(msgspec.Struct, frozen=True):
     request_id: str = ""
     """Id of the request that created it or made it primary again; empty if a manager did so itself,
     or if it is no longer issued."""
+    revoked: Revoked | None = None
 
 
 class RotationSchedule(msgspec.Struct, frozen=True):
@@ -98,7 +147,7 @@ class VersionedRecord(Record, frozen=True, kw_only=True):
         return max(earlier, key=lambda one: one.left_turn, default=None)
 
 
-class SecretRecord(VersionedRecord, frozen=True, kw_only=True):
+class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=True):
     """A secret's metadata. Numbers are never reused."""
 
     kind = Kind.SECRET
@@ -108,6 +157,11 @@ class SecretRecord(VersionedRecord, frozen=True, kw_only=True):
     overlap_s: float = 0.0
     """How long a rotation keeps the previous version active by default."""
     schedule: RotationSchedule | None = None
+    queued: QueuedRotation | None = None
+    revocations: tuple[OwedRevocation, ...] = ()
+    """The values of these versions are retained, whatever `keep` says."""
+    other_passwords: tuple[str, ...] = ()
+    """Descriptions of what else the account accepted at the last revocation; never a value."""
 
 
 class ConfigRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=True):
@@ -155,7 +209,7 @@ class RotationStep(StrEnum):
     FAILED = "failed"
 
 
-class RotationRecord(Record, frozen=True, kw_only=True):
+class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """One rotation; id is the operation id passed to hooks, the same in every attempt.
 
     Before the push step only this record contains the new version, so it cannot be referred to or
@@ -187,3 +241,9 @@ class RotationRecord(Record, frozen=True, kw_only=True):
     finished_at: float | None = None
     request_id: str = ""
     """Id of the request that started it, or its own id; also in the audit."""
+    overlap_s: float | None = None
+    """How long the previous version stays active; None: the secret's own overlap."""
+    on_failure: FailureAction | None = None
+    """Overrides the services' policy for its rollout."""
+    login: HookCheck | None = None
+    """Whether the new version was seen to log in; None: the hook has not succeeded yet."""

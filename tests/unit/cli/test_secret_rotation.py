@@ -79,11 +79,11 @@ def test_create_with_a_hook_and_no_value_rotates_at_once(
 ) -> None:
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
     manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
-    rotating(manager, seen(hook="party"))
+    rotating(manager, seen(hook="party", login={"checked": True}))
     done = run("secret", "create", "db", "--generate", "password", "--hook", "party")
     assert done.code == 0
     assert done.out.endswith(
-        "version 2 is in place on every node that is up, and the third party confirmed it\n"
+        "version 2 is in place on every node that is up, and a login with it succeeded\n"
     )
     assert manager.asked[2].json == {}
 
@@ -150,6 +150,72 @@ def test_rotate_that_queues_waits_for_the_next(run: Run, manager: Canned, contex
     assert done.out == "version 3 is in place on every node that is up\n"
 
 
+@pytest.mark.parametrize("own", [None, "o2"], ids=["older manager", "with its own id"])
+def test_queued_rotation_is_no_success(
+    run: Run, manager: Canned, context: Context, own: str | None
+) -> None:
+    rotating(manager, seen(operation=own, step="queued", settled=False) if own else seen())
+    queued = {**STARTED, "step": "retire", "queued": True, "requested_operation": own}
+    manager.on("POST /v1/secrets/db/rotation", (202, queued))
+    done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
+    assert (done.code, done.out) == (4, "")
+    first, last = done.err.splitlines()
+    assert "is queued behind the overlap" in first
+    assert "--overlap 0s" in first
+    assert "still queued" in last
+
+
+def test_later_rotation_is_not_reported_as_the_requested_one(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    rotating(manager, seen(operation="o2", version=3, step="done"))
+    done = run("secret", "rotate", "db", "--generate")
+    assert (done.code, done.out) == (1, "")
+
+
+def test_overlap_and_failure_action_are_sent(run: Run, manager: Canned, context: Context) -> None:
+    rotating(manager, seen(step="done"))
+    run("secret", "rotate", "db", "--generate", "--overlap", "0s", "--on-failure", "continue")
+    assert manager.asked[0].json == {"overlap_s": 0.0, "on_failure": "continue"}
+
+
+@pytest.mark.parametrize(
+    ("urgent", "state", "code"), [(True, "failing", 4), (True, "pinned", 0), (False, "failing", 0)]
+)
+def test_version_that_is_not_revoked_is_named(
+    run: Run, manager: Canned, context: Context, urgent: bool, state: str, code: int
+) -> None:
+    owed = [{"version": 1, "state": state, "reason": "why"}]
+    rotating(manager, {**seen(hook="party"), "revocations": owed})
+    manager.on("POST /v1/secrets/db/rotation", (202, {**STARTED, "urgent": urgent}))
+    done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
+    assert done.code == code
+    assert "version 1 must still be revoked: why" in done.err
+
+
+def test_rotation_says_what_was_not_checked_and_what_else_gets_in(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    unchecked = {"checked": False, "reason": "no TLS"}
+    rotation = seen(hook="db", login=unchecked, started_at="2027-01-02")
+    revoked = [
+        {"version": 0, "at": "2027-01-01", "checked": True},
+        {"version": 1, "at": "2027-01-03", "open_sessions": 2, **unchecked},
+    ]
+    rotating(
+        manager,
+        {**rotation, "revocations": [{"version": 1, "state": "due"}]},
+        {**rotation, "revoked": revoked, "other_passwords": ["one more"]},
+    )
+    done = run("secret", "rotate", "db", "--generate")
+    assert done.out == (
+        "version 2 is in place on every node that is up, and hook db confirmed it; login not "
+        "checked: no TLS\nversion 1 is revoked; login not checked: no TLS\n"
+    )
+    assert "logged in with version 1: 2" in done.err
+    assert "accepts other passwords: one more" in done.err
+
+
 def test_failed_rotation_is_told(run: Run, manager: Canned, context: Context) -> None:
     error = "prepare: the hook ended with exit status 1"
     rotating(manager, seen(step="failed", error=error))
@@ -170,8 +236,8 @@ def test_rotation_that_takes_long_goes_on(run: Run, manager: Canned, context: Co
     assert error in done.err
 
 
-@pytest.mark.parametrize("flags", [("--overlap", "10m"), ("--expires", "30d"), ("FILE",)])
-def test_rotate_to_a_generated_value_takes_no_terms(
+@pytest.mark.parametrize("flags", [("--canary", "1"), ("--expires", "30d"), ("FILE",)])
+def test_rotate_to_a_generated_value_takes_no_file_expiry_or_groups(
     run: Run, manager: Canned, context: Context, flags: tuple[str, ...]
 ) -> None:
     done = run("secret", "rotate", "db", *flags, "--generate")

@@ -1,14 +1,17 @@
 """A control layer with a secret that rotates by itself, and the duty that carries it out."""
 
 from collections.abc import Callable
+from typing import Any
 
 from strongroom.cluster.control.duties.rotations import RotationDuty
 from strongroom.cluster.control.operations.scheduled import RotationDraft, Scheduled, ScheduleDraft
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.rules import rotation_report
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records import RotationRecord, SecretRecord, VersionState
 from strongroom.cluster.store.steps import Write
 from tests.support.hooks import CredentialIssuer
-from tests.unit.control.lab import ControlLab
+from tests.unit.control.lab import ADMIN, ControlLab
 
 EVERY_S = 86_400.0
 MOVES = 12
@@ -41,9 +44,21 @@ class RotationLab:
 
     async def start(self, **draft: object) -> str:
         """Ask for a rotation and return its operation id."""
-        asked = RotationDraft(**draft) if draft else None  # type: ignore[arg-type]  # by field
-        answer = await self.scheduled.start(self.control.context(), "db", asked)
-        return str(answer.body["operation"])
+        return str((await self.request(**draft))["operation"])
+
+    async def request(self, name: str = "db", **draft: Any) -> dict[str, Any]:
+        """Request a rotation and return the response."""
+        asked = RotationDraft(**draft) if draft else None
+        return (await self.scheduled.start(self.control.context(), name, asked)).body
+
+    def shown(self, operation: str = "") -> dict[str, Any]:
+        """Return what `secret rotation` shows."""
+        return self.scheduled.inspect(ADMIN, "db", operation)
+
+    def findings(self, principal: Principal = ADMIN) -> list[str]:
+        """Return what `status` says of rotations and revocations."""
+        found = rotation_report.findings(self.control.view, principal, self.control.clock.now_s())
+        return [str(one["why"]) for one in found]
 
     async def apply(self) -> None:
         """Let the agent write what it should hold, and the other duties look."""

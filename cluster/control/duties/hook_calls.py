@@ -1,0 +1,130 @@
+"""Calls a hook with the values of a secret's versions, and turns its result into records."""
+
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+
+from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
+from strongroom.cluster.control.rules.revocations import active_versions
+from strongroom.cluster.hook.contract import OWN_HOOKS, Credential, HookAction, HookCall
+from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.protocol.errors import HookFailed, IntegrityError, VersionNotFound
+from strongroom.cluster.protocol.ids import SecretId, VersionNumber
+from strongroom.cluster.store.records import HookCheck, Revoked, SecretRecord
+
+log = structlog.get_logger(__name__)
+
+CUSTOM_HOOK: Final = "a custom hook reports only its success"
+
+
+@dataclass(frozen=True, slots=True)
+class CallRequest:
+    """A call of a hook, by version numbers."""
+
+    hook: str
+    operation: str
+    action: HookAction
+    new: VersionNumber
+    previous: VersionNumber
+
+    @property
+    def revokes(self) -> VersionNumber | None:
+        """The version that the call revokes, or None."""
+        return {HookAction.RETIRE: self.previous, HookAction.ROLLBACK: self.new}.get(self.action)
+
+
+@dataclass(frozen=True, slots=True)
+class CallOutcome:
+    """What a successful call found; all empty if it was left out."""
+
+    check: HookCheck | None = None
+    revoked: Revoked | None = None
+    other_passwords: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class HookCaller:
+    """Calls hooks for the holder of the rotation duty."""
+
+    holder: DutyHolder
+    hooks: HookDirectory
+
+    async def call(self, secret: SecretRecord, request: CallRequest) -> CallOutcome:
+        """Call the hook. Raises HookFailed, and IntegrityError for a damaged value.
+
+        A revocation is left out if a version in use has the same value, as when an operator stored
+        the old password again: the third party cannot tell them apart.
+        """
+        call = self._build_call(secret, request)
+        try:
+            if self._is_value_in_use(secret, request, call):
+                return CallOutcome()
+            result = await self.hooks.call(request.hook, call)
+        except HookFailed as error:
+            log.warning(
+                "rotation.hook_failed",
+                secret=secret.name,
+                operation=request.operation,
+                action=request.action.value,
+                reason=error.message,
+            )
+            raise
+        finally:
+            _wipe(call.new, call.previous, *call.active)
+        check = HookCheck(result.checked, result.not_checked_reason)
+        if not self._is_database_hook(request.hook):
+            check = HookCheck(checked=False, reason=CUSTOM_HOOK)
+        revoked = Revoked(self.holder.clock.now_s(), check, result.open_sessions)
+        return CallOutcome(check, revoked, result.other_passwords)
+
+    def _build_call(self, secret: SecretRecord, request: CallRequest) -> HookCall:
+        new, previous = self._open(secret, request.new), self._open(secret, request.previous)
+        view, now_s = self.holder.store.view, self.holder.clock.now_s()
+        active = []
+        for number in active_versions(view, secret, request.hook, now_s):
+            if number not in {request.new, request.previous}:
+                # A damaged old value must not stop the rotation that replaces it.
+                with suppress(IntegrityError):
+                    active.append(self._open(secret, VersionNumber(number)))
+        return HookCall(
+            operation=request.operation,
+            action=request.action,
+            secret=secret.name,
+            new=new,
+            previous=previous,
+            active=tuple(one for one in active if one.value is not None),
+        )
+
+    def _is_value_in_use(self, secret: SecretRecord, request: CallRequest, call: HookCall) -> bool:
+        if request.revokes is None:
+            return False
+        revoked = call.previous if request.action is HookAction.RETIRE else call.new
+        primary = self._open(secret, secret.primary.number)
+        try:
+            return revoked.value is not None and any(
+                one.value == revoked.value for one in (primary, *call.active)
+            )
+        finally:
+            _wipe(primary)
+
+    def _open(self, secret: SecretRecord, number: VersionNumber) -> Credential:
+        try:
+            return Credential(number, self.holder.store.open_value(SecretId(secret.id), number))
+        except VersionNotFound:
+            return Credential(number, None)
+
+    def _is_database_hook(self, name: str) -> bool:
+        with suppress(HookFailed):
+            return any(
+                listed == name and kind and kind not in OWN_HOOKS
+                for listed, kind, _ in self.hooks.listed()
+            )
+        return False
+
+
+def _wipe(*credentials: Credential) -> None:
+    for credential in credentials:
+        if credential.value is not None:
+            credential.value.wipe()

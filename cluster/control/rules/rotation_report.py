@@ -1,0 +1,216 @@
+"""Reports rotations that are queued or overdue, and revocations: in responses and `status`. Pure.
+
+No text names a service: it may be another team's.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final, assert_never
+
+from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
+from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.control.rules.revocations import (
+    RevocationState,
+    has_room_to_fail,
+    owed_revocations,
+    revocation_state,
+    secrets_owing,
+)
+from strongroom.cluster.control.rules.rotation import open_rotation
+from strongroom.cluster.control.rules.versions import find_version
+from strongroom.cluster.protocol.errors import IntegrityError
+from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.store.records import HookCheck, OwedRevocation, RotationStep, SecretRecord
+from strongroom.cluster.store.view import View
+from strongroom.cluster.system import iso_time
+
+REPORTED_OVERDUE_S: Final = 30.0
+"""How long after its time a rotation that has not started is reported."""
+MAX_NAMED: Final = 20
+"""The most findings that `status` lists."""
+REVOKED_SHOWN: Final = 5
+"""The most revocations that are shown after they are done."""
+_ORDINARY: Final = frozenset(
+    {RevocationState.DUE, RevocationState.OVERLAP, RevocationState.WAITING}
+)
+
+
+def check_shown(check: HookCheck | None) -> dict[str, JSON] | None:
+    """Return what a hook checked, for a response."""
+    if check is None:
+        return None
+    return {"checked": check.checked, "reason": check.reason}
+
+
+def progress_shown(view: View, secret: SecretRecord, now_s: float) -> dict[str, JSON]:
+    """Return a secret's queued rotation and its revocations, for a response."""
+    queued = secret.queued
+    revoked = [(one.number, one.revoked) for one in secret.versions if one.revoked is not None]
+    revoked.sort(key=lambda one: one[1].at)
+    return {
+        "queued": None
+        if queued is None
+        else {
+            "operation": queued.operation,
+            "requested_at": iso_time(queued.requested_at),
+            "requested_by": queued.requested_by,
+        },
+        "overdue": _overdue_since(secret, now_s) is not None,
+        "revocations": [
+            _revocation_shown(view, secret, owed, now_s) for owed in owed_revocations(view, secret)
+        ],
+        "revoked": [
+            {
+                "version": number,
+                "at": iso_time(one.at),
+                "checked": one.check.checked,
+                "reason": one.check.reason,
+                "open_sessions": one.open_sessions,
+            }
+            for number, one in revoked[-REVOKED_SHOWN:]
+        ],
+        "other_passwords": list(secret.other_passwords),
+    }
+
+
+def describe_revocation(secret: SecretRecord, owed: OwedRevocation, state: RevocationState) -> str:
+    """Return why a revocation is not done yet, and what to do about it."""
+    match state:
+        case RevocationState.DUE:
+            reason = f"hook {owed.hook} is being called"
+        case RevocationState.FAILING:
+            reason = f"hook {owed.hook} fails ({owed.error}) and is called again"
+        case RevocationState.OVERLAP:
+            reason = f"its overlap lasts until {iso_time(_overlap_end(secret, owed))}"
+        case RevocationState.PINNED:
+            reason = (
+                "the present or previous spec of a service pins it, see `strongroom secret "
+                f"versions {secret.name}`"
+            )
+        case RevocationState.WAITING:
+            reason = "it waits for the rotation or rollout that is under way"
+        case RevocationState.NEEDS_ROTATION:
+            reason = (
+                f"hook {owed.hook} has not confirmed the version that replaced it; `strongroom "
+                f"secret rotate {secret.name} --generate` revokes it"
+            )
+        case RevocationState.NEEDS_HOOK:
+            reason = (
+                f"the secret no longer has hook {owed.hook}; set it again and rotate, or revoke it "
+                f"yourself and run `strongroom secret update {secret.name} --abandon-revocation "
+                f"{owed.version}`"
+            )
+        case _:
+            assert_never(state)
+    return reason
+
+
+def findings(view: View, principal: Principal, now_s: float) -> Iterator[dict[str, JSON]]:
+    """Yield the findings of `status` about the secrets that the caller may see, worst first.
+
+    Local root sees no names, and gets their number.
+    """
+    secrets = {
+        stored.record.name: stored.record
+        for stored in (*view.secrets_scheduled(), *secrets_owing(view))
+        if principal.role is Role.LOCAL_ROOT or in_reach(principal, stored.record.labels)
+    }
+    found: list[dict[str, JSON]] = []
+    for name in sorted(secrets):
+        with suppress(IntegrityError):  # a finding of its own
+            found += _findings_of(view, secrets[name], now_s)
+    found.sort(key=lambda one: one["level"] != "unhealthy")
+    named = 0 if principal.role is Role.LOCAL_ROOT else MAX_NAMED
+    yield from found[:named]
+    if rest := found[named:]:
+        yield {
+            "level": rest[0]["level"],
+            "why": f"{'further ' if named else ''}rotations that are queued or overdue, and old "
+            f"credentials that may still be accepted: {len(rest)}; see `strongroom secret rotation "
+            "NAME`",
+        }
+
+
+def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[dict[str, JSON]]:
+    name = secret.name
+    see = f"see `strongroom secret rotation {name}`"
+    if (since := _overdue_since(secret, now_s)) is not None:
+        why = f"the rotation of secret {name} is overdue since {iso_time(since)}"
+        yield _finding(f"{why}: {_describe_delay(view, secret)}; {see}", is_unhealthy=True)
+    elif secret.queued is not None:
+        why = f"the rotation of secret {name} is queued: {_describe_delay(view, secret)}; {see}"
+        yield _finding(why, is_unhealthy=False)
+    yield from _revocation_findings(view, secret, now_s)
+    if secret.other_passwords and hook_of(secret):
+        why = (
+            f"the account of secret {name} accepts other passwords, as of its last revocation: "
+            f"{'; '.join(secret.other_passwords)}; the next rotation checks again"
+        )
+        yield _finding(why, is_unhealthy=False)
+    if secret.primary.revoked is not None:
+        why = (
+            f"version {secret.primary.number} of secret {name} is primary although it was revoked; "
+            f"run `strongroom secret rotate {name} --generate`"
+        )
+        yield _finding(why, is_unhealthy=True)
+
+
+def _revocation_findings(
+    view: View, secret: SecretRecord, now_s: float
+) -> Iterator[dict[str, JSON]]:
+    running = open_rotation(view, SecretId(secret.id))
+    for owed in owed_revocations(view, secret):
+        state = revocation_state(view, secret, owed, now_s)
+        is_own = running is not None and running.record.id == owed.operation
+        if not (is_own and state in _ORDINARY):
+            why = (
+                f"version {owed.version} of secret {secret.name} must still be revoked: "
+                f"{describe_revocation(secret, owed, state)}"
+            )
+            yield _finding(why, is_unhealthy=bool(owed.error))
+
+
+def _finding(why: str, *, is_unhealthy: bool) -> dict[str, JSON]:
+    return {"level": "unhealthy" if is_unhealthy else "weak", "why": why}
+
+
+def _overdue_since(secret: SecretRecord, now_s: float) -> float | None:
+    next_at = secret.schedule.next_at if secret.schedule is not None else None
+    return next_at if next_at is not None and now_s - next_at >= REPORTED_OVERDUE_S else None
+
+
+def _describe_delay(view: View, secret: SecretRecord) -> str:
+    running = open_rotation(view, SecretId(secret.id))
+    if running is None and not has_room_to_fail(secret):
+        return "too many of its revocations fail"
+    if running is None:
+        return "no manager has started it yet"
+    if running.record.step is RotationStep.RETIRE:
+        return (
+            f"it waits for the overlap of version {running.record.previous}, which `strongroom "
+            f"secret rotate {secret.name} --generate --overlap 0s` ends"
+        )
+    return f"the one before it is in step {running.record.step.value}"
+
+
+def _revocation_shown(
+    view: View, secret: SecretRecord, owed: OwedRevocation, now_s: float
+) -> dict[str, JSON]:
+    state = revocation_state(view, secret, owed, now_s)
+    due_at = {
+        RevocationState.OVERLAP: _overlap_end(secret, owed),
+        RevocationState.FAILING: owed.next_try_at or None,
+    }.get(state)
+    return {
+        "version": owed.version,
+        "hook": owed.hook,
+        "state": state.value,
+        "attempts": owed.attempts,
+        "due_at": iso_time(due_at),
+        "reason": describe_revocation(secret, owed, state),
+    }
+
+
+def _overlap_end(secret: SecretRecord, owed: OwedRevocation) -> float | None:
+    version = find_version(secret, owed.version)
+    return version.retire_at if version is not None else None

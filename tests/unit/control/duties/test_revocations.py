@@ -1,0 +1,269 @@
+"""A revocation stays stored and reported until it is done. Judged at the third party."""
+
+import msgspec
+import pytest
+
+from strongroom.cluster.control.operations.scheduled import ScheduleDraft
+from strongroom.cluster.control.rules import revocations
+from strongroom.cluster.control.rules.rotation import LONGEST_BACK_OFF_S
+from strongroom.cluster.control.rules.service_draft import ReferenceDraft
+from strongroom.cluster.hook.contract import HookAction, HookResult
+from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.audit_chain import read_chain
+from strongroom.cluster.store.records import RotationStep
+from tests.unit.control.duties.test_urgent_rotation import HOUR_S, in_overlap
+from tests.unit.control.lab import ADMIN, DEPLOYER
+from tests.unit.control.rotation_lab import RotationLab
+
+PREPARE, RETIRE, ROLLBACK = HookAction.PREPARE, HookAction.RETIRE, HookAction.ROLLBACK
+
+
+@pytest.fixture(autouse=True)
+async def keep_nothing(rotating: RotationLab) -> None:
+    """Only an owed revocation retains a value."""
+    await rotating.control.write(msgspec.structs.replace(rotating.secret, keep=0))
+
+
+async def pin(rotating: RotationLab, version: int = 1) -> None:
+    references = (ReferenceDraft("db", version=version),)
+    await rotating.control.service("old", references=references, uid=21_001)
+
+
+async def unpin(rotating: RotationLab) -> None:
+    await rotating.control.services.remove(rotating.control.context(), "old")
+    await rotating.carry_out(moves=4)
+
+
+async def rotate(rotating: RotationLab, **draft: object) -> None:
+    await rotating.start(**draft)
+    await rotating.carry_out()
+
+
+async def assert_owed(rotating: RotationLab, version: int, state: str) -> None:
+    """After a prune, the value is stored, and all three reports name the version."""
+    control = rotating.control
+    await control.versions.prune(control.context(), "db", 0)
+    assert rotating.value(version) in rotating.party.accepted
+    owed = {one["version"]: one["state"] for one in rotating.shown()["revocations"]}
+    assert owed[version] == state
+    listed = control.versions.list(ADMIN, "db")["versions"]
+    assert [one["revocation"] for one in listed if one["number"] == version] == ["owed"]
+    named = f"version {version} of secret db must still be revoked"
+    assert any(named in finding for finding in rotating.findings())
+
+
+def assert_settled(rotating: RotationLab) -> None:
+    assert rotating.party.accepted == {rotating.value()}
+    assert (rotating.shown()["revocations"], rotating.findings()) == ([], [])
+
+
+async def test_value_outlasts_its_overlap_until_the_hook_has_it(rotating: RotationLab) -> None:
+    await in_overlap(rotating)
+    assert rotating.findings() == []
+    rotating.control.clock.advance(HOUR_S)
+    await rotating.apply()
+    await rotating.carry_out(moves=2)
+    assert_settled(rotating)
+    assert rotating.value(1) is None
+
+
+async def test_pinned_version_is_revoked_when_the_pin_goes(rotating: RotationLab) -> None:
+    await pin(rotating)
+    await rotate(rotating)
+    await rotate(rotating, overlap_s=0.0)
+    await assert_owed(rotating, 1, "pinned")
+    assert {told.active for told in rotating.party.told if told.version == 3} == {(1,)}
+    await unpin(rotating)
+    assert_settled(rotating)
+
+
+async def test_rotation_no_longer_names_a_pin_after_the_revocation(rotating: RotationLab) -> None:
+    await pin(rotating)
+    await rotate(rotating)
+    await unpin(rotating)
+    assert (rotating.rotation.step, rotating.rotation.error) == (RotationStep.DONE, "")
+
+
+async def test_cancelled_overlap_is_still_followed_by_the_revocation(rotating: RotationLab) -> None:
+    await in_overlap(rotating)
+    await rotating.scheduled.give_up(rotating.control.context(), "db")
+    await rotating.carry_out(moves=2)
+    await assert_owed(rotating, 1, "overlap")
+    rotating.control.clock.advance(HOUR_S)
+    await rotating.carry_out(moves=2)
+    assert_settled(rotating)
+
+
+async def test_failing_hook_is_called_until_it_works(rotating: RotationLab) -> None:
+    rotating.party.refuses.add(RETIRE)
+    await rotate(rotating)
+    await assert_owed(rotating, 1, "failing")
+    await rotate(rotating)
+    await rotating.scheduled.give_up(rotating.control.context(), "db")
+    for version in (1, 2):
+        await assert_owed(rotating, version, "failing")
+    rotating.party.refuses.clear()
+    await rotating.carry_out(moves=3, step_s=LONGEST_BACK_OFF_S)
+    assert_settled(rotating)
+    keys = {(told.operation, told.previous) for told in rotating.party.told}
+    assert len(keys) == len(dict(keys)) == 2, "one operation id for each version"
+
+
+@pytest.mark.parametrize("fails", [PREPARE, HookAction.CONFIRM])
+async def test_failed_rollback_is_owed(rotating: RotationLab, fails: HookAction) -> None:
+    rotating.party.lost.add(fails)
+    rotating.party.refuses.add(ROLLBACK)
+    await rotating.start()
+    await rotating.carry_out(moves=18, step_s=40)
+    assert rotating.rotation.step is RotationStep.FAILED
+    await assert_owed(rotating, 2, "failing")
+    rotating.party.refuses.clear()
+    await rotating.carry_out(moves=3, step_s=LONGEST_BACK_OFF_S)
+    assert rotating.party.accepted == {b"first"}
+    assert (rotating.findings(), rotating.value(2)) == ([], None)
+
+
+@pytest.mark.parametrize("by", ["value", "rollback"])
+async def test_version_replaced_by_hand_is_revoked_by_the_next_rotation(
+    rotating: RotationLab, by: str
+) -> None:
+    """Not sooner: nobody has seen that the third party accepts its successor."""
+    control = rotating.control
+    await in_overlap(rotating)
+    if by == "value":
+        await control.secrets.rotate(control.context(), "db", SecretBytes(b"by hand"))
+    else:
+        await control.versions.rollback(control.context(), "db")
+    await rotating.carry_out(moves=4, step_s=HOUR_S)
+    await assert_owed(rotating, 2, "needs_rotation")
+    assert rotating.secret.primary.number not in {told.version for told in rotating.party.told}
+    await rotate(rotating, overlap_s=0.0)
+    assert_settled(rotating)
+
+
+async def test_value_that_is_in_use_again_is_not_revoked(rotating: RotationLab) -> None:
+    control = rotating.control
+    await in_overlap(rotating)
+    await control.secrets.rotate(control.context(), "db", SecretBytes(b"first"))
+    await rotating.carry_out(moves=4, step_s=HOUR_S)
+    assert b"first" in rotating.party.accepted
+    await rotate(rotating, overlap_s=0.0)
+    assert_settled(rotating)
+
+
+async def test_rollback_to_a_revoked_version_is_reported(rotating: RotationLab) -> None:
+    control = rotating.control
+    await control.write(msgspec.structs.replace(rotating.secret, keep=1))
+    await rotate(rotating)
+    await control.versions.rollback(control.context(), "db")
+    await rotating.carry_out(moves=3)
+    assert b"first" not in rotating.party.accepted
+    assert "version 1 of secret db is primary although it was revoked" in rotating.findings()[0]
+
+
+async def test_removed_hook_is_still_called_for_what_it_is_owed(rotating: RotationLab) -> None:
+    await pin(rotating)
+    await rotate(rotating)
+    context = rotating.control.context()
+    answer = await rotating.scheduled.remove_schedule(context, "db", with_hook=True)
+    assert answer.body["revocations_owed"] == [1]
+    await assert_owed(rotating, 1, "pinned")
+    await unpin(rotating)
+    assert_settled(rotating)
+
+
+async def test_removed_hook_gets_no_value_that_was_typed_since(rotating: RotationLab) -> None:
+    control = rotating.control
+    await pin(rotating)
+    await rotate(rotating)
+    await rotating.scheduled.set_schedule(control.context(), "db", ScheduleDraft(hook=""))
+    await control.secrets.rotate(control.context(), "db", SecretBytes(b"chosen"))
+    await unpin(rotating)
+    await assert_owed(rotating, 1, "needs_hook")
+    assert b"chosen" not in rotating.party.seen
+
+
+async def test_only_an_admin_abandons_a_revocation_and_the_audit_has_it(
+    rotating: RotationLab,
+) -> None:
+    control, scheduled = rotating.control, rotating.scheduled
+    await control.write(msgspec.structs.replace(rotating.secret, labels={"team": "red"}))
+    rotating.party.refuses.add(RETIRE)
+    await rotate(rotating)
+    with pytest.raises(Conflict, match="--give-up"):
+        await scheduled.abandon_revocation(control.context(), "db", 1)
+    await scheduled.give_up(control.context(DEPLOYER), "db")
+    await control.services.remove(control.context(), "web")
+    await control.settle(control.duty())
+    with pytest.raises(Conflict, match="--abandon-revocation 1"):
+        await control.secrets.remove(control.context(), "db")
+    with pytest.raises(PermissionDenied):
+        await scheduled.abandon_revocation(control.context(DEPLOYER), "db", 1)
+    with pytest.raises(NotFound):
+        await scheduled.abandon_revocation(control.context(), "db", 2)
+    await scheduled.abandon_revocation(control.context(), "db", 1)
+    assert rotating.findings() == []
+    details = [
+        entry.detail
+        for stream in control.view.audit_streams
+        async for link in read_chain(control.store.engine, control.store.keyring, stream)
+        for entry in link.entries
+    ]
+    assert "the revocation of version 1 is abandoned" in details
+    await control.secrets.remove(control.context(), "db")
+    assert len(control.view.secret_values) == 0
+
+
+async def test_failing_revocations_do_not_grow_without_a_limit(rotating: RotationLab) -> None:
+    rotating.party.refuses.add(RETIRE)
+    await rotate(rotating)
+    await rotating.scheduled.give_up(rotating.control.context(), "db")
+    many = rotating.secret.revocations * revocations.MAX_FAILING
+    await rotating.control.write(msgspec.structs.replace(rotating.secret, revocations=many))
+    with pytest.raises(Conflict, match="too many revocations"):
+        await rotating.start()
+    await rotating.start(overlap_s=0.0)
+
+
+async def test_other_teams_learn_nothing_of_a_revocation(rotating: RotationLab) -> None:
+    await pin(rotating)
+    await rotate(rotating)
+    assert rotating.findings(DEPLOYER) == []
+
+
+async def test_refused_credential_is_never_delivered(rotating: RotationLab) -> None:
+    rotating.party.locks_out = True
+    await rotate(rotating)
+    assert rotating.party.actions() == [PREPARE, ROLLBACK]
+    assert (rotating.rotation.step, rotating.value()) == (RotationStep.FAILED, b"first")
+
+
+@pytest.mark.parametrize(
+    ("kind", "result", "checked", "reason"),
+    [
+        ("redis", HookResult(), True, ""),
+        ("redis", HookResult(checked=False, not_checked_reason="no TLS"), False, "no TLS"),
+        ("program", HookResult(), False, "a custom hook reports only its success"),
+    ],
+)
+async def test_only_a_login_that_was_seen_is_checked(
+    rotating: RotationLab, kind: str, result: HookResult, checked: bool, reason: str
+) -> None:
+    rotating.party.kind, rotating.party.result = kind, result
+    await rotate(rotating)
+    shown = rotating.shown()
+    assert shown["rotation"]["login"] == {"checked": checked, "reason": reason}
+    assert [(one["checked"], one["reason"]) for one in shown["revoked"]] == [(checked, reason)]
+
+
+async def test_other_passwords_are_reported_until_a_revocation_finds_none(
+    rotating: RotationLab,
+) -> None:
+    rotating.party.result = HookResult(other_passwords=("one more password",), open_sessions=2)
+    await rotate(rotating)
+    assert rotating.shown()["revoked"][0]["open_sessions"] == 2
+    assert "one more password" in rotating.findings()[0]
+    rotating.party.result = HookResult()
+    await rotate(rotating)
+    assert_settled(rotating)

@@ -1,0 +1,193 @@
+"""Rotations that meet another one: urgent, queued and scheduled. Judged at the third party."""
+
+import asyncio
+
+import msgspec
+import pytest
+
+from strongroom.cluster.control.duties.rotations import MAX_OPEN
+from strongroom.cluster.control.operations.scheduled import ScheduleDraft
+from strongroom.cluster.control.rules.service_draft import UpdateDraft
+from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.store.records import FailureAction, NodeState, RotationStep
+from tests.unit.control.lab import drafted
+from tests.unit.control.rotation_lab import EVERY_S, RotationLab
+
+HOUR_S = 3_600.0
+
+
+async def in_overlap(rotating: RotationLab, overlap_s: float = HOUR_S) -> None:
+    """Rotate to version 2, and leave version 1 in the secret's own overlap."""
+    await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=overlap_s))
+    await rotating.start()
+    await rotating.carry_out()
+    assert rotating.party.accepted == {b"first", rotating.value(2)}
+
+
+@pytest.mark.parametrize("moves", range(7))
+async def test_urgent_rotation_leaves_only_a_value_that_no_node_had(
+    rotating: RotationLab, moves: int
+) -> None:
+    """Whatever step the open rotation is in."""
+    await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S))
+    await rotating.start()
+    await rotating.carry_out(moves)
+    leaked = rotating.value()
+    await rotating.start(overlap_s=0.0)
+    await rotating.carry_out(moves=16)
+    assert rotating.value() != leaked
+    assert rotating.party.accepted == {rotating.value()}
+    assert rotating.findings() == []
+
+
+@pytest.mark.parametrize("step", [RotationStep.REVERT, RotationStep.ROLLBACK])
+async def test_urgent_rotation_follows_one_that_is_rolled_back(
+    rotating: RotationLab, step: RotationStep
+) -> None:
+    rotating.party.refuses.add(HookAction.CONFIRM)
+    await rotating.start()
+    while rotating.rotation.step is not step:
+        await rotating.carry_out(moves=1, step_s=20)
+    rotating.party.refuses.clear()
+    await rotating.start(overlap_s=0.0)
+    await rotating.carry_out(moves=16)
+    assert rotating.party.accepted == {rotating.value(3)}
+
+
+async def test_running_overlap_ends_before_the_next_value_is_prepared(
+    rotating: RotationLab,
+) -> None:
+    """A third party may have room for two credentials only."""
+    await in_overlap(rotating)
+    await rotating.start(overlap_s=0.0)
+    await rotating.carry_out()
+    calls = [(told.action.value, told.previous) for told in rotating.party.told[2:]]
+    assert calls == [("retire", 1), ("prepare", 2), ("confirm", 2), ("retire", 2)]
+
+
+async def test_urgent_rotation_does_not_wait_for_a_node_that_is_down(rotating: RotationLab) -> None:
+    await in_overlap(rotating)
+    await rotating.control.state(rotating.node_id, NodeState.DOWN)
+    await rotating.start(overlap_s=0.0)
+    duty = rotating.duty()
+    for _ in range(12):
+        await duty.round()
+    assert rotating.party.accepted == {rotating.value(3)}
+
+
+async def test_urgent_rotation_replaces_a_paused_rollout_and_has_its_own_policy(
+    rotating: RotationLab,
+) -> None:
+    control = rotating.control
+    draft = drafted("web", "db", update=UpdateDraft(canary=1))
+    await control.services.update(control.context(), "web", draft)
+    await rotating.carry_out(moves=2, step_s=1)
+    await rotating.start()
+    await rotating.carry_out(moves=2)
+    await rotating.duty().round()
+    await control.mounted("web", rotating.node_id, {"db": 1}, error="it refuses the credential")
+    await control.settle(control.duty())
+    assert rotating.rotation.step is RotationStep.CONFIRM
+    await rotating.start(overlap_s=0.0, on_failure=FailureAction.CONTINUE)
+    await rotating.carry_out(moves=16, step_s=1)
+    assert rotating.party.accepted == {rotating.value(3)}
+    rollout = control.view.rollouts.get(rotating.rotation.rollout).record
+    assert rollout.policy.on_failure is FailureAction.CONTINUE
+
+
+async def test_urgent_request_during_a_call_repeats_no_call(rotating: RotationLab) -> None:
+    await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S))
+    await rotating.start()
+    await rotating.carry_out(moves=1)
+    rotating.party.hangs = asyncio.Event()
+    calling = asyncio.create_task(rotating.duty().round())
+    while not rotating.party.told:  # noqa: ASYNC110  # polled
+        await asyncio.sleep(0.01)
+    await rotating.start(overlap_s=0.0)
+    rotating.party.hangs.set()
+    await calling
+    await rotating.carry_out()
+    assert [one.value for one in rotating.party.actions()] == ["prepare", "confirm", "retire"]
+
+
+async def test_queued_rotation_keeps_its_options_and_its_id(rotating: RotationLab) -> None:
+    await in_overlap(rotating)
+    answer = await rotating.request(generator="hex", overlap_s=60.0)
+    assert (answer["queued"], answer["operation"]) == (True, rotating.rotation.id)
+    await rotating.carry_out()
+    own = answer["requested_operation"]
+    assert rotating.shown(own)["rotation"]["step"] == "queued"
+    (finding,) = rotating.findings()
+    assert "is queued" in finding
+    assert "--overlap 0s" in finding
+    rotating.control.clock.advance(HOUR_S)
+    await rotating.carry_out()
+    assert rotating.shown(own)["rotation"]["version"] == 3
+    assert len(rotating.value()) == 64
+    assert rotating.party.accepted == {rotating.value(2), rotating.value(3)}
+    rotating.control.clock.advance(60)
+    await rotating.carry_out(moves=3)
+    assert rotating.party.accepted == {rotating.value(3)}
+
+
+async def test_request_for_another_kind_of_value_joins_no_rotation(rotating: RotationLab) -> None:
+    await rotating.start()
+    assert (await rotating.request(generator="hex"))["queued"] is True
+    await rotating.carry_out(moves=20)
+    assert (rotating.secret.primary.number, len(rotating.value())) == (3, 64)
+
+
+async def test_later_request_gives_an_urgent_one_no_overlap(rotating: RotationLab) -> None:
+    await in_overlap(rotating)
+    await rotating.start(overlap_s=0.0)
+    await rotating.start(overlap_s=HOUR_S)
+    await rotating.carry_out()
+    assert rotating.party.accepted == {rotating.value(3)}
+
+
+@pytest.mark.parametrize("overlap_s", [-1.0, float("nan"), 400 * 86_400.0])
+async def test_overlap_out_of_range_is_refused(rotating: RotationLab, overlap_s: float) -> None:
+    with pytest.raises(InvalidRequest, match="overlap"):
+        await rotating.start(overlap_s=overlap_s)
+
+
+async def test_overlaps_of_other_secrets_block_no_schedule(rotating: RotationLab) -> None:
+    control = rotating.control
+    for number in range(MAX_OPEN):
+        await control.secret(f"s{number}")
+        draft = ScheduleDraft(generator="hex", hook="party")
+        await rotating.scheduled.set_schedule(control.context(), f"s{number}", draft)
+        await rotating.request(f"s{number}", overlap_s=7 * EVERY_S)
+    await rotating.carry_out(moves=6)
+    control.clock.advance(EVERY_S)
+    await rotating.carry_out(step_s=10)
+    assert rotating.secret.primary.number == 2
+
+
+async def test_own_overlap_blocks_no_schedule_and_is_not_shortened(rotating: RotationLab) -> None:
+    await rotating.start(overlap_s=1.5 * EVERY_S)
+    await rotating.carry_out()
+    rotating.control.clock.advance(EVERY_S)
+    await rotating.carry_out(moves=16, step_s=10)
+    assert rotating.party.accepted == {b"first", rotating.value(3)}
+    assert rotating.party.told[-1].active == (1,)
+    rotating.control.clock.advance(EVERY_S / 2)
+    await rotating.carry_out(moves=3)
+    assert rotating.party.accepted == {rotating.value(3)}
+
+
+async def test_overdue_schedule_is_reported_until_it_starts(rotating: RotationLab) -> None:
+    await rotating.start()
+    duty = rotating.duty()
+    for _ in range(4):
+        await duty.round()
+    assert rotating.findings() == []
+    rotating.control.clock.advance(EVERY_S + 60)
+    await duty.round()
+    (finding,) = rotating.findings()
+    assert "rotation of secret db is overdue" in finding
+    assert "step confirm" in finding
+    assert rotating.shown()["overdue"] is True
+    await rotating.carry_out(moves=16, step_s=10)
+    assert (rotating.secret.primary.number, rotating.findings()) == (3, [])

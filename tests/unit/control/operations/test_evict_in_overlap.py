@@ -1,0 +1,123 @@
+"""`node evict --rotate` of a node that has versions with a hook, in both formats of the store."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from strongroom.cluster.control.operations.nodes import Evictions
+from strongroom.cluster.hook.contract import HookAction, HookResult
+from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
+from strongroom.cluster.store.records import NodeState
+from tests.support.stores import sqlite_lab
+from tests.unit.control.duties.test_urgent_rotation import HOUR_S, in_overlap
+from tests.unit.control.lab import ADMIN
+from tests.unit.control.operations.test_exposure import deliver
+from tests.unit.control.rotation_lab import RotationLab
+from tests.unit.dispatcher.lab import DispatchLab
+
+both_formats = pytest.mark.parametrize("rotating", [FORMAT_2, FORMAT_3], indirect=True)
+
+
+@pytest.fixture
+async def rotating(
+    tmp_path: Path, seed: int, request: pytest.FixtureRequest
+) -> AsyncIterator[RotationLab]:
+    """Node `n1` has had version 1, and the secret has an overlap."""
+    async with sqlite_lab(tmp_path, seed, getattr(request, "param", FORMAT_3)) as stores:
+        lab = DispatchLab(stores, await stores.open("m1"))
+        await lab.initialise()
+        rotating = RotationLab(lab)
+        await rotating.initialise()
+        await lab.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S, keep=0))
+        await deliver(lab, rotating.node_id)
+        yield rotating
+
+
+async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> dict[str, Any]:
+    """Evict the node, let the managers work, and return what the command would report."""
+    lab = rotating.control
+    evictions = Evictions(lab.requests, lab.nodes, rotating.scheduled)
+    await evictions.evict(lab.context(), "n1", rotate=True)
+    duty = rotating.duty()
+    for _ in range(moves):
+        await duty.round()
+        await lab.settle(lab.duty())
+        lab.clock.advance(step_s)
+    (row,) = lab.exposure.of_node(ADMIN, "n1")["secrets"]
+    return row
+
+
+@both_formats
+@pytest.mark.parametrize("moves", [0, 2, 3, 6])
+async def test_nothing_that_the_node_had_is_accepted(rotating: RotationLab, moves: int) -> None:
+    """Whatever step a rotation is in, and without any time passing."""
+    await rotating.start()
+    await rotating.carry_out(moves)
+    await deliver(rotating.control, rotating.node_id)
+    stolen = {b"first", rotating.value()}
+    assert (await evict(rotating))["outcome"] == "nothing to do"
+    assert rotating.party.accepted == {rotating.value()}
+    assert rotating.value() not in stolen
+
+
+@both_formats
+async def test_version_that_is_not_revoked_keeps_the_eviction_open(rotating: RotationLab) -> None:
+    rotating.party.refuses.add(HookAction.RETIRE)
+    row = await evict(rotating)
+    assert (row["outcome"], row["versions"]) == ("rotating", [1])
+    assert rotating.value(1) == b"first"
+
+
+async def test_exposure_is_listed_while_its_revocation_is_owed(rotating: RotationLab) -> None:
+    rotating.party.refuses.add(HookAction.RETIRE)
+    await evict(rotating)
+    assert "version 1" in rotating.control.secrets.inspect(ADMIN, "db")["must_rotate"]
+
+
+async def test_failed_rotation_leaves_the_secret_to_an_operator(rotating: RotationLab) -> None:
+    rotating.party.locks_out = True
+    row = await evict(rotating)
+    assert (row["outcome"], row["is_primary"]) == ("must be rotated", True)
+
+
+async def test_overlap_ends_although_the_node_never_had_the_primary(rotating: RotationLab) -> None:
+    await rotating.control.state(rotating.node_id, NodeState.DOWN)
+    await rotating.start()
+    duty = rotating.duty()
+    for _ in range(6):
+        await duty.round()
+    assert rotating.party.accepted == {b"first", rotating.value(2)}
+    assert (await evict(rotating))["outcome"] == "nothing to do"
+    assert rotating.party.accepted == {rotating.value(2)}
+
+
+async def test_exposed_version_gets_no_overlap_from_a_value_by_hand(rotating: RotationLab) -> None:
+    lab = rotating.control
+    await rotating.scheduled.remove_schedule(lab.context(), "db", with_hook=True)
+    await evict(rotating, moves=0)
+    await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"by hand"))
+    await lab.settle(lab.duty())
+    assert lab.secrets.inspect(ADMIN, "db")["must_rotate"] == ""
+
+
+async def test_abandoned_version_that_the_account_may_accept_is_listed(
+    rotating: RotationLab,
+) -> None:
+    await in_overlap(rotating)
+    lab = rotating.control
+    await rotating.scheduled.give_up(lab.context(), "db")
+    await rotating.scheduled.abandon_revocation(lab.context(), "db", 1)
+    await deliver(lab, rotating.node_id)
+    rotating.party.result = HookResult(other_passwords=("one more password",))
+    assert (await evict(rotating))["outcome"] == "must be rotated"
+
+
+@pytest.mark.parametrize("rotating", [FORMAT_2], indirect=True)
+async def test_options_of_a_rotation_wait_for_the_upgrade(rotating: RotationLab) -> None:
+    with pytest.raises(Conflict, match="upgrade finish"):
+        await rotating.start(overlap_s=0.0)
