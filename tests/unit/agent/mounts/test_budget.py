@@ -1,0 +1,146 @@
+"""The node's memory budget and the size of a mount, on real mounts."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.config import AgentConfig, Overrides, load
+from strongroom.agent.mounts.budget import MemoryBudget, NodeLimits
+from strongroom.agent.mounts.table import MountTable, Outcome
+from strongroom.cluster.pki.node_envelope import EnvelopeSuite, Recipient, staged
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment, VersionKey
+from strongroom.cluster.system import Entropy
+from tests.support.mounts import mounts_taken_away
+from tests.unit.agent.mounts.test_templates import KEYS, template
+
+pytestmark = pytest.mark.needs_root
+
+KIB = 1024
+
+
+def file(secret: str, version: int = 1) -> FileSpec:
+    return FileSpec(secret, secret, secret, version, None, None, 0o440, wipe_on_lease_loss=False)
+
+
+def service(name: str, *files: FileSpec, uid: int = 0) -> ServiceAssignment:
+    uid = uid or 61_000 + ord(name[0])
+    return ServiceAssignment(name, name, uid, uid, 1, files or (file(name),))
+
+
+def apply(table: MountTable, *services: ServiceAssignment, **values: bytes) -> Outcome:
+    """Apply services with new values, which are named by id and version."""
+    recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")
+    sent = [(VersionKey(k[:-1], int(k[-1])), SecretBytes(v)) for k, v in values.items()]
+    sealed = staged(recipient.seal(sent, Entropy()), EnvelopeSuite.X25519, "s")
+    return table.apply(services, sealed, KEYS)
+
+
+def errors_of(outcome: Outcome) -> dict[str, str]:
+    return {result.service_id: result.error for result in outcome.results if result.error}
+
+
+def used_bytes(config: AgentConfig) -> int:
+    found = [os.statvfs(path) for path in config.mount_root.iterdir() if os.path.ismount(path)]
+    return sum((one.f_blocks - one.f_bfree) * one.f_frsize for one in found)
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Iterator[AgentConfig]:
+    with mounts_taken_away(tmp_path / "run") as run_dir:
+        yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir, budget_bytes=1024 * KIB)
+
+
+@pytest.fixture
+def table(config: AgentConfig) -> Iterator[MountTable]:
+    """A node with the services a and b, which leave no space for a third of their size."""
+    made = MountTable(config)
+    large = bytes(400 * KIB)
+    assert not errors_of(apply(made, service("a"), service("b"), a1=large, b1=large))
+    yield made
+    made.close()
+
+
+def test_a_service_beyond_the_budget_waits_until_there_is_space_for_it(table: MountTable) -> None:
+    outcome = apply(table, service("a"), service("b"), service("c"), c1=bytes(400 * KIB))
+    assert list(errors_of(outcome)) == ["c"]
+    assert "budget of 1048576" in errors_of(outcome)["c"]
+    assert (outcome.lasting, table.take_relieved()) == ({"c"}, [])
+    suspended = ServiceAssignment("c", "c", 1, 1, 1, (), fault="no space")
+    apply(table, service("a"), suspended)
+    assert (table.take_relieved(), table.take_relieved()) == (["c"], [])
+    assert not errors_of(apply(table, service("a"), service("c"), c1=bytes(400 * KIB)))
+
+
+def test_rotations_on_a_full_node_stay_within_the_budget(
+    table: MountTable, config: AgentConfig
+) -> None:
+    for version in (2, 3):
+        value = bytes([version]) * 400 * KIB
+        rotated = service("a", file("a", version))
+        assert not errors_of(apply(table, rotated, service("b"), **{f"a{version}": value}))
+        assert (config.mount_root / "a/a").read_bytes() == value
+        assert used_bytes(config) <= 1024 * KIB
+
+
+def test_a_lower_budget_takes_no_files_and_stops_no_rotation(
+    table: MountTable, config: AgentConfig
+) -> None:
+    table.close()
+    smaller = MountTable(replace(config, budget_bytes=KIB))
+    smaller.adopt()
+    rotated, moved = service("a", file("a", 2)), service("b", uid=61_500)
+    outcome = apply(smaller, rotated, moved, service("c"), a2=b"2" * 400 * KIB, c1=b"c")
+    smaller.close()
+    assert list(errors_of(outcome)) == ["c"]
+    assert (config.mount_root / "a/a").read_bytes() == b"2" * 400 * KIB
+    assert (config.mount_root / "b/b").read_bytes() == bytes(400 * KIB)
+
+
+def test_rendering_stops_at_the_size_of_the_mount(config: AgentConfig) -> None:
+    """The last template is invalid, so its error would show that it was reached."""
+    table = MountTable(replace(config, size_bytes=1024 * KIB, budget_bytes=None))
+    copies = [template(file("a"), target=f"t{number}") for number in range(4)]
+    invalid = template(file("a"), target="z", secret_id="c2")
+    text = b'{{ secret "a" }}'
+    outcome = apply(
+        table, service("a", file("a"), *copies, invalid), a1=bytes(300 * KIB), c11=text, c21=b"{{"
+    )
+    assert "is full; raise size_bytes" in errors_of(outcome)["a"]
+    assert (outcome.lasting, table.take_relieved()) == ({"a"}, [])
+
+
+def test_a_template_that_cannot_be_rendered_lasts_and_a_missing_value_does_not(
+    table: MountTable,
+) -> None:
+    outcome = apply(table, service("c", template()), service("d"), c11=b"{{")
+    assert (errors_of(outcome).keys(), outcome.lasting) == ({"c", "d"}, {"c"})
+
+
+def test_mounts_leave_descriptors_for_the_agent() -> None:
+    budget = MemoryBudget(NodeLimits(2**30, 1, 1, services=1))
+    budget.record("a", KIB)
+    assert "open files" in budget.find_refusal("b", KIB)
+    assert budget.find_refusal("a", 2 * KIB) == ""
+
+
+def test_a_data_limit_bounds_staged_values_but_not_the_files() -> None:
+    script = (
+        "from strongroom.agent.mounts.budget import NodeLimits as L; m = L.measure(None); "
+        "print(m.staged_bytes, m.files_bytes)"
+    )
+    argv = ["/bin/sh", "-c", 'ulimit -d 100000 && exec "$@"', "sh", sys.executable, "-c", script]
+    staged_bytes, files_bytes = map(int, subprocess.check_output(argv).split())
+    assert staged_bytes < 100_000 * KIB // 4 < 100_000 * KIB < files_bytes
+
+
+def test_a_budget_must_be_positive(tmp_path: Path) -> None:
+    (tmp_path / "agent.toml").write_text("budget_bytes = 0\n")
+    with pytest.raises(InvalidRequest, match="budget_bytes must be positive"):
+        load(Overrides(), tmp_path / "agent.toml")
