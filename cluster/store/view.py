@@ -153,6 +153,8 @@ def _secret_terms(secret: SecretRecord) -> Iterable[Term]:
     """Return the terms that duties and `status` find secrets by; most secrets have none."""
     if secret.schedule is not None:
         yield "secret.scheduled", ""
+    if secret.revocations or secret.queued is not None:
+        yield "secret.owing", ""
     if any(version.exposed_at is not None for version in secret.versions):
         yield "secret.exposed", ""
     # Looking up members of an enum is slow.
@@ -380,6 +382,10 @@ class View:
     def secrets_scheduled(self) -> tuple[Stored[SecretRecord], ...]:
         """Return the intact secrets that have a schedule."""
         return self.secrets.intact(self._indexes.get("secret.scheduled", ""))
+
+    def secrets_owing(self) -> tuple[Stored[SecretRecord], ...]:
+        """Return the intact secrets with a revocation that is owed, or a queued rotation."""
+        return self.secrets.intact(self._indexes.get("secret.owing", ""))
 
     def secrets_with_deadlines(self) -> tuple[Stored[SecretRecord], ...]:
         """Return the intact secrets that need a periodic check: a version is active or expires, or

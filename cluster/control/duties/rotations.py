@@ -33,7 +33,6 @@ from strongroom.cluster.control.rules.revocations import (
     has_room_to_fail,
     owed_revocations,
     revocation_state,
-    secrets_owing,
     state_steps,
     with_revoked,
     with_successor_confirmed,
@@ -367,12 +366,12 @@ class RotationDuty:
         now_s = self._clock.now_s()
         self._next_look_s = now_s + RECHECK_S
         # A damaged record must stop only the secrets that need it.
-        for secret in secrets_owing(self._store.view):
+        for secret in self._store.view.secrets_owing():
             if secret.record.queued is not None:
                 with self._store.view.suspensions.skip_if_damaged("rotations"):
                     await self._start_queued(secret.record.id, now_s)
         await self._start_due(now_s)
-        for secret in secrets_owing(self._store.view):
+        for secret in self._store.view.secrets_owing():
             with self._store.view.suspensions.skip_if_damaged("rotations"):
                 self._begin_revocation(secret, now_s)
         unfinished = self._unfinished()

@@ -62,15 +62,6 @@ class RevocationState(StrEnum):
     """As `NEEDS_ROTATION`, and the secret no longer has that hook."""
 
 
-def secrets_owing(view: View) -> list[Stored[SecretRecord]]:
-    """Return the intact secrets with a revocation that is owed, or a queued rotation."""
-    rotated = frozenset(stored.record.secret_id for stored in view.rotations.intact())
-    found = {
-        one.record.id: one for one in (*view.secrets_scheduled(), *view.secrets.intact(rotated))
-    }
-    return [one for one in found.values() if one.record.revocations or one.record.queued]
-
-
 def owed_revocations(view: View, secret: SecretRecord) -> list[OwedRevocation]:
     """Return the revocations that are owed, by version, with that of the open rotation."""
     running = open_rotation(view, SecretId(secret.id))

@@ -14,7 +14,6 @@ from strongroom.cluster.control.rules.revocations import (
     has_room_to_fail,
     owed_revocations,
     revocation_state,
-    secrets_owing,
 )
 from strongroom.cluster.control.rules.rotation import open_rotation
 from strongroom.cluster.control.rules.versions import find_version
@@ -112,7 +111,7 @@ def findings(view: View, principal: Principal, now_s: float) -> Iterator[dict[st
     """
     secrets = {
         stored.record.name: stored.record
-        for stored in (*view.secrets_scheduled(), *secrets_owing(view))
+        for stored in (*view.secrets_scheduled(), *view.secrets_owing())
         if principal.role is Role.LOCAL_ROOT or in_reach(principal, stored.record.labels)
     }
     found: list[dict[str, JSON]] = []
