@@ -82,6 +82,7 @@ def in_overlap(server: Server) -> Iterator[Overlap]:
         yield overlap
 
 
+@pytest.mark.threat("T-110")
 @pytest.mark.slow
 @pytest.mark.parametrize("server", [on_redis, on_postgresql], ids=lambda one: one.__name__)
 def test_no_password_of_an_evicted_node_logs_in(server: Server) -> None:

@@ -68,6 +68,7 @@ async def test_value_outlasts_its_overlap_until_the_hook_has_it(rotating: Rotati
     assert rotating.value(1) is None
 
 
+@pytest.mark.threat("T-110")
 async def test_pinned_version_is_revoked_when_the_pin_goes(rotating: RotationLab) -> None:
     await pin(rotating)
     await rotate(rotating)

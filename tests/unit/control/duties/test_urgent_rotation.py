@@ -7,6 +7,7 @@ import pytest
 
 from strongroom.cluster.control.duties.rotations import MAX_OPEN
 from strongroom.cluster.control.operations.scheduled import ScheduleDraft
+from strongroom.cluster.control.rules import rotation_queue
 from strongroom.cluster.control.rules.service_draft import UpdateDraft
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -53,6 +54,25 @@ async def test_urgent_rotation_follows_one_that_is_rolled_back(
     await rotating.start(overlap_s=0.0)
     await rotating.carry_out(moves=16)
     assert rotating.party.accepted == {rotating.value(3)}
+
+
+@pytest.mark.threat("T-110")
+@pytest.mark.control("T-110", without="cluster/control/rules/versions.py::with_overlaps_ended")
+async def test_leaked_value_does_not_outlive_an_urgent_rotation(
+    rotating: RotationLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The thief has the version that is in its overlap."""
+
+    async def is_accepted_afterwards() -> bool:
+        stolen = rotating.value()
+        for overlap_s in (HOUR_S, 0.0):
+            await rotating.start(overlap_s=overlap_s)
+            await rotating.carry_out(moves=9)
+        return stolen in rotating.party.accepted
+
+    assert not await is_accepted_afterwards()
+    monkeypatch.setattr(rotation_queue, "with_overlaps_ended", lambda secret, _now_s: secret)
+    assert await is_accepted_afterwards()
 
 
 async def test_running_overlap_ends_before_the_next_value_is_prepared(
