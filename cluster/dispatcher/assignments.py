@@ -8,7 +8,7 @@ and versions in the task's status. An agent reports a change of the mounted vers
 which resets the result, and repeats a result of `on-change` that still holds with another spec.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -161,17 +161,21 @@ class Assigned:
 
 
 def assignments_of(
-    view: View, node_id: NodeId, assigned_before: Assigned | None = None
+    view: View,
+    node_id: NodeId,
+    assigned_before: Assigned | None = None,
+    without: Container[str] = (),
 ) -> dict[str, ServiceAssignment]:
     """Return what the node must hold, by service id.
 
     A reference whose secret or version is gone yields no file; operations on records prevent that
-    case. `assigned_before`: a cache shared with other nodes.
+    case. `assigned_before`: a cache shared with other nodes. `without`: ids of services to omit.
     """
     known = Assigned() if assigned_before is None else assigned_before
     assigned: dict[str, ServiceAssignment] = {}
     for task in (stored.record for stored in view.tasks_of_node(node_id)):
-        service = view.services.get(task.service_id) if task.state is TaskState.RUNNING else None
+        is_wanted = task.state is TaskState.RUNNING and task.service_id not in without
+        service = view.services.get(task.service_id) if is_wanted else None
         if service is not None:
             assigned[service.record.id] = _assignment(view, task, service.record, known)
     return assigned

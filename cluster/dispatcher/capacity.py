@@ -61,7 +61,7 @@ class Capacity:
         """
 
         def has_files(service: ServiceAssignment) -> bool:
-            status = view.task_statuses.get(task_id(ServiceId(service.service_id), node_id))
+            status = view.task_statuses.get_intact(task_id(ServiceId(service.service_id), node_id))
             return status is not None and bool(status.record.mounted)
 
         fitting = {i: self._check_size(view, one, held) for i, one in assignments.items()}

@@ -133,4 +133,4 @@ def _stored_volumes(report: VolumeReport) -> tuple[TaskVolume, ...]:
 
 
 def _status_of(view: View, node_id: NodeId, report: Report) -> Stored[TaskStatusRecord] | None:
-    return view.task_statuses.get(task_id(ServiceId(report.service_id), node_id))
+    return view.task_statuses.get_intact(task_id(ServiceId(report.service_id), node_id))

@@ -139,7 +139,7 @@ def _known(view: View, node_id: NodeId, assignment: ServiceAssignment, sent: Ass
         targets = {file.target: VersionKey(file.secret_id, file.version) for file in before.files}
         return _Known(before.spec_number, frozenset(targets.values()), targets)
     task = task_id(ServiceId(assignment.service_id), node_id)
-    placed, stored = view.tasks.get(task), view.task_statuses.get(task)
+    placed, stored = view.tasks.get(task), view.task_statuses.get_intact(task)
     if placed is None or stored is None or stored.record.at < placed.record.created_at:
         return _NOTHING  # the status is that of an earlier task on this node
     status = stored.record

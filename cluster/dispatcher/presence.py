@@ -64,7 +64,7 @@ MAX_LOST: Final = 100
 
 def managers_of(view: View) -> Managers:
     """Return the addresses of all active managers, which agents need to fail over."""
-    records = [stored.record for stored in view.managers.values()]
+    records = [stored.record for stored in view.managers.intact()]
     active = sorted((m for m in records if m.state is ManagerState.ACTIVE), key=lambda m: m.id)
     return Managers(
         tuple(manager.api_address for manager in active),

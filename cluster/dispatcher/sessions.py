@@ -9,6 +9,7 @@ docs/explanation/sessions.md.
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -24,6 +25,7 @@ from strongroom.cluster.dispatcher.assignments import (
     versions_of,
 )
 from strongroom.cluster.dispatcher.capacity import Capacity
+from strongroom.cluster.dispatcher.damage import retained_assignments
 from strongroom.cluster.dispatcher.health_notes import HealthNotes, Report
 from strongroom.cluster.dispatcher.log_calls import Link, LogCalls
 from strongroom.cluster.dispatcher.manifests import AgentAbilities, manifest_of, sealed_values
@@ -36,6 +38,7 @@ from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
     Evicted,
+    IntegrityError,
     PermissionDenied,
     SessionExpired,
     TransactionTooLarge,
@@ -66,6 +69,8 @@ HELLO_TIMEOUT_S: Final = 10.0
 RENEWALS: Final = 4
 """Limit of certificate renewals in one session: each one adds an audit entry."""
 RETRY_S: Final = 0.5
+SUSPENDED_S: Final = 5.0
+"""The pause after a delivery that needed a damaged record."""
 DECISIONS: Final = 8
 """How often a delivery is decided again because records changed, before it pauses."""
 
@@ -248,7 +253,8 @@ class AgentSession:
         while True:
             match await self.link.receive():
                 case wire.Ack() as ack:
-                    await self._acked(ack)
+                    with self.parts.store.view.suspensions.skip_if_damaged("acknowledgements"):
+                        await self._acked(ack)
                 case wire.Resync(held=held):
                     self._held = set(held)
                     self._snapshot_due = True
@@ -362,12 +368,27 @@ class AgentSession:
                 )
                 await asyncio.sleep(RETRY_S)
                 self.wake()
+            except IntegrityError as error:
+                await self._suspend_deliveries(error)
+
+    async def _suspend_deliveries(self, error: IntegrityError) -> None:
+        """Wait for the next attempt. The session stays, to prolong leases and to order a wipe,
+        unless another manager can deliver."""
+        suspensions = self.parts.store.view.suspensions
+        suspensions.note(error, "deliveries")
+        if suspensions.has_intact_peer:
+            raise SessionExpired("this manager has a damaged record, and another one has none")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SUSPENDED_S):
+                await self._wake.wait()
+        self.wake()
 
     async def _deliver(self) -> None:
         for _ in range(DECISIONS):
             self._require_admitted()
             await self._tell_managers()
-            await self._ask_renewals()
+            with self.parts.store.view.suspensions.skip_if_damaged("early renewals"):
+                await self._ask_renewals()
             desired = self._plan_round(self._desired()).assignments
             plan = difference(self._sent, desired)
             if not (plan or self._snapshot_due or self._manifest_due):
@@ -456,9 +477,13 @@ class AgentSession:
 
     def _desired(self) -> dict[str, wire.ServiceAssignment]:
         view = self.parts.store.view
-        assigned = assignments_of(view, self.node_id, self.parts.assigned)
+        sent = {} if self._snapshot_due else self._sent
+        retained = retained_assignments(view, self.node_id, sent)
+        if retained and view.suspensions.has_intact_peer:
+            raise IntegrityError("a service of the node needs a damaged record")
+        assigned = assignments_of(view, self.node_id, self.parts.assigned, without=retained)
         adapted = self._abilities.assigned(assigned, self.parts.store.cluster.service_ids)
-        return self._capacity.refuse_excess(view, self.node_id, adapted, self._held)
+        return self._capacity.refuse_excess(view, self.node_id, adapted, self._held) | retained
 
     def _seal(self, needed: Iterable[wire.VersionKey]) -> list[wire.Values]:
         def open_value(key: wire.VersionKey) -> SecretBytes:

@@ -215,6 +215,10 @@ class Table(Poisonable, Generic[R]):
         self.check_record(record_id)
         return self.rows[record_id]
 
+    def get_intact(self, record_id: str) -> Stored[R] | None:
+        """Return the record with an id, None if it is damaged; for the same callers as `intact`."""
+        return None if self.is_damaged(record_id) else self.rows.get(record_id)
+
     def intact(self, record_ids: frozenset[str] | None = None) -> tuple[Stored[R], ...]:
         """Return `values`, or `pick` of some ids, without the damaged records.
 

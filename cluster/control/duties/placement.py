@@ -37,7 +37,6 @@ from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import REQUEST_TTL
 from strongroom.cluster.control.rules.damage import (
     check_sessions_possible,
-    with_nodes_retained,
     without_services,
 )
 from strongroom.cluster.control.rules.placement import Changes, place
@@ -331,9 +330,8 @@ class PlacementDuty:
         view = self._store.view
         check_sessions_possible(view)
         services = {stored.record.id: stored for stored in view.services.values()}
-        damaged = view.services_with_damage(services)
         started_s = self._clock.monotonic_s()
-        changes = self._changes(view, damaged)
+        changes = self._changes(view)
         self._placing_s = self._clock.monotonic_s() - started_s
         unsettled = changes.unsettled()
         self._settled = {
@@ -346,7 +344,7 @@ class PlacementDuty:
         for service_id, reason in waiting.items() - self._waiting.items():
             log.info("placement.waiting", service_id=service_id, reason=reason)
         self._waiting = waiting
-        changes = without_services(changes, damaged)
+        changes = without_services(changes, view.services_with_damage(services))
         # Removals first: a node must never hold two services with the same uid.
         for endings in _pieces(changes.endings, TASKS_PER_WRITE):
             await self._commit_tasks(
@@ -356,18 +354,16 @@ class PlacementDuty:
             steps = (step for task in tasks for step in _creation(self._store.view, task))
             await self._commit_tasks(steps, "placed")
 
-    def _changes(self, view: View, damaged: Collection[str]) -> Changes:
-        """`damaged`: the services that need a damaged record."""
+    def _changes(self, view: View) -> Changes:
         now_s = self._clock.now_s()
         statuses = [stored.record for stored in view.node_statuses.values()]
-        states = self._states.judge(statuses, self._holder.alive(), self._clock.monotonic_s())
         unhealthy: dict[str, str] = {}
         with view.suspensions.skip_if_damaged("moving unhealthy tasks"):
             unhealthy = self._unhealthy.judge(view, now_s)
         return place(
             services=[stored.record for stored in view.services.values()],
             nodes=[stored.record for stored in view.nodes.values()],
-            states=with_nodes_retained(view, states, damaged),
+            states=self._states.judge(statuses, self._holder.alive(), self._clock.monotonic_s()),
             tasks=[stored.record for stored in view.tasks.values()],
             now_s=now_s,
             shared_uids={status.id for status in statuses if status.mounts == "given"},

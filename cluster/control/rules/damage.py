@@ -1,16 +1,15 @@
-"""Which services and nodes a damaged record affects. Pure.
+"""What placement and rollouts must not do while a record is damaged. Pure.
 
-The files of an affected service cannot be delivered, so its tasks are neither moved nor added: a
-move would remove files that no other node can get. Source: docs/how-to/audit.md#integrity.
+The tasks of a service whose files cannot be delivered are neither moved nor added: a move would
+remove files that no other node can get. Source: docs/how-to/audit.md#integrity.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
 from strongroom.cluster.control.rules.placement import Changes
-from strongroom.cluster.protocol.ids import ServiceId
-from strongroom.cluster.store.records import Kind, NodeState
+from strongroom.cluster.store.records import Kind
 from strongroom.cluster.store.view import View
 
 NEEDED_BY_SESSIONS: Final = (
@@ -24,20 +23,6 @@ def check_sessions_possible(view: View) -> None:
     """Raise IntegrityError if damage may keep any node from getting its files."""
     for kind in NEEDED_BY_SESSIONS:
         view.check(kind)
-
-
-def with_nodes_retained(
-    view: View, states: Mapping[str, NodeState], services: Iterable[str]
-) -> dict[str, NodeState]:
-    """Return the states in which no node with a task of `services` is down.
-
-    Such a node cannot complete a new session, so its silence does not show that it has failed.
-    """
-    tasks = (task for one in services for task in view.tasks_of_service(ServiceId(one)))
-    silent = {
-        task.record.node_id for task in tasks if states.get(task.record.node_id) is NodeState.DOWN
-    }
-    return {**states, **dict.fromkeys(silent, NodeState.UNKNOWN)}
 
 
 def without_services(changes: Changes, services: Collection[str]) -> Changes:
