@@ -18,11 +18,15 @@ _TIMEOUT_S = 10.0
 
 
 def _set_up(lab: Lab) -> Facts:
-    """Make one record larger than all others, so that it can be told from them, and damage it."""
+    return damage_record(lab, secrets.choice(tuple(ENLARGEMENTS)))
+
+
+def damage_record(lab: Lab, kind: str) -> Facts:
+    """Make a record of a kind larger than all others, so that it can be found, and damage it."""
     file = lab.value_file("harbour-map")
     file.touch(0o600)
-    create = secrets.choice((_large_value, _many_labels))
-    lab.shell.run("strongroom", "secret", "create", "harbour-map", str(file), *create(file))
+    flags = ENLARGEMENTS[kind](file)
+    lab.shell.run("strongroom", "secret", "create", "harbour-map", str(file), *flags)
     socket = next(lab.layout.run_dir(lab.managers[0]).rglob("*.sock:0"), None)
     if socket is None:
         raise LabError("the manager's engine has no socket")
@@ -39,6 +43,10 @@ def _many_labels(file: Path) -> list[str]:
     file.write_text("here be dragons")
     labels = [f"{number:0>64}={secrets.token_hex(64)}" for number in range(_LABELS)]
     return [word for label in labels for word in ("--label", label)]
+
+
+ENLARGEMENTS = {"secret-value": _large_value, "secret": _many_labels}
+"""By the kind of record that each makes the largest."""
 
 
 async def _damage_largest(socket: Path) -> None:
@@ -84,8 +92,8 @@ strongroom audit verify --format json | grep '"kind":' | cut -d'"' -f4 > found
 """,
     lesson="""Each record is sealed with its place and its age, and the audit is a chain. Without
     the keys one can destroy a record, but not change it unnoticed, nor bring an old one back. The
-    manager serves nothing of that kind any more, because a record may be a revocation. No command
-    repairs it: the way back is another manager or a backup.""",
+    manager refuses whatever needs that record, because it may be a revocation, and serves the rest.
+    No command repairs it: the way back is another manager or a backup.""",
     set_up=_set_up,
     missing=_missing,
 )

@@ -3,13 +3,15 @@
 import signal
 import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
 
 import pytest
 
 from lab.conductor import lab_up
 from lab.layout import Layout
 from lab.narrator import Narrator
-from lab.tasks import desk
+from lab.tasks import desk, tampered_record
 from lab.tasks.registry import TASKS
 from lab.tasks.results import Class
 from lab.tasks.task import Task
@@ -80,6 +82,31 @@ def test_solution_solves_what_was_unsolved(place: Place, tasks: list[Task]) -> N
             after = typed(place.layout, "check")
             assert after.returncode == SOLVED, (task.name, solution, after)
     assert place.left_behind() == []
+
+
+@pytest.mark.slow
+@pytest.mark.needs_root
+@pytest.mark.parametrize("kind", tampered_record.ENLARGEMENTS)
+@pytest.mark.usefixtures("signals")
+def test_tampered_record_is_solved_after_the_duties_have_run(place: Place, kind: str) -> None:
+    """The commands wait for a placement, a rollout and a rotation, which only the duties finish."""
+    task = replace(tampered_record.TASK, set_up=partial(tampered_record.damage_record, kind=kind))
+    duties = """
+        strongroom secret create later --generate password
+        strongroom service create later --secret later
+        strongroom secret rotate later --generate password
+        strongroom status
+    """
+    with lab_up(place.layout, Narrator(), task.managers) as lab:
+        desk.set_stage(lab, task)
+        desk.set_up(lab, task, student=None)
+        waited = typed(place.layout, duties)
+        assert waited.returncode == 0, waited
+        assert f"stored data of kind {kind} failed its integrity check" in waited.stdout
+        assert typed(place.layout, "check").returncode == UNSOLVED
+        solved = typed(place.layout, f"{task.solution}check")
+        assert solved.returncode == SOLVED, solved
+        assert (place.layout.task / "found").read_text().split() == [kind]
 
 
 def test_learner_works_in_a_shell_until_it_is_solved(place: Place) -> None:

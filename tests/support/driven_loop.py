@@ -1,0 +1,53 @@
+"""`DrivenLoop`: an event loop on which a test ends the pauses of background tasks."""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+PATIENCE_S = 90.0
+_PAUSES = {asyncio.sleep.__code__, asyncio.wait_for.__code__, asyncio.Event.wait.__code__}
+
+
+class DrivenLoop(asyncio.SelectorEventLoop):
+    """Remembers the last timer of each task, so that a test need not wait for it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._timers: dict[asyncio.Task[Any], tuple[asyncio.TimerHandle, Callable[[], Any]]] = {}
+
+    def call_at(self, when, callback, *args, context=None):
+        handle = super().call_at(when, callback, *args, context=context)
+        task = asyncio.current_task(self)
+        if task is not None:
+            self._timers[task] = handle, partial(callback, *args)
+        return handle
+
+    async def run_passes(self, passes: int) -> set[str]:
+        """End the pause of every named task `passes` times, and wait until it pauses again.
+
+        Returns the names of the tasks that did so.
+        """
+        driven: set[str] = set()
+        async with asyncio.timeout(PATIENCE_S):
+            for _ in range(passes):
+                tasks = [task for task in self._timers if self._is_paused(task)]
+                for task in tasks:
+                    handle, expire = self._timers.pop(task)
+                    handle.cancel()
+                    expire()
+                while not all(task.done() or self._is_paused(task) for task in tasks):  # noqa: ASYNC110  # a pause sets no event
+                    await asyncio.sleep(0.002)
+                driven |= {task.get_name() for task in tasks if not task.done()}
+        return driven
+
+    def _is_paused(self, task: asyncio.Task[Any]) -> bool:
+        """Return whether a named task sleeps, or waits for an event with a timeout."""
+        if task.done() or task.get_name().startswith("Task-") or task not in self._timers:
+            return False
+        handle, _ = self._timers[task]
+        innermost: Any = task.get_coro()
+        while hasattr(innermost.cr_await, "cr_await"):
+            innermost = innermost.cr_await
+        is_pending = not handle.cancelled() and handle.when() > self.time()
+        return is_pending and innermost.cr_code in _PAUSES
