@@ -152,9 +152,10 @@ def _is_over(progress: Answer, started: Answer) -> bool:
         return not _is_queued(progress, started)
     if rotation.get("settled") is not True:
         return False
+    if rotation.get("step") == "failed":
+        return True
     awaited = _UNDER_WAY if started.get("urgent") else {"due"}
-    is_revoking = any(one.get("state") in awaited for one in _owed(progress, rotation))
-    return rotation.get("step") == "failed" or not is_revoking
+    return not any(one.get("state") in awaited for one in _owed(progress, rotation))
 
 
 def _owed(progress: Answer, rotation: Answer) -> list[Answer]:
