@@ -19,7 +19,7 @@ from strongroom.cluster.control.rules.rotation_report import describe_revocation
 from strongroom.cluster.control.rules.versions import find_version, in_overlap
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from strongroom.cluster.store.records import RotationStep, SecretRecord, VersionState
+from strongroom.cluster.store.records import CLUSTER_ID, RotationStep, SecretRecord, VersionState
 from strongroom.cluster.store.view import View
 
 ROTATING: Final = "rotating"
@@ -71,7 +71,7 @@ def _outcome(
         outcome = ROTATING if any(one[1] == ROTATING for one in remaining) else MUST_ROTATE
         detail = "; ".join(reason for _, _, reason in remaining)
     else:
-        outcome, detail = _after_revocations(secret, numbers)
+        outcome, detail = _after_revocations(view, secret, numbers)
     working = [number for number, _, _ in remaining]
     versions = [*working, secret.primary.number] if is_primary else working
     return _row(secret, versions, outcome, detail)
@@ -129,10 +129,15 @@ def _replaced_versions(
             yield number, outcome, f"a rollout still delivers version {number}"
 
 
-def _after_revocations(secret: SecretRecord, numbers: Collection[VersionNumber]) -> tuple[str, str]:
+def _after_revocations(
+    view: View, secret: SecretRecord, numbers: Collection[VersionNumber]
+) -> tuple[str, str]:
     """Return outcome and detail when none of the node's versions is in use or owed."""
     versions = [find_version(secret, number) for number in sorted(numbers)]
-    if secret.other_passwords and any(one is None or one.revoked is None for one in versions):
+    # A restore loses the receipts and versions that came after its backup.
+    is_restored = view.cluster[CLUSTER_ID].record.first_version > 1
+    is_unproven = is_restored or any(one is None or one.revoked is None for one in versions)
+    if secret.other_passwords and is_unproven:
         others = "; ".join(secret.other_passwords)
         return MUST_ROTATE, f"the account accepts passwords that the node may have had: {others}"
     notes = []

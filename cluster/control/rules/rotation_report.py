@@ -145,7 +145,7 @@ def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[dic
             f"the account of secret {name} accepts other passwords, as of its last revocation: "
             f"{'; '.join(secret.other_passwords)}; the next rotation checks again"
         )
-        yield _finding(why, is_unhealthy=False)
+        yield _finding(why, is_unhealthy=True)
     if secret.primary.revoked is not None:
         why = (
             f"version {secret.primary.number} of secret {name} is primary although it was revoked; "

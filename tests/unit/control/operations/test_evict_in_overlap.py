@@ -117,6 +117,18 @@ async def test_abandoned_version_that_the_account_may_accept_is_listed(
     assert (await evict(rotating))["outcome"] == "must be rotated"
 
 
+@pytest.mark.parametrize(
+    ("first_version", "outcome"), [(1, "nothing to do"), (1_000, "must be rotated")]
+)
+async def test_other_password_may_be_a_version_that_a_restore_lost(
+    rotating: RotationLab, first_version: int, outcome: str
+) -> None:
+    lab = rotating.control
+    await lab.write(msgspec.structs.replace(lab.store.cluster, first_version=first_version))
+    rotating.party.result = HookResult(other_passwords=("one more password",))
+    assert (await evict(rotating))["outcome"] == outcome
+
+
 @pytest.mark.parametrize("rotating", [FORMAT_2], indirect=True)
 async def test_options_of_a_rotation_wait_for_the_upgrade(rotating: RotationLab) -> None:
     with pytest.raises(Conflict, match="upgrade finish"):
