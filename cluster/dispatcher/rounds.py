@@ -1,10 +1,10 @@
 """Divides a large delivery into rounds; the next one begins when the agent has acknowledged.
 
-So neither the manager nor the agent holds more values at once than those of one round, and a small
-change waits for one round at most, because the smallest go first. Removals never wait. A service
-that waits is left out of a Delta. A Snapshot removes what it does not name, so there it is a
-placeholder, for which agents of all releases keep the files. Source:
-docs/explanation/sessions.md#large-assignments.
+So neither the manager nor the agent holds more values at once than those of one round, and the
+agent never writes files for so long that its connection times out. A small change waits for one
+round at most, because the smallest go first. Removals never wait. A service that waits is left out
+of a Delta. A Snapshot removes what it does not name, so there it is a placeholder, for which agents
+of all releases keep the files. Source: docs/explanation/sessions.md#large-assignments.
 """
 
 from collections.abc import Set as AbstractSet
@@ -15,13 +15,20 @@ from strongroom.cluster.dispatcher.assignments import Assignments, difference, v
 from strongroom.cluster.dispatcher.capacity import value_bytes
 from strongroom.cluster.dispatcher.manifests import deferred
 from strongroom.cluster.protocol.message_parts import encoded_bytes
-from strongroom.cluster.protocol.wire import MAX_MESSAGE_BYTES, ServiceAssignment, VersionKey
+from strongroom.cluster.protocol.wire import (
+    MAX_MESSAGE_BYTES,
+    FileSpec,
+    ServiceAssignment,
+    VersionKey,
+)
 from strongroom.cluster.store.view import View
 
 ROUND_BYTES: Final = 4 * 1024 * 1024
-"""A round ends with the service that takes its values and assignments beyond this size."""
+"""A round ends with the service that takes its files and assignments beyond this size."""
 _MANIFEST_BYTES: Final = MAX_MESSAGE_BYTES - 16 * 1024
 """Leaves space for the revisions and request ids of a manifest."""
+_SHORTEST_INSERT: Final = len('{{secret "a"}}')
+_LARGEST_RENDERED: Final = 1024 * 1024
 
 
 class Round(NamedTuple):
@@ -59,25 +66,33 @@ class Rounds:
             changed, allowed = plan.changed, ROUND_BYTES - self.unacknowledged_bytes
             assignments = {i: service for i, service in sent.items() if i in desired}
             manifest = encoded_bytes(plan.removed)
-        missing = {one.service_id: versions_of(one) - held for one in changed}
-        sizes = {key: value_bytes(view, key) for keys in missing.values() for key in keys}
-        encoded = {one.service_id: encoded_bytes(one) for one in changed}
-
-        def cost_of(service_id: str) -> int:
-            if sent is None and not missing[service_id]:
-                return 0  # the node has it, as after a new connection
-            return encoded[service_id] + sum(sizes.get(key, 0) for key in missing[service_id])
-
-        total = 0
-        for service_id in sorted(encoded, key=lambda i: (cost_of(i), encoded[i], i)):
-            if total >= allowed:
-                break
-            if not self.accepts_parts and manifest + encoded[service_id] > _MANIFEST_BYTES:
+        costs: list[tuple[int, int, str]] = []
+        for service in changed:
+            # Such a service is in place already, as after a new connection.
+            is_free = sent is None and versions_of(service) <= held
+            encoded = encoded_bytes(service)
+            work = 0 if is_free else encoded + _files_bytes(view, service)
+            costs.append((work, encoded, service.service_id))
+        total, self.has_more = 0, False
+        for work, encoded, service_id in sorted(costs):
+            is_too_large = not self.accepts_parts and manifest + encoded > _MANIFEST_BYTES
+            if total >= allowed or is_too_large:
+                self.has_more = True
                 continue
-            total += cost_of(service_id)
-            manifest += encoded[service_id]
+            total, manifest = total + work, manifest + encoded
             assignments[service_id] = desired[service_id]
-            for key in missing[service_id]:
-                sizes.pop(key, None)  # a value that several services share is sent once
-        self.has_more = any(assignments.get(i) is not desired[i] for i in encoded)
         return Round(assignments, total)
+
+
+def _files_bytes(view: View, service: ServiceAssignment) -> int:
+    distinct = {(file.secret_id, file.version): file for file in service.files}
+    sizes = {key: _file_bytes(view, file) for key, file in distinct.items()}
+    return sum(sizes[file.secret_id, file.version] for file in service.files)
+
+
+def _file_bytes(view: View, file: FileSpec) -> int:
+    """Return the size of a file; for a template, an estimate from its text and largest insert."""
+    size = value_bytes(view, VersionKey(file.secret_id, file.version))
+    inserted = {VersionKey(one.secret_id, one.version) for one in file.template or ()}
+    largest = max((value_bytes(view, key) for key in inserted), default=0)
+    return size + min(size // _SHORTEST_INSERT * largest, _LARGEST_RENDERED)

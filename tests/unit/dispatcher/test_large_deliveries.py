@@ -113,6 +113,18 @@ async def test_values_go_in_rounds_with_receipts_for_those_that_leave(lab: Dispa
         assert delta.revision.number > delta.base.number == snapshot.revision.number
 
 
+async def test_a_round_ends_after_a_few_templates_that_may_become_large(lab: DispatchLab) -> None:
+    """The node has the values, but rendering all at once would block its connection."""
+    await lab.secret("large", LARGEST)
+    await lab.secret("text", b'{{ secret "large" | yaml }}')
+    large, text = lab.key_of("large"), lab.key_of("text")
+    inserted = (wire.Inserted("large", large.secret_id, 1, False, None),)
+    file = wire.FileSpec("t", text.secret_id, "t", 1, None, None, 0o440, False, template=inserted)
+    desired = {f"s{n}": replace(assignment(f"s{n}", 0), files=(file,)) for n in range(100)}
+    first = Rounds(accepts_parts=True).plan(lab.view, desired, {}, {large, text})
+    assert 0 < len(first.assignments) < 10
+
+
 async def test_a_service_larger_than_a_mount_gets_neither_value_nor_receipt(
     lab: DispatchLab,
 ) -> None:
