@@ -88,3 +88,21 @@ async def test_a_template_is_not_issued_by_itself(lab: DispatchLab) -> None:
     with pytest.raises(InvalidRequest, match="read its file"):
         await issue(lab, node_id, "red", "app")
     assert await issue(lab, node_id, "red", "pw") == (1, b"db")
+
+
+@pytest.mark.parametrize("capabilities", [(), ("template:dotenv",)])
+async def test_a_newer_format_goes_only_to_an_agent_that_announces_it(
+    lab: DispatchLab, capabilities: tuple[str, ...]
+) -> None:
+    node_id = await lab.running("db")
+    text = SecretBytes(b'PASSWORD={{ secret "db" | dotenv }}\n')
+    await lab.configs.create(lab.context(), "env", {}, text, is_template=True)
+    references = (ReferenceDraft("db"), ReferenceDraft("env", config=True))
+    await lab.services.update(lab.context(), "red", drafted("red", references=references, **WHERE))
+    await lab.settle(lab.duty())
+    hello = msgspec.structs.replace(rendering(node_id), capabilities=capabilities)
+    async with lab.talk(node_id, hello=hello) as talk:
+        (service,) = (await talk.link.next(wire.Snapshot)).services
+        has_values = any(isinstance(message, wire.Values) for message in talk.link.sent)
+    refusal = "this agent cannot render env (dotenv); upgrade the agent"
+    assert (service.fault, has_values) == (("", True) if capabilities else (refusal, False))
