@@ -11,6 +11,7 @@ from typing import Final
 
 from strongroom.agent.session import effects
 from strongroom.agent.session.lease import Lease
+from strongroom.cluster.protocol import templates
 from strongroom.cluster.protocol.wire import (
     FORMAT,
     PARTS,
@@ -87,7 +88,7 @@ class HelloFacts:
             renders=True,
             renews_early=True,
             names=held.names,
-            capabilities=(PARTS,),
+            capabilities=(PARTS, *sorted(templates.CAPABILITIES)),
             held_parts=held_parts,
             size_bytes=self.size_bytes,
             assignments_bytes=self.assignments_bytes,

@@ -32,6 +32,7 @@ from strongroom.cluster.dispatcher.manifests import AgentAbilities, manifest_of,
 from strongroom.cluster.dispatcher.presence import MAX_LOST, Presence, lost_versions, managers_of
 from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.dispatcher.rounds import Round, Rounds
+from strongroom.cluster.dispatcher.template_support import TemplateSupport
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import (
@@ -89,6 +90,7 @@ class SessionParts:
     manager_id: str
     assigned: Assigned = field(default_factory=Assigned)
     """Computed assignments, cached for all sessions."""
+    templates: TemplateSupport = field(default_factory=TemplateSupport)
 
 
 @dataclass(slots=True)
@@ -483,6 +485,8 @@ class AgentSession:
             raise IntegrityError("a service of the node needs a damaged record")
         assigned = assignments_of(view, self.node_id, self.parts.assigned, without=retained)
         adapted = self._abilities.assigned(assigned, self.parts.store.cluster.service_ids)
+        capabilities = self._abilities.capabilities
+        adapted = self.parts.templates.refuse_unsupported(self.parts.store, adapted, capabilities)
         return self._capacity.refuse_excess(view, self.node_id, adapted, self._held) | retained
 
     def _seal(self, needed: Iterable[wire.VersionKey]) -> list[wire.Values]:

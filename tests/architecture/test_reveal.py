@@ -30,6 +30,7 @@ MAY_REVEAL = {
     "cluster/control/operations/contents.py": (
         "puts a new value into the record that the store seals"
     ),
+    "cluster/dispatcher/template_support.py": "reads which formats a template's text uses",
     "cluster/manager/engine_start.py": "signs the engine's certificate",
     "cluster/hook/contract.py": "puts a new value into the message to the hook that takes it over",
     "cluster/hook/mariadb_client.py": "logs the hook in, by a file in memory",
