@@ -26,6 +26,7 @@ from strongroom.cluster.dispatcher.assignments import (
 )
 from strongroom.cluster.dispatcher.capacity import Capacity
 from strongroom.cluster.dispatcher.damage import retained_assignments
+from strongroom.cluster.dispatcher.full_mounts import FullMounts
 from strongroom.cluster.dispatcher.health_notes import HealthNotes, Report
 from strongroom.cluster.dispatcher.log_calls import Link, LogCalls
 from strongroom.cluster.dispatcher.manifests import AgentAbilities, manifest_of, sealed_values
@@ -126,6 +127,7 @@ class AgentSession:
     """What the agent can find out about ids on its node, by its Hello."""
     _capacity: Capacity = field(init=False)
     _rounds: Rounds = field(init=False)
+    _full_mounts: FullMounts = field(init=False)
     _acked_revision: wire.RevisionPair | None = None
     _wake: asyncio.Event = field(default_factory=asyncio.Event)
     _wiped: asyncio.Event = field(default_factory=asyncio.Event)
@@ -203,7 +205,7 @@ class AgentSession:
         self.session_id = self.parts.entropy.id()
         self._recipient = Recipient.choose(hello.envelope_keys, self.node_id, self.session_id)
         self._abilities, self._capacity = AgentAbilities.of(hello), Capacity.of(hello)
-        self._rounds = Rounds(self._capacity.accepts_parts)
+        self._rounds, self._full_mounts = Rounds(self._capacity.accepts_parts), FullMounts.of(hello)
         cluster = self.parts.store.cluster
         managers = self._managers = managers_of(self.parts.store.view)
         await self.link.send(
@@ -293,22 +295,22 @@ class AgentSession:
         for result in ack.services:
             if (assignment := self._sent.get(result.service_id)) is not None:
                 self._held |= versions_of(assignment).intersection(result.mounted)
-        self._note_progress(ack.revision)
+        self._note_progress(ack)
         if self.parts.presence.is_contested(self.node_id):
             return
         async with self._settling:
             explained = self._abilities.acked(ack, self._sent)
             await self.parts.receipts.acknowledge(self.node_id, explained, self._sent, self._base)
 
-    def _note_progress(self, revision: wire.RevisionPair) -> None:
+    def _note_progress(self, ack: wire.Ack) -> None:
         """Record that the agent has applied a manifest, and begin the next round after the last."""
-        is_last = revision == self._base
-        if is_last or revision != self._acked_revision:
+        is_last = ack.revision == self._base
+        if is_last or ack.revision != self._acked_revision:
             self.parts.presence.acks.note_ack(self.node_id, is_last=is_last)
-        self._acked_revision = revision
+        self._acked_revision = ack.revision
         if is_last:
             self._rounds.unacknowledged_bytes = 0
-            if self._rounds.has_more:
+            if self._full_mounts.note(ack, self._sent) or self._rounds.has_more:
                 self.wake()
 
     async def _renew(self, csr: bytes) -> None:
@@ -487,6 +489,7 @@ class AgentSession:
         adapted = self._abilities.assigned(assigned, self.parts.store.cluster.service_ids)
         capabilities = self._abilities.capabilities
         adapted = self.parts.templates.refuse_unsupported(self.parts.store, adapted, capabilities)
+        adapted = self._full_mounts.refuse(adapted)
         return self._capacity.refuse_excess(view, self.node_id, adapted, self._held) | retained
 
     def _seal(self, needed: Iterable[wire.VersionKey]) -> list[wire.Values]:

@@ -143,6 +143,23 @@ async def test_a_service_larger_than_a_mount_gets_neither_value_nor_receipt(
         assert (changed.fault, changed.files[0].version) == ("", 2)
 
 
+async def test_a_released_agent_is_relieved_of_a_service_that_did_not_fit(lab: DispatchLab) -> None:
+    """Until the service changes; `service ps` retains the agent's reason."""
+    node_id = await lab.running("db")
+    reason = "the tmpfs of service red is full; raise size_bytes"
+    async with lab.talk(node_id, hello=hello(node_id, capabilities=())) as talk:
+        snapshot = await talk.link.next(wire.Snapshot)
+        result = wire.ServiceResult(snapshot.services[0].service_id, (), reason, 1)
+        talk.link.say(wire.Ack(snapshot.revision, (result,)))
+        delta = await talk.link.next(wire.Delta)
+        assert [one.files for one in delta.changed] == [()]
+        talk.link.say(wire.Ack(delta.revision, (replace(result, error="uid out of range"),)))
+        await talk.heard()
+        assert [status.record.error for status in lab.view.task_statuses.values()] == [reason]
+        await lab.rotate("db", b"smaller")
+        assert (await talk.link.next(wire.Values)).values[0].version == 2
+
+
 async def test_versions_that_continue_a_hello_are_not_sent_again(lab: DispatchLab) -> None:
     node_id = await lab.running("db", "api")
     async with lab.talk(node_id, hello=hello(node_id, lab.key_of("db"), held_parts=1)) as talk:
