@@ -137,13 +137,17 @@ def _add_filters(verb: Parser) -> None:
     ):
         verb.add_argument(flag, type=_moment, metavar="TIME", help=help_text)
     verb.add_argument(
-        "--caller", metavar="WHO", help="only this identity, whole or its end: operator/alice"
+        "--caller",
+        metavar="WHO",
+        help="only this identity, whole or its end: operator/alice; for deliveries also node/NAME",
     )
     verb.add_argument(
         "--action", metavar="ACTION", help="only this action: secret.rotate, or secret for all"
     )
     verb.add_argument(
-        "--resource", metavar="WHAT", help="only this object: secret/db, or secret for all"
+        "--resource",
+        metavar="WHAT",
+        help="only this object, with its deliveries: secret/db, or secret for all",
     )
     verb.add_argument("--request-id", metavar="ID", help="only the request with this id")
     verb.add_argument("--refused", action="store_true", help="only refused requests")
@@ -247,7 +251,21 @@ def _print_entry(args: Namespace, entry: answers.Answer) -> None:
     elif args.quiet:
         say(cell(entry.get("position")))
     else:
-        say("  ".join(_columns(entry)))
+        say("  ".join(_columns(with_names(entry))))
+
+
+def with_names(entry: answers.Answer) -> answers.Answer:
+    """Return an entry for people: a delivery has names in place of ids, where they are known."""
+    if not isinstance(entry.get("delivery"), dict):
+        return entry
+    delivery = answers.nested(entry, "delivery")
+    node = answers.text(delivery, "node")
+    objects = (
+        f"{one.get('resource') or one.get('id')} version {one.get('version')}"
+        for one in answers.rows(delivery, "objects")
+    )
+    caller = f"node/{node}" if node else entry.get("caller")
+    return {**entry, "caller": caller, "detail": ", ".join(objects)}
 
 
 def _columns(entry: answers.Answer) -> list[str]:

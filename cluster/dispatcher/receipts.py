@@ -39,7 +39,7 @@ from strongroom.cluster.protocol.wire import (
     ServiceResult,
     VersionKey,
 )
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.indexes import Steps, StoredReceipt, without_results
 from strongroom.cluster.store.records import (
     AuditEntry,
@@ -297,6 +297,9 @@ class Receipts:
             allowed=True,
             detail=" ".join(f"{secret_id}/{version}" for secret_id, version in keys),
         )
+        if view.format >= FORMAT_3:
+            delivered = tuple(f"{sources[key].kind}/{sources[key].name}" for key, _ in keys)
+            audit = msgspec.structs.replace(audit, node=node.record.name, delivered=delivered)
         return _Issue(depends_on, tuple(receipts), audit)
 
     async def acknowledge(

@@ -6,6 +6,7 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Final, NamedTuple
 
+from strongroom.cluster.cli.audit import with_names
 from strongroom.cluster.cli.connection import path_of
 from strongroom.cluster.cli.status import manager_addresses
 from strongroom.cluster.protocol import answers
@@ -305,7 +306,7 @@ def audit(asking: Asking, commands: Commands, query: Mapping[str, str]) -> dict[
         if answer is None:
             cursor = None
             break
-        entries += rows(answer, "entries")
+        entries += map(with_names, rows(answer, "entries"))
         cursor = answer.get("next")
         if entries or cursor is None:
             break

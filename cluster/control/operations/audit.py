@@ -23,6 +23,7 @@ import structlog
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.issuing import trust_bundle
+from strongroom.cluster.control.operations.audit_deliveries import Delivery, DeliveryNames
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import JSON, Requests
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, verify_statement
@@ -93,11 +94,12 @@ class AuditFilter:
     """Unix seconds, by the clock of the manager that wrote the entry."""
     until: float | None = None
     caller: str = ""
-    """A whole caller, or the end of one: `operator/alice`."""
+    """A whole caller, or the end of one: `operator/alice`. For deliveries also `node/NAME`."""
     action: str = ""
-    """An action, or its noun: `secret`."""
+    """An action, or its noun: `secret`. Deliveries of configs also match `config`."""
     resource: str = ""
-    """A resource, or its kind: `secret/db`, `secret`."""
+    """A resource, or its kind: `secret/db`, `secret`. A delivery matches its service, and each
+    secret and config in it."""
     request_id: str = ""
     refused: bool = False
 
@@ -107,14 +109,19 @@ class AuditFilter:
             if text and _TERM.fullmatch(text) is None:
                 raise InvalidRequest(f"{name} takes up to 200 letters, digits and . _ : / @ [ ] -")
 
-    def matches(self, entry: AuditEntry) -> bool:
-        """Return whether an entry is wanted."""
+    def matches(self, entry: AuditEntry, delivery: Delivery | None = None) -> bool:
+        """Return whether an entry is wanted; `delivery`: the one that it records."""
+        callers, actions, resources = [entry.caller], [entry.action], [entry.resource]
+        if delivery is not None:
+            callers.append(f"node/{delivery.node}")
+            actions += (f"{one.partition('/')[0]}.issue" for one in delivery.resources)
+            resources += delivery.resources
         return (
             (self.since is None or entry.at >= self.since)
             and (self.until is None or entry.at < self.until)
-            and (not self.caller or _ends(entry.caller, self.caller))
-            and (not self.action or _begins(entry.action, self.action, "."))
-            and (not self.resource or _begins(entry.resource, self.resource, "/"))
+            and (not self.caller or any(_ends(one, self.caller) for one in callers))
+            and (not self.action or any(_begins(one, self.action, ".") for one in actions))
+            and (not self.resource or any(_begins(one, self.resource, "/") for one in resources))
             and (not self.request_id or entry.request_id == self.request_id)
             and not (self.refused and entry.allowed)
         )
@@ -166,11 +173,12 @@ class AuditQuery:
         up_to = await self._index.refresh()
         entries: list[JSON] = []
         places = self._places(newest=newest, cursor=cursor)
+        names = DeliveryNames(self._requests.store.view)
         at: int | None = None
         for run in _runs(places):
             found = await self._index.read(run)
             for placed in reversed(found) if newest else found:
-                entries += _shown(placed, wanted, newest=newest)
+                entries += _shown(placed, wanted, names, newest=newest)
                 at = placed.position
                 if len(entries) >= min(limit, MAX_ENTRIES):
                     return _page(entries, at, up_to)
@@ -244,18 +252,20 @@ def _page(entries: list[JSON], at: int | None, up_to: int) -> dict[str, JSON]:
     return {"entries": entries, "next": at, "up_to": up_to}
 
 
-def _shown(placed: Placed, wanted: AuditFilter, *, newest: bool) -> list[JSON]:
+def _shown(
+    placed: Placed, wanted: AuditFilter, names: DeliveryNames, *, newest: bool
+) -> list[JSON]:
     """Return the matching entries of a link, each with its place in its chain."""
-    found: list[JSON] = [
-        entry_shown(placed.link, entry, placed.position)
-        for entry in placed.link.entries
-        if wanted.matches(entry)
-    ]
+    found: list[JSON] = []
+    for entry in placed.link.entries:
+        delivery = names.delivery_of(entry)
+        if wanted.matches(entry, delivery):
+            found.append(entry_shown(placed.link, entry, delivery, placed.position))
     return found[::-1] if newest else found
 
 
 def entry_shown(
-    link: AuditRecord, entry: AuditEntry, position: int | None = None
+    link: AuditRecord, entry: AuditEntry, delivery: Delivery | None, position: int | None = None
 ) -> dict[str, JSON]:
     """Return an entry as answers show it; `position` is None for an exported one."""
     return {
@@ -270,6 +280,7 @@ def entry_shown(
         "request_id": entry.request_id,
         "chain": audit_stream(link.manager_id, link.boot, link.lane),
         "link": link.sequence,
+        **({} if delivery is None else {"delivery": delivery.shown()}),
     }
 
 
@@ -349,10 +360,11 @@ class AuditArchives:
         await self._record(LOCAL_ROOT, Action.AUDIT_READ, f"export {name}")
         former = self._former_root_keys()
         links = ExportReader(path, self.requests.store.root_key, former=former).links()
+        names = DeliveryNames(self.requests.store.view)
         while some := await asyncio.to_thread(_some, links):
             for link in some:
                 for entry in link.entries:
-                    yield entry_shown(link, entry)
+                    yield entry_shown(link, entry, names.delivery_of(entry))
 
     async def run(self) -> None:
         """Delete old files every hour; returns at once if `keep_s` is None."""

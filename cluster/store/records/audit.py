@@ -40,6 +40,13 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     request_id: str = ""
     """Id of the request. For a step of a rotation: the request that started it, or the rotation's
     own id if it started by schedule. Empty for refusals and other automatic actions of managers."""
+    node: str = ""
+    """Of a delivery, since store format 3: the name of the node."""
+    delivered: tuple[str, ...] = ()
+    """Of a delivery, since store format 3: `secret/NAME` or `config/NAME` for each id in `detail`.
+
+    An earlier release would drop both fields, and so compute another digest of the link.
+    """
     writes: tuple[tuple[bytes, int], ...] = ()
     """(blinded key, generation) of each written record; generation 0 means removed.
 

@@ -1,0 +1,85 @@
+"""Names the node, the secrets and the configs of a delivery in the audit.
+
+A delivery's entry identifies them by id. Since store format 3 it also has their names. For earlier
+entries the names are looked up when they are read: in the objects, or after their removal in the
+receipts. Only operators who see every object read the audit, so no name is hidden here.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cache
+
+from strongroom.cluster.control.policy import Action
+from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.protocol.errors import IntegrityError
+from strongroom.cluster.protocol.ids import NodeId, SecretId
+from strongroom.cluster.store.records import AuditEntry, Kind
+from strongroom.cluster.store.view import View
+
+
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    """What one entry records as sent to a node. A name that is no longer known is empty."""
+
+    node: str
+    resources: tuple[str, ...]
+    """`secret/NAME` or `config/NAME` for each of `keys`."""
+    keys: tuple[str, ...]
+    """`ID/VERSION`."""
+
+    def shown(self) -> dict[str, JSON]:
+        """Return it as responses show it."""
+        parts = (key.partition("/") for key in self.keys)
+        return {
+            "node": self.node,
+            "objects": [
+                {"resource": resource, "id": secret_id, "version": int(version)}
+                for resource, (secret_id, _, version) in zip(self.resources, parts, strict=True)
+            ],
+        }
+
+
+class DeliveryNames:
+    """Looks up names for one request, each of them once."""
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+        self._node = cache(_unless_damaged(self._find_node))
+        self._resource = cache(_unless_damaged(self._find_resource))
+
+    def delivery_of(self, entry: AuditEntry) -> Delivery | None:
+        """Return the delivery that an entry records, or None for any other entry."""
+        if entry.action != Action.SECRET_ISSUE or not entry.allowed:
+            return None
+        keys = tuple(entry.detail.split())
+        if entry.delivered:
+            return Delivery(entry.node, entry.delivered, keys)
+        resources = tuple(self._resource(key.partition("/")[0]) for key in keys)
+        return Delivery(self._node(entry.caller.rpartition("/")[2]), resources, keys)
+
+    def _find_node(self, node_id: str) -> str:
+        if (stored := self._view.nodes.get(node_id)) is not None:
+            return stored.record.name
+        receipts = self._view.receipts_of_node(NodeId(node_id))
+        return receipts[0].record.node_name if receipts else ""
+
+    def _find_resource(self, secret_id: str) -> str:
+        if (stored := self._view.source(SecretId(secret_id))) is not None:
+            return f"{stored.record.kind}/{stored.record.name}"
+        receipts = self._view.receipts_of_secret(SecretId(secret_id))
+        if not receipts:
+            return ""
+        receipt = receipts[0].record
+        return f"{Kind.CONFIG if receipt.config else Kind.SECRET}/{receipt.secret_name}"
+
+
+def _unless_damaged(find: Callable[[str], str]) -> Callable[[str], str]:
+    """Return `find` with an empty result for damaged records: their repair needs the audit."""
+
+    def find_or_empty(record_id: str) -> str:
+        try:
+            return find(record_id)
+        except IntegrityError:
+            return ""
+
+    return find_or_empty

@@ -1,0 +1,109 @@
+"""A secret's audit includes its deliveries, by name."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.cli.audit import with_names
+from strongroom.cluster.control.operations.audit import AuditQuery
+from strongroom.cluster.control.rules.service_draft import ReferenceDraft
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3
+from strongroom.cluster.store.audit_index import AuditIndex
+from strongroom.cluster.store.steps import Remove, Write
+from tests.support.stores import StoreLab, sqlite_lab
+from tests.unit.control.lab import AUDITOR
+from tests.unit.control.operations.test_audit_query import read
+from tests.unit.control.operations.test_exposure import deliver
+from tests.unit.dispatcher.lab import DispatchLab
+
+
+@pytest.fixture(params=[FIRST_FORMAT, FORMAT_2, FORMAT_3], ids="format {}".format)
+async def stores(
+    request: pytest.FixtureRequest, tmp_path: Path, seed: int
+) -> AsyncIterator[StoreLab]:
+    async with sqlite_lab(tmp_path, seed, request.param) as lab:
+        yield lab
+
+
+@pytest.fixture
+async def lab(stores: StoreLab) -> DispatchLab:
+    """Node `n1` got `db` and the config `app` together, and then version 2 of `db`."""
+    lab = DispatchLab(stores, await stores.open("m1"))
+    await lab.initialise()
+    await lab.secret("db")
+    await lab.secret("db-2")
+    await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"text"))
+    node_id = await lab.join("n1")
+    await lab.service("web", references=(ReferenceDraft("db"), ReferenceDraft("app", config=True)))
+    await lab.settle(lab.duty())
+    await deliver(lab, node_id)
+    await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"second"))
+    await deliver(lab, node_id)
+    return lab
+
+
+async def deliveries(lab: DispatchLab, **asked: str) -> list[tuple[object, list[str]]]:
+    """Return the node and the objects of each delivery that is found, as people see them."""
+    found = map(with_names, await read(AuditQuery(lab.requests), **asked))
+    return [
+        (one["caller"], sorted(str(one["detail"]).split(", ")))
+        for one in found
+        if one["action"] == "secret.issue"
+    ]
+
+
+FIRST = ("node/n1", ["config/app version 1", "secret/db version 1"])
+SECOND = ("node/n1", ["secret/db version 2"])
+
+
+async def test_deliveries_are_found_by_each_of_their_names(lab: DispatchLab) -> None:
+    (node_id,) = lab.view.nodes
+    for asked, expected in (
+        ({"action": "secret", "resource": "secret/db"}, [FIRST, SECOND]),
+        ({"action": "config", "resource": "config/app"}, [FIRST]),
+        ({"resource": "service/web", "caller": f"node/{node_id}"}, [FIRST, SECOND]),
+        ({"caller": "node/n1"}, [FIRST, SECOND]),
+        ({"resource": "secret/db-2"}, []),
+        ({"resource": "secret/app"}, []),
+        ({"caller": "node/n2"}, []),
+    ):
+        assert await deliveries(lab, **asked) == expected, asked
+
+
+async def test_the_fields_of_earlier_releases_are_unchanged(lab: DispatchLab) -> None:
+    """Before format 3 no name is stored: earlier releases would compute another digest."""
+    (node_id,), db = lab.view.nodes, lab.secrets.inspect(AUDITOR, "db")["id"]
+    query = AuditQuery(lab.requests)
+    _, entry = await read(query, action="secret.issue")
+    assert (entry["caller"], entry["detail"]) == (f"node/{node_id}", f"{db}/2")
+    objects = [{"resource": "secret/db", "id": db, "version": 2}]
+    assert entry["delivery"] == {"node": "n1", "objects": objects}
+    assert (await query.verify(AUDITOR))["whole"]
+    index = AuditIndex(lab.store)
+    await index.refresh()
+    links = await index.read(index.oldest_first(0, 100))
+    has_names = any(one.node or one.delivered for placed in links for one in placed.link.entries)
+    assert has_names == (lab.view.format >= FORMAT_3)
+
+
+async def test_names_outlast_the_objects_and_since_format_3_their_receipts(
+    lab: DispatchLab,
+) -> None:
+    await lab.services.remove(lab.context(), "web")
+    await lab.nodes.remove(lab.context(), "n1")
+    await lab.secrets.remove(lab.context(), "db")
+    await lab.configs.remove(lab.context(), "app")
+    await lab.store.commit(Write(tuple(map(Remove, lab.view.nodes.values()))))
+    assert await deliveries(lab, resource="secret/db") == [FIRST, SECOND]
+    receipts = (*lab.view.receipt_records.values(), *lab.view.deliveries.values())
+    await lab.store.commit(Write(tuple(map(Remove, receipts))))
+    named = [FIRST, SECOND] if lab.view.format >= FORMAT_3 else []
+    assert await deliveries(lab, resource="secret/db") == named
+    assert len(await deliveries(lab, resource="service/web")) == 2
+
+
+async def test_damaged_records_leave_the_audit_readable(lab: DispatchLab) -> None:
+    lab.view.secrets.poison("damaged")
+    assert len(await deliveries(lab, resource="service/web")) == 2
