@@ -23,6 +23,7 @@ from strongroom.cluster.cli.output import (
     show_progress,
     warn,
 )
+from strongroom.cluster.cli.secret_versions import warn_if_exposed
 from strongroom.cluster.pki.value_mark import marked
 from strongroom.cluster.protocol.answers import Answer, number, rows, text
 from strongroom.cluster.protocol.errors import (
@@ -149,6 +150,8 @@ def _planned(connection: Connection, named: Mapping[str, Entry], *, rotate: bool
             step = _Step(text(there, "name"), entry, _Plan.ROTATE)
             if _has_value(connection, step):
                 steps.append(step._replace(plan=_Plan.KEEP))
+                if there.get("must_rotate"):
+                    warn(f"secret {step.name} {there['must_rotate']}")
             elif hook := _hook_of(there):
                 problems.append(f"{entry.where}: {step.name} is changed by its hook {hook} alone")
             elif rotate:
@@ -215,6 +218,7 @@ def _store(args: Namespace, connection: Connection, step: _Step) -> int:
     else:
         path, query = path_of("secrets", step.name, "versions"), []
     answer = connection.write("POST", path, query=query, value=value, request_id=request_id)
+    warn_if_exposed(answer)
     return number(answer, "version")
 
 

@@ -173,6 +173,7 @@ def _create(args: Namespace) -> int:
         answer = secret_versions.generate(args)
     else:
         answer = _create_given(args)
+        secret_versions.warn_if_exposed(answer)
     if secret_versions.has_schedule(args):
         return secret_versions.schedule_new(args, connect(args), answer)
     print_result(args, answer, f"secret {args.name} created, version 1", "name")
@@ -225,6 +226,7 @@ def _rotate(args: Namespace) -> int:
     query = [*terms_query(args), *policy_query(args)]
     answer = connection.write("POST", path, query=query, value=value)
     secret_versions.warn_of_hook(answer)
+    secret_versions.warn_if_exposed(answer)
     return follow(args, connection, answer, f"version {answers.number(answer, 'version')}")
 
 

@@ -196,6 +196,15 @@ def kept_hook(args: Namespace, answer: Answer) -> str:
     return f"; rotations still call hook {hook} (remove it with --no-hook)" if hook else ""
 
 
+def warn_if_exposed(answer: Answer) -> None:
+    """Warn if the version that became primary has a value that an evicted node had."""
+    if node := answer.get("exposed_by"):
+        warn(
+            f"secret {answer.get('name')} must still be rotated: this is the same value that node "
+            f"{node} had when it was evicted; give it a new one"
+        )
+
+
 def warn_of_hook(answer: Answer) -> None:
     """Warn if a version was set by hand, which does not call the secret's hook."""
     if hook := answer.get("hook_not_called"):
@@ -385,6 +394,7 @@ def _roll_back(args: Namespace) -> int:
     asked = {} if args.to is None else {"version": args.to}
     answer = connection.write("POST", path_of("secrets", args.name, "rollback"), asked)
     warn_of_hook(answer)
+    warn_if_exposed(answer)
     version, left = answers.number(answer, "version"), answers.number(answer, "from_version")
     return follow(args, connection, answer, f"version {version}, rolled back from {left},")
 

@@ -187,6 +187,13 @@ class Keyring:
             raise InvariantViolation("a stream's sequence takes 64 bits")
         return self.stream_prefix(stream) + sequence.to_bytes(8)
 
+    def value_digest(self, value: SecretBytes) -> bytes:
+        """Return a keyed digest of a value, 32 bytes; it is the same with a line end at its end.
+
+        The index key is never replaced, so digests stay comparable after a key rotation or restore.
+        """
+        return self._blinder.blind(b"value|" + value.reveal().rstrip(b"\r\n"))
+
     def wrap(self, root_key: SecretBytes, entropy: Entropy) -> bytes:
         """Return the keyring sealed under the root key (32 bytes)."""
         content = _Content(

@@ -33,6 +33,7 @@ from strongroom.cluster.store.records import (
     ClusterRecord,
     ConfigRecord,
     DeliveryRecord,
+    ExposedValueRecord,
     JoinTokenRecord,
     Kind,
     ManagerRecord,
@@ -72,7 +73,7 @@ Term = tuple[str, str]
 _WITH_RECEIPTS: Final = (Kind.RECEIPT, Kind.DELIVERY)
 _INDEXED: Final = {
     Kind.TASK, Kind.RECEIPT, Kind.SERVICE, Kind.ROTATION, Kind.SECRET, Kind.NAME, Kind.TEAM,
-    Kind.OPERATOR,
+    Kind.OPERATOR, Kind.EXPOSED_VALUE,
 }  # fmt: skip
 
 
@@ -98,7 +99,7 @@ class Indexes:
                 self._ids[term].add(after.id)
 
 
-def terms(record: Record) -> Iterable[Term]:
+def terms(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911  # a case for each kind
     """Return the terms that a record is indexed by."""
     if record.kind not in _INDEXED:
         return ()
@@ -115,6 +116,8 @@ def terms(record: Record) -> Iterable[Term]:
             return tuple(("service.secret", secret_id) for secret_id in secrets)
         case RotationRecord():
             return (("rotation.secret", record.secret_id),)
+        case ExposedValueRecord():
+            return (("exposed-value.digest", record.digest.hex()),)
         case NameRecord():
             return _name_terms(record)
         case TeamRecord():
@@ -257,6 +260,7 @@ class View:
         self.root_keys = Table[RootKeyRecord](Kind.ROOT_KEY)
         self.sign_on = Table[SignOnRecord](Kind.SIGN_ON)
         self.projects = Table[ProjectRecord](Kind.PROJECT)
+        self.exposed_values = Table[ExposedValueRecord](Kind.EXPOSED_VALUE)
         self.secret_values = SealedValues(blind_value)
         tables = (table for table in vars(self).values() if isinstance(table, Table))
         self._tables: dict[Kind, Table[Record]] = {table.kind: table for table in tables}
@@ -395,6 +399,10 @@ class View:
     def secrets_exposed(self) -> tuple[Stored[SecretRecord], ...]:
         """Return the intact secrets with a version that was on an evicted node."""
         return self.secrets.intact(self._indexes.get("secret.exposed", ""))
+
+    def exposed_values_with(self, digest: bytes) -> tuple[Stored[ExposedValueRecord], ...]:
+        """Return the intact records of the exposed versions whose value has a digest."""
+        return self.exposed_values.intact(self._indexes.get("exposed-value.digest", digest.hex()))
 
     def rotations_of(self, secret_id: SecretId) -> tuple[Stored[RotationRecord], ...]:
         """Return the running and the recorded past rotations of a secret."""

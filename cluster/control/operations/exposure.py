@@ -8,10 +8,11 @@ answer has a field that could hold a secret value.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Final
 
+from strongroom.cluster.control.operations.exposed_values import ExposedValues, Versions
 from strongroom.cluster.control.operations.nodes import scheduled_primary
 from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.pages import Paging, page_of
@@ -336,13 +337,24 @@ class Exposure:
         self._requests.check(principal, Action.NODE_EXPOSURE, resource)
         view = self._requests.store.view
         node_id = find_node(view, name)
-        held = held_versions(view, node_id) if node_state(view, node_id) in _GONE else {}
-        outcomes = eviction_outcomes(view, held, self._requests.clock.now_s())
-        return {**node_exposure(view, node_id), "secrets": outcomes}
+        exposed, issued = ExposedValues(self._requests.store), held_versions(view, node_id)
+        held = exposed.with_equal_values(issued)
+        is_gone = node_state(view, node_id) in _GONE
+        outcomes = eviction_outcomes(view, held if is_gone else {}, self._requests.clock.now_s())
+        return {
+            **node_exposure(view, node_id, exposed.reused(issued) if held != issued else ()),
+            "eviction": _eviction(view, held),
+            "secrets": outcomes,
+        }
 
 
-def node_exposure(view: View, node_id: NodeId) -> dict[str, JSON]:
-    """Return every version that a node may have received."""
+def node_exposure(
+    view: View, node_id: NodeId, reused: Collection[tuple[SecretId, VersionNumber]]
+) -> dict[str, JSON]:
+    """Return every version that a node may have received.
+
+    `reused`: those that count as live because their value is in use as another version.
+    """
     receipts = [one.record for one in view.receipts_of_node(node_id)]
     stored = view.nodes.get(node_id)
     if stored is not None:
@@ -356,29 +368,31 @@ def node_exposure(view: View, node_id: NodeId) -> dict[str, JSON]:
         "state": node_state(view, node_id),
         "evicted_at": iso_time(evicted_at),
         "versions": len(versions),
-        "live": sum(_live(view, receipt) for receipt in _one_each(receipts)),
+        "live": sum(
+            _live(view, one) or (one.secret_id, one.version) in reused
+            for one in _one_each(receipts)
+        ),
         "held": sum(receipt.dropped_at is None for receipt in receipts),
         "same_name": namesakes(view, node_id, name),
-        "eviction": _eviction(view, receipts),
-        "receipts": receipts_shown(view, receipts),
+        "receipts": [
+            {**row, "live": True} if (row["secret_id"], row["version"]) in reused else row
+            for row in receipts_shown(view, receipts)
+        ],
     }
 
 
-def _eviction(view: View, receipts: Iterable[ReceiptRecord]) -> list[dict[str, JSON]]:
+def _eviction(view: View, held: Versions) -> list[dict[str, JSON]]:
     """Return the secrets that `node evict --rotate` would rotate or mark, with the versions in use
     that the node may have."""
-    live: defaultdict[SecretId, set[VersionNumber]] = defaultdict(set)
-    for receipt in receipts:
-        if not receipt.config and _live(view, receipt):
-            live[receipt.secret_id].add(receipt.version)
     rows: list[dict[str, JSON]] = [
         {
             "secret": stored.record.name,
             "versions": sorted(numbers),
             "rotates": scheduled_primary(view, secret_id, numbers) is not None,
         }
-        for secret_id, numbers in live.items()
+        for secret_id, had in held.items()
         if (stored := view.secrets.get(secret_id)) is not None
+        if (numbers := [number for number in had if is_live(stored.record, number)])
     ]
     return sorted(rows, key=lambda row: str(row["secret"]))
 

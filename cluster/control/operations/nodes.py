@@ -8,8 +8,8 @@ An eviction marks the secrets that the node held, starts their rotations, and re
 transaction requires the node's unchanged record, so no receipt is added after the eviction is
 committed. Marks are computed from receipts and versions alone and are stored with the versions: a
 secret must be rotated while its live version is marked, so a rotation ends this, and a rollback to
-a marked version starts it again. No progress is stored: repeating an eviction does what is left. It
-opens no secret value.
+a marked version starts it again. No progress is stored: repeating an eviction does what is left.
+Other versions with the same value count as held (`exposed_values`).
 """
 
 import hashlib
@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from strongroom.cluster.control.operations.exposed_values import ExposedValues
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.pages import WHOLE, Listed, Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
@@ -245,8 +246,7 @@ class Evictions:
         if rotate:
             # After the barrier the view has every receipt that other managers committed.
             await self._requests.store.barrier()
-            held = held_versions(self._requests.store.view, node_id)
-            await self._mark(context.principal, node_id, held)
+            held = await self._mark_values(context.principal, node_id)
             failed = await self._start(context, held)
             now_s = self._requests.clock.now_s()
             report = eviction_outcomes(self._requests.store.view, held, now_s, failed)
@@ -266,6 +266,22 @@ class Evictions:
             # Another request evicted it in the meantime.
             log.info("node.evicted_meanwhile", node_id=node_id)
         return node_id
+
+    async def _mark_values(
+        self, principal: Principal, node_id: NodeId
+    ) -> dict[SecretId, frozenset[VersionNumber]]:
+        """Mark and return the versions that the node held, and those with the same values."""
+        view, exposed = self._requests.store.view, ExposedValues(self._requests.store)
+        issued = held_versions(view, node_id)
+        held: dict[SecretId, frozenset[VersionNumber]] = {}
+        # The second round finds a value that was stored again while the first one marked it.
+        for _ in range(2):
+            found = exposed.with_equal_values(issued)
+            if found != held:
+                held = found
+                await exposed.record(held, _name_of(view, node_id), self._requests.clock.now_s())
+                await self._mark(principal, node_id, held)
+        return held
 
     async def _mark(
         self,

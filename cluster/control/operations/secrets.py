@@ -17,6 +17,7 @@ from strongroom.cluster.control.operations.contents import (
     creation,
     value_record,
 )
+from strongroom.cluster.control.operations.exposed_values import ExposedValues, exposure_shown
 from strongroom.cluster.control.pages import Page, Paging
 from strongroom.cluster.control.policy import (
     Action,
@@ -82,6 +83,7 @@ class SecretVersions:
     def __init__(self, requests: Requests, entropy: Entropy) -> None:
         self._requests = requests
         self._entropy = entropy
+        self._exposed = ExposedValues(requests.store)
 
     async def rollback(
         self, context: RequestContext, name: str, number: int | None = None
@@ -114,6 +116,7 @@ class SecretVersions:
                 "from_version": left,
                 "rollout": change.rollout.id,
                 "hook_not_called": hook_of(stored.record),
+                **exposure_shown(after),
             }
             return Decision(change.steps, answer)
 
@@ -154,7 +157,8 @@ class SecretVersions:
                 if version.state is VersionState.RETIRED and not version.destroyed
             ]
             answer: dict[str, JSON] = {"name": name, "destroyed": after.destroyed, "kept": kept}
-            return Decision(retire_steps(view, stored, after), answer)
+            digests = self._exposed.missing_records(stored.record)
+            return Decision([*retire_steps(view, stored, after), *digests], answer)
 
         return await self._requests.run_once(
             context, Action.SECRET_PRUNE, lambda view: [SECRETS.resource(view, name)], decide
@@ -183,6 +187,7 @@ class Secrets(Contents[SecretRecord]):
     def __init__(self, requests: Requests, entropy: Entropy) -> None:
         super().__init__(requests, entropy)
         self._listed = ListedSecrets()
+        self._exposed = ExposedValues(requests.store)
 
     def list_json(
         self, principal: Principal, paging: Paging, *, labels: Sequence[str] = (), prefix: str = ""
@@ -243,8 +248,9 @@ class Secrets(Contents[SecretRecord]):
             )
             if terms != NO_TERMS:
                 record = changed_terms(record, terms, now_s)
-            answer: dict[str, JSON] = {"id": record.id, "name": name, "version": 1}
-            return Decision(creation(record, value), answer, status=201)
+            record, digests = self._exposed.inherit_mark(context.principal, record, value)
+            answer = {"id": record.id, "name": name, "version": 1, **exposure_shown(record)}
+            return Decision([*creation(record, value), *digests], answer, status=201)
 
         resource = Resource(Kind.SECRET.value, name, wanted)
         return await self._requests.run_once(context, Action.SECRET_CREATE, resource, decide)
@@ -260,7 +266,8 @@ class Secrets(Contents[SecretRecord]):
         """Make `value` the primary version and start its rollout. Raises SecretNotFound.
 
         `terms`: overlap and expiry for this rotation only; `policy`: changes of the rollout policy
-        for it. The secret's hook is not called, and the answer names it.
+        for it. The secret's hook is not called, and the answer names it. A value that an evicted
+        node had keeps its mark, and the answer says so.
         """
         check_size(value)
         check_terms(terms)
@@ -283,6 +290,7 @@ class Secrets(Contents[SecretRecord]):
                 request_id=context.request_id,
                 first_version=self._requests.store.cluster.first_version,
             )
+            after, digests = self._exposed.inherit_mark(context.principal, after, value)
             change = new_primary(view, stored, after, self._entropy.id(), by, policy)
             number = after.primary.number
             secret_id = SecretId(after.id)
@@ -295,8 +303,9 @@ class Secrets(Contents[SecretRecord]):
                 "version": number,
                 "rollout": change.rollout.id,
                 "hook_not_called": hook_of(stored.record),
+                **exposure_shown(after),
             }
-            return Decision([*change.steps, *values], answer)
+            return Decision([*change.steps, *values, *digests], answer)
 
         return await self._requests.run_once(
             context, Action.SECRET_ROTATE, lambda view: [SECRETS.resource(view, name)], decide
@@ -317,7 +326,8 @@ class Secrets(Contents[SecretRecord]):
             own = f"its own rotation (`strongroom secret rotate {name} --give-up`)"
             steps = self._removal(view, context.principal, stored, [own] if rotating else ())
             check_nothing_owed(stored.record)
-            return Decision([*steps, *rotation_removals(view, secret_id)], {"name": name})
+            digests = self._exposed.missing_records(stored.record)
+            return Decision([*steps, *rotation_removals(view, secret_id), *digests], {"name": name})
 
         return await self._requests.run_once(
             context, Action.SECRET_REMOVE, lambda view: [SECRETS.resource(view, name)], decide

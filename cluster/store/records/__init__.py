@@ -52,6 +52,7 @@ from strongroom.cluster.store.records.deliveries import (
     delivery_records,
     receipt_id,
 )
+from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
 from strongroom.cluster.store.records.kinds import FORMAT, Kind, Record
 from strongroom.cluster.store.records.members import (
     Availability,
@@ -129,6 +130,7 @@ __all__ = [
     "DeliveryRecord",
     "EndedState",
     "EndedTask",
+    "ExposedValueRecord",
     "FailureAction",
     "Health",
     "HeldSpec",

@@ -30,6 +30,7 @@ from strongroom.cluster.store.records.cluster import (
     SignOnRecord,
 )
 from strongroom.cluster.store.records.deliveries import DeliveryRecord, ReceiptRecord, RolloutRecord
+from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import (
     JoinTokenRecord,
@@ -84,6 +85,7 @@ RECORD_TYPES: dict[Kind, type[Record]] = {
         RootKeyRecord,
         SignOnRecord,
         ProjectRecord,
+        ExposedValueRecord,
     )
 }
 
@@ -144,6 +146,7 @@ NEW_IN_2: Final = frozenset(
 fields are declared with `omit_defaults=True`, so that defaults are not written either."""
 NEW_IN_3: Final = frozenset(
     {
+        "exposed-value",
         "node-status.unacknowledged_since",
         "rotation.login",
         "rotation.on_failure",

@@ -40,6 +40,7 @@ class Kind(StrEnum):
     ROOT_KEY = "root-key"
     SIGN_ON = "sign-on"
     PROJECT = "project"
+    EXPOSED_VALUE = "exposed-value"
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,0 +1,256 @@
+"""Recognises a value that an evicted node had, when it is stored under another version.
+
+An eviction marks versions, but a thief has values. So a version whose value equals that of a marked
+version gets the same mark. Values are compared by a keyed digest, without line ends at their end.
+
+Since store format 3 each marked version has a record with its digest. That record outlives the
+value and the secret, so the value is recognised after a prune, and in a secret that is created
+anew. Without such a record, only values of the same secret that are still stored are compared.
+
+The result tells whether a guess equals an exposed value. So a value is compared only with those of
+secrets whose value the caller may set by hand. Source: docs/how-to/nodes.md#compromised.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final, TypeAlias
+
+import msgspec
+
+from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
+from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.control.rules.receipts import is_live, must_rotate, version_of
+from strongroom.cluster.protocol.errors import IntegrityError, VersionNotFound
+from strongroom.cluster.protocol.ids import SecretId, VersionNumber
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import (
+    ExposedValueRecord,
+    Level,
+    SecretRecord,
+    SecretVersion,
+    value_id,
+)
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Remove, Step, Write
+from strongroom.cluster.store.view import Stored, View
+
+RECORDS_PER_WRITE: Final = 60
+RECORDS_PER_REQUEST: Final = 8
+"""Records that are created or removed in the transaction of an operator's request."""
+
+Versions: TypeAlias = Mapping[SecretId, Collection[VersionNumber]]
+
+
+@dataclass(frozen=True, slots=True)
+class ExposedValues:
+    """Compares values with those that evicted nodes had."""
+
+    store: SealedStore
+
+    def inherit_mark(
+        self, principal: Principal, secret: SecretRecord, value: SecretBytes
+    ) -> tuple[SecretRecord, list[Step]]:
+        """Return `secret` with its new primary version marked if `value` is exposed, and the steps
+        that record digests. The caller has checked that `principal` may set this value."""
+        view = self.store.view
+        steps = self.missing_records(secret)
+        marked = [one for one in secret.versions if one.exposed_at is not None]
+        if not marked and not view.exposed_values.rows:
+            return secret, steps
+        digest = self.store.keyring.value_digest(value)
+        equal = _records_with(view, digest)
+        own = (one for one in marked if self._digest(secret, one) == digest)
+        recorded = (one.record for one in equal if _may_set_value(view, principal, one.record))
+        original = next(own, None) or next(recorded, None)
+        if original is None:
+            return secret, steps
+        primary = msgspec.structs.replace(
+            secret.primary, exposed_at=original.exposed_at, exposed_by=original.exposed_by
+        )
+        versions = tuple(primary if one is secret.primary else one for one in secret.versions)
+        if view.format >= FORMAT_3 and not view.exposed_values.has_damage:
+            steps.append(Create(_record(secret, primary, digest, inherited=True)))
+            steps += islice(map(Remove, _obsolete(view, equal)), RECORDS_PER_REQUEST)
+        return msgspec.structs.replace(secret, versions=versions), steps
+
+    def missing_records(self, secret: SecretRecord) -> list[Step]:
+        """Return the steps that record the digests of versions marked before store format 3."""
+        marked = (one for one in reversed(secret.versions) if one.exposed_at is not None)
+        return list(islice(self._creations(secret, marked), RECORDS_PER_REQUEST))
+
+    async def record(self, held: Versions, node: str, now_s: float) -> None:
+        """Record the digests of the versions that an evicted node held, and that are not destroyed.
+
+        Call it before they are marked and rotated, which may destroy their values.
+        """
+        left = sorted(held, reverse=True)
+        complete = 0
+
+        def decide(view: View) -> Write | None:
+            nonlocal complete
+            complete = 0
+            steps: list[Step] = []
+            for secret_id in reversed(left):
+                if (stored := view.secrets.get(secret_id)) is not None:
+                    versions = (
+                        one
+                        if one.exposed_at is not None
+                        else msgspec.structs.replace(one, exposed_at=now_s, exposed_by=node)
+                        for one in stored.record.versions
+                        if one.number in held[secret_id]
+                    )
+                    steps += self._creations(stored.record, versions)
+                if len(steps) > RECORDS_PER_WRITE:
+                    break
+                complete += 1
+            return Write(tuple(steps[:RECORDS_PER_WRITE])) if steps else None
+
+        while left and self.store.view.format >= FORMAT_3:
+            await self.store.update(decide)
+            del left[len(left) - complete :]
+
+    def with_equal_values(self, held: Versions) -> dict[SecretId, frozenset[VersionNumber]]:
+        """Return `held` and the versions that are known to have the same value as one of them."""
+        found: defaultdict[SecretId, set[VersionNumber]] = defaultdict(set)
+        for secret_id, numbers in held.items():
+            found[secret_id].update(numbers)
+            for other_id, number in self._equal_versions(secret_id, numbers):
+                found[other_id].add(number)
+        return {secret_id: frozenset(numbers) for secret_id, numbers in found.items()}
+
+    def reused(self, held: Versions) -> set[tuple[SecretId, VersionNumber]]:
+        """Return the versions of `held` whose value is in use as a version that is not in it."""
+
+        def is_in_use(secret_id: SecretId, numbers: Collection[VersionNumber]) -> bool:
+            return any(
+                number not in held.get(other_id, ())
+                and (other := self.store.view.secrets.get(other_id)) is not None
+                and is_live(other.record, number)
+                for other_id, number in self._equal_versions(secret_id, numbers)
+            )
+
+        return {
+            (secret_id, number)
+            for secret_id, numbers in held.items()
+            if is_in_use(secret_id, numbers)
+            for number in numbers
+            if is_in_use(secret_id, (number,))
+        }
+
+    def _equal_versions(
+        self, secret_id: SecretId, numbers: Collection[VersionNumber]
+    ) -> Iterator[tuple[SecretId, VersionNumber]]:
+        """Yield other versions with the value of one of `numbers`: those of the same secret, and
+        those of other secrets that were marked for it."""
+        view = self.store.view
+        recorded = (_record_of(view, secret_id, number) for number in numbers)
+        digests = {one.digest for one in recorded if one is not None}
+        for digest in digests:
+            for one in _records_with(view, digest):
+                if view.secrets.get(one.record.secret_id) is not None:
+                    yield one.record.secret_id, one.record.version
+        stored = view.secrets.get(secret_id)
+        if stored is None:
+            return
+        secret = stored.record
+        others = [one for one in secret.versions if one.number not in numbers and not one.destroyed]
+        own = [one for one in secret.versions if one.number in numbers] if others else []
+        unknown = []
+        for version in own:
+            if (known := self._digest(secret, version)) is not None:
+                digests.add(known)
+            elif version.exposed_at is not None:
+                unknown.append(version.exposed_at)
+        for other in others if digests or unknown else ():
+            # Where the value is gone and has no record, an inherited mark is all that is known.
+            inherited = other.exposed_at in unknown and other.created_at >= (other.exposed_at or 0)
+            if inherited or self._digest(secret, other) in digests:
+                yield secret_id, other.number
+
+    def _creations(self, secret: SecretRecord, marked: Iterable[SecretVersion]) -> Iterator[Step]:
+        view = self.store.view
+        if view.format < FORMAT_3:
+            return
+        for version in marked:
+            record_id = value_id(SecretId(secret.id), version.number)
+            if view.exposed_values.is_damaged(record_id) or record_id in view.exposed_values:
+                continue
+            if (digest := self._digest(secret, version)) is not None:
+                yield Create(_record(secret, version, digest, inherited=False))
+
+    def _digest(self, secret: SecretRecord, version: SecretVersion) -> bytes | None:
+        """Return the digest of a version's value, or None if it is neither recorded nor stored."""
+        secret_id = SecretId(secret.id)
+        if (recorded := _record_of(self.store.view, secret_id, version.number)) is not None:
+            return recorded.digest
+        if version.destroyed:
+            return None
+        try:
+            value = self.store.open_value(secret_id, version.number)
+        except (VersionNotFound, IntegrityError):
+            # The store reports the damage; it must not prevent an eviction or a rotation.
+            return None
+        digest = self.store.keyring.value_digest(value)
+        value.wipe()
+        return digest
+
+
+def exposure_shown(secret: SecretRecord) -> dict[str, JSON]:
+    """Return the fields of a response that say that the new primary version is exposed, if so."""
+    if secret.primary.exposed_at is None:
+        return {}
+    return {"exposed_by": secret.primary.exposed_by, "must_rotate": must_rotate(secret)}
+
+
+def _record(
+    secret: SecretRecord, version: SecretVersion, digest: bytes, *, inherited: bool
+) -> ExposedValueRecord:
+    secret_id = SecretId(secret.id)
+    return ExposedValueRecord(
+        id=value_id(secret_id, version.number),
+        secret_id=secret_id,
+        version=version.number,
+        digest=digest,
+        labels=secret.labels,
+        has_hook=bool(hook_of(secret)),
+        exposed_at=version.exposed_at or 0.0,
+        exposed_by=version.exposed_by,
+        inherited=inherited,
+    )
+
+
+def _record_of(view: View, secret_id: SecretId, number: VersionNumber) -> ExposedValueRecord | None:
+    try:
+        stored = view.exposed_values.get(value_id(secret_id, number))
+    except IntegrityError:
+        return None  # As in `_digest`.
+    return stored.record if stored is not None else None
+
+
+def _records_with(view: View, digest: bytes) -> tuple[Stored[ExposedValueRecord], ...]:
+    found = view.exposed_values_with(digest)
+    return tuple(one for one in found if not view.secrets.is_damaged(one.record.secret_id))
+
+
+def _may_set_value(view: View, principal: Principal, exposed: ExposedValueRecord) -> bool:
+    """Return whether the caller may set the exposed secret's value, or might before its removal."""
+    stored = view.secrets.get(exposed.secret_id)
+    labels = exposed.labels if stored is None else stored.record.labels
+    has_hook = exposed.has_hook if stored is None else bool(hook_of(stored.record))
+    if has_hook:
+        return principal.role is Role.ADMIN
+    return in_reach(principal, labels, Level.CONTROL)
+
+
+def _obsolete(
+    view: View, records: Iterable[Stored[ExposedValueRecord]]
+) -> Iterator[Stored[ExposedValueRecord]]:
+    """Yield the inherited records whose version is gone, so that repetitions do not add up."""
+    for one in records:
+        stored = view.secrets.get(one.record.secret_id)
+        version = version_of(stored.record, one.record.version) if stored is not None else None
+        if one.record.inherited and (version is None or version.destroyed):
+            yield one
