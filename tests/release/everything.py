@@ -17,7 +17,7 @@ _QUESTIONS_2: Final = (
     "secret ls", "secret inspect hooked", "secret rotation hooked", "secret where blue-db",
     "config inspect blue-conf", "service inspect blue-web", "service ps blue-web", "service ids",
     "service names", "team ls", "team inspect blue", "project ls", "operator ls", "token ls",
-    "key unlock ls", "backup key ls", "ca ls", "node exposure n1", "audit query",
+    "key unlock ls", "backup key ls", "node exposure n1", "audit query",
 )  # fmt: skip
 _QUESTIONS: Final = {V1: _QUESTIONS_1, V2: _QUESTIONS_2}
 """By the release whose story created the objects."""

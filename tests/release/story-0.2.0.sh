@@ -25,7 +25,7 @@ strongroom project ls --format json
 
 # services
 strongroom service ids --format json
-strongroom service ids 200000-299999
+strongroom service ids 20000-49999
 strongroom service inspect blue-web --format json
 strongroom service ps blue-web --format json
 strongroom --context alice service create blue-gone --label team=blue --secret blue-key
