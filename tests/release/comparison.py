@@ -7,16 +7,21 @@ from typing import Final
 _OWN: Final = re.compile(
     r"\d{4}-\d\d-\d\dT[0-9:.]+Z"  # a time
     r"|\b[0-9a-f]{64}\b|\b[a-z2-7]{26}\b"  # a digest, an id
+    r"|(?<=\"id\": \")[a-z2-7]{8}(?=\")|(?<= key )[a-z2-7]{8}(?=\")"  # the id of a key
+    r"|(?<=-)[0-9a-f]{32,40}\b"  # the serial number in the id of an authority
+    r"|(?<=\")\d{10}(?=\.)"  # the counter of an incarnation
     r"|127\.0\.0\.1:\d+"
     r"|(?<=\")\d+\.\d+\.\d+(?=\")"  # the version of a program
 )
+_DRAWN_ID: Final = re.compile(r'(?<="[ug]id": )(?!2310\d|65534)\d{5}\b')
+"""A uid or gid that the manager chose: the stories give none but these."""
 
 WORDS: Final = frozenset({"reason", "error", "detail", "health_detail", "why"})
 """Fields for people: their wording may change."""
 
 COUNTS: Final = frozenset({
     "revision", "index", "position", "step", "chain", "link", "links", "last_link", "records",
-    "elapsed_s", "size_bytes", "dropped_at", "held", "health", "health_since",
+    "elapsed_s", "size_bytes", "dropped_at", "held", "health", "health_since", "contains",
 })  # fmt: skip
 """Fields that depend on when something happened to be done."""
 
@@ -26,7 +31,7 @@ ANY_LENGTH: Final = frozenset({"chains"})
 
 def without_own(text: str) -> str:
     """Return an answer without what every cluster has of its own: ids, times, ports."""
-    return _OWN.sub("...", text)
+    return _DRAWN_ID.sub("0", _OWN.sub("...", text))
 
 
 def lost(
