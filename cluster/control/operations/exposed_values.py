@@ -238,6 +238,8 @@ def _records_with(view: View, digest: bytes) -> tuple[Stored[ExposedValueRecord]
 def _may_set_value(view: View, principal: Principal, exposed: ExposedValueRecord) -> bool:
     """Return whether the caller may set the exposed secret's value, or might before its removal."""
     stored = view.secrets.get(exposed.secret_id)
+    if stored is None and exposed.inherited:
+        return False
     labels = exposed.labels if stored is None else stored.record.labels
     has_hook = exposed.has_hook if stored is None else bool(hook_of(stored.record))
     if has_hook:

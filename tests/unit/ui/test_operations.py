@@ -128,6 +128,18 @@ def test_audit_is_searched_by_the_manager(page: Browser, manager: Canned) -> Non
     assert f"strongroom audit query --request-id {'q' * 26} --refused" in text
 
 
+def test_audit_names_the_node_and_the_secrets_of_a_delivery(page: Browser, manager: Canned) -> None:
+    objects = [
+        {"resource": "secret/db", "id": "a" * 26, "version": 2},
+        {"resource": "", "id": "b" * 26, "version": 1},
+    ]
+    entry = {**ENTRY, "delivery": {"node": "n1", "objects": objects}}
+    manager.on("GET /v1/audit", (200, {"entries": [entry], "next": None}))
+    text = page.get("/audit?resource=secret/db").text
+    assert "<td>node/n1</td>" in text
+    assert f"secret/db version 2, {'b' * 26} version 1" in text
+
+
 def test_rare_entries_are_searched_for_with_a_limit(page: Browser, manager: Canned) -> None:
     manager.on("GET /v1/audit", (200, {"entries": [], "next": 7}))
     text = page.get("/audit?caller=ada").text

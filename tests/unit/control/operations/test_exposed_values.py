@@ -189,7 +189,7 @@ async def test_more_values_than_fit_into_one_write_are_recorded(
     names = [f"s{number}" for number in range(4)]
     for name in names:
         await lab.secret(name, name.encode())
-    await lab.service("more", *names)
+    await lab.service("more", *names, uid=23_002, gid=23_002)
     await lab.settle(lab.duty())
     for number in range(3):
         await rotate(lab, b"%d" % number)
