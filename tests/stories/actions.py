@@ -208,7 +208,7 @@ def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
         line = f"service create {name} -l team={team} --global --constraint node.name=={node}"
     line += f" --secret source={secret}" + (f",version={number}" if number else "")
     if not (model.allows(operator, "control", team) and model.allows(operator, "use", one.team)):
-        story.run(line, DENIED, by=operator)
+        story.run(line, DENIED, 1, by=operator)  # 1: "there is no secret you may use"
         return
     story.run_and_wait(line, by=operator)
     previous = existing.references if existing else {}

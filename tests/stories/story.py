@@ -64,7 +64,7 @@ class Story:
             self.stage.transcript.pop()
             raise NotApplicableError
         codes = codes or (0,)
-        kind = "not-denied" if codes == (DENIED,) else f"exit-{done.code}"
+        kind = "not-denied" if DENIED in codes else f"exit-{done.code}"
         said = done.stderr.strip() or done.stdout.strip()
         expect(done.code in codes, kind, f"exit code {done.code}, expected {codes}: {said}")
         return done
