@@ -2,6 +2,7 @@
 
 import argparse
 import compileall
+import contextlib
 import os
 import random
 import shutil
@@ -93,4 +94,6 @@ def main(words: list[str]) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    with contextlib.suppress(KeyboardInterrupt):
+        sys.exit(main(sys.argv[1:]))
+    sys.exit(130)

@@ -118,7 +118,7 @@ def give_up(story: Story, secret: str) -> None:
     one.queued = one.failing = False
     one.cut_overlaps(story.model.now, certainly=False)
     for version in one.versions.values():
-        version.given_up = version.owed
+        version.may_wait |= version.owed
 
 
 def set_overlap(story: Story, secret: str, overlap: str) -> None:

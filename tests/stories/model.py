@@ -29,8 +29,8 @@ class Version:
     """It must be out of use from then on, unless a service pins it."""
     owed: bool = False
     """A rotation with the hook replaced it, so the managers have to revoke it."""
-    given_up: bool = False
-    """An operator ended the attempts; reporting the revocation is then enough."""
+    may_wait: bool = False
+    """An operator ended the attempts or stored its value again: reporting it is then enough."""
 
 
 @dataclass
@@ -102,6 +102,8 @@ class Secret:
     ) -> None:
         """Note a typed value or a rollback. The hook is not called: the operator tells Redis."""
         self.versions[number] = Version(value)
+        for version in self.versions.values():
+            version.may_wait |= version.value == value
         left = self.replace_primary(number, [overlap_s], earliest, latest)
         if overlap_s == 0:
             self.cut_overlaps(latest, certainly=False)
@@ -151,6 +153,8 @@ class SecretReport:
     step: str = ""
     """Of the latest rotation."""
     failing: bool = False
+    is_busy: bool = False
+    """Whether a rotation or revocation is under way that waits for no overlap."""
     next_at: float = math.inf
     deadlines: tuple[float, ...] = ()
     """When overlaps end and when the schedule is due."""
@@ -268,3 +272,6 @@ def note_refused_passwords(model: Model, seen: Observation) -> None:
     for secret in model.secrets.values():
         if secret.hook:
             secret.revoked |= secret.known_values() - seen.logins[secret.name]
+            for version in secret.versions.values():
+                if version.value in secret.revoked and version.ends_at <= seen.now:
+                    version.owed = False

@@ -9,7 +9,6 @@ from tests.stories.model import MEMBERS, MINUTE, PREVIOUS, Model, Observation, S
 
 OVERDUE_S: Final = 20 * MINUTE
 """A schedule that is so late must be in `status`."""
-_RESTING_STEPS: Final = ("", "retire", "done", "failed")
 
 
 @dataclass(frozen=True)
@@ -106,14 +105,16 @@ def _check_old_passwords(model: Model, secret: Secret, seen: Observation) -> Ite
         which = f"version {max(versions)}" if versions else password
         what = f"Redis accepts {which} of {secret.name}"
         owed = [one for one in versions.values() if one.owed]
+        numbers = "|".join(map(str, versions)) or r"\d+"
+        subject = f"version ({numbers}) .* must still be revoked|accepts other passwords"
         is_possible = model.redis_runs and password not in pinned
         if password in secret.revoked:
             yield Violation("revoked-password-returns", f"{what} again")
-        elif owed and is_possible and not any(one.given_up for one in owed):
+        elif owed and is_possible and not any(one.may_wait for one in owed):
             yield Violation("not-revoked", f"{what} after its overlap", waits_for_timer=True)
         elif not owed and (password in secret.unnoticed or password in pinned):
             continue
-        elif not is_reported(secret, seen, "accept|revo[kc]|retire"):
+        elif not is_reported(secret, seen, subject):
             kind = "revocation-not-reported" if owed else "other-password-not-reported"
             yield Violation(kind, f"{what}, and status does not say so", waits_for_timer=True)
 
@@ -125,13 +126,13 @@ def _check_rotation(model: Model, secret: Secret, seen: Observation) -> Iterator
     if report.primary != secret.primary:
         detail = f"version {report.primary} of {name} is primary, expected {secret.primary}"
         yield Violation("wrong-primary", detail)
-    if report.step not in _RESTING_STEPS and not is_down:
-        detail = f"the rotation of {name} stays in step {report.step}"
-        yield Violation("rotation-stuck", detail, waits_for_timer=report.failing)
-    elif not is_down and not secret.overlap_may_run(seen.now):
-        if secret.queued or report.next_at <= seen.now:
-            detail = f"a rotation of {name} is due and does not happen"
-            yield Violation("rotation-not-started", detail, waits_for_timer=True)
+    is_due = report.next_at <= seen.now or (secret.queued and not secret.overlap_may_run(seen.now))
+    if report.is_busy and not is_down:
+        detail = f"a rotation or revocation of {name} does not end; step {report.step}"
+        yield Violation("rotation-stuck", detail, waits_for_timer=report.step != "confirm")
+    elif is_due and not is_down:
+        detail = f"a rotation of {name} is due and does not happen"
+        yield Violation("rotation-not-started", detail, waits_for_timer=True)
     elif is_overdue and not is_reported(secret, seen, "overdue"):
         detail = f"the schedule of {name} is overdue, and status does not say so"
         yield Violation("overdue-not-reported", detail, waits_for_timer=True)

@@ -154,7 +154,8 @@ class Stage:
         return response.body
 
     def observe(self, model: Model) -> Observation:
-        """Look at everything once; it may change meanwhile."""
+        """Look at everything once: first whether the managers are busy, then at the results."""
+        rotations = {name: self.call("GET", f"/v1/secrets/{name}/rotation") for name in _ACCOUNTS}
         rows = self.call("GET", "/v1/secrets")["secrets"]
         files = self.read_files()
         logins = {}
@@ -169,7 +170,7 @@ class Stage:
             logins=logins,
             visible={member: self._list_secrets(member) for member in MEMBERS.values()},
             admitted=frozenset(name for name, one in self.stolen.items() if self._is_admitted(one)),
-            secrets={row["name"]: _secret_report(row) for row in rows},
+            secrets={row["name"]: _secret_report(row, rotations.get(row["name"])) for row in rows},
             findings=tuple(finding["why"] for finding in status["findings"]),
             ready_nodes=min(status["nodes"]["ready"], status["sessions_here"]),
         )
@@ -255,7 +256,7 @@ def _visible_entries(directory: Path) -> list[Path]:
         return []
 
 
-def _secret_report(row: dict[str, Any]) -> SecretReport:
+def _secret_report(row: dict[str, Any], progress: dict[str, Any] | None) -> SecretReport:
     versions, rotation = row["versions"], row["rotation"] or {}
     next_at = _seconds((row["schedule"] or {}).get("next_at"))
     ends = (_seconds(one["retire_at"]) for one in versions if one["state"] == "active")
@@ -266,9 +267,22 @@ def _secret_report(row: dict[str, Any]) -> SecretReport:
         must_rotate=bool(row["must_rotate"]),
         step=rotation.get("step", ""),
         failing=rotation.get("failing", False),
+        is_busy=_is_busy(row) or (progress is not None and _is_busy(progress)),
         next_at=next_at,
         deadlines=(next_at, *ends),
     )
+
+
+def _is_busy(progress: dict[str, Any]) -> bool:
+    rotation = progress["rotation"] or {"step": "done"}
+    if "revocations" not in progress:
+        return rotation["step"] not in {"retire", "done", "failed"}
+    states = {one["version"]: one["state"] for one in progress["revocations"]}
+    if {"due", "failing", "waiting"} & {*states.values()}:
+        return True
+    if rotation["step"] == "retire":
+        return states.get(rotation["previous"]) != "overlap"
+    return rotation["step"] not in {"done", "failed"} or progress["queued"] is not None
 
 
 def _seconds(iso_time: str | None) -> float:

@@ -76,7 +76,7 @@ def after_rotation(now=0.0, **changes):
         ({"visible": {"alice": {"db", "api-key"}, "bob": {"db"}}}, "wrong-access"),
         ({"admitted": frozenset({"n1"})}, "evicted-node-admitted"),
         ({"ready_nodes": 2}, "node-not-ready"),
-        ({"report": {"step": "confirm"}}, "rotation-stuck"),
+        ({"report": {"is_busy": True}}, "rotation-stuck"),
         ({"report": {"must_rotate": True}}, "false-exposure"),
         ({"report": {"next_at": 9 * HOUR}}, "schedule-lost"),
         ({"report": {"next_at": -1.0}}, "rotation-not-started"),
@@ -123,8 +123,8 @@ def test_a_revocation_that_has_to_wait_must_be_in_status(rotated, obstacle):
     if obstacle == "pin":
         rotated.services["batch"] = Service("blue", (), {"db": None}, {"db": 1})
     rotated.redis_runs = obstacle != "stopped Redis"
-    rotated.secrets["db"].versions[1].given_up = obstacle == "give-up"
-    of_another = (OWED.replace("db", "db-2"),)
+    rotated.secrets["db"].versions[1].may_wait = obstacle == "give-up"
+    of_another = (OWED.replace("db", "db-2"), OWED.replace("1", "7"))
     assert kinds(rotated, after_rotation(2 * HOUR, findings=(OWED,))) == set()
     assert kinds(rotated, after_rotation(2 * HOUR, findings=of_another)) == {
         "revocation-not-reported"
@@ -146,8 +146,10 @@ def test_a_queued_rotation_waits_for_the_overlap_and_no_longer(rotated):
     assert kinds(rotated, after_rotation(HOUR + 1, logins=["second"])) == {"rotation-not-started"}
 
 
-def test_an_overdue_schedule_must_be_in_status(rotated):
+def test_a_schedule_waits_for_no_overlap_and_is_in_status_if_overdue(rotated):
     overdue = after_rotation(HOUR / 2, report={"next_at": 1.0})
+    assert kinds(rotated, overdue) == {"rotation-not-started"}
+    rotated.redis_runs = False
     assert kinds(rotated, overdue) == {"overdue-not-reported"}
     finding = "the rotation of secret db is overdue"
     assert kinds(rotated, replace(overdue, findings=(finding,))) == set()
