@@ -14,6 +14,7 @@ from pathlib import Path
 
 from tests.stories.actions import ACTIONS
 from tests.stories.clock import clock_environment, is_clock_movable
+from tests.stories.planted import BUGS
 from tests.stories.runner import Runner
 from tests.stories.steps import parse_steps
 from tests.support import preloaded
@@ -44,7 +45,7 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     add("--until", metavar="KIND", help="stop at the first violation of this kind")
     add("--replay", metavar="STEPS", help="play these steps, as a failure prints them")
     add("--commit", help="test the product of this commit, skipping flags that it lacks")
-    add("--plant", help=argparse.SUPPRESS)
+    add("--plant", choices=BUGS, help="plant this bug in the product")
     add("--output", type=Path, default=ROOT / "build/stories", help="directory for logs")
     options = parser.parse_args(words)
     try:
@@ -64,7 +65,7 @@ def _action_names(text: str) -> list[str]:
 
 def _prepare_product(options: argparse.Namespace, place: Path) -> Path:
     """Copy the checkout, so that it may be edited during a run; return the copy's Python."""
-    python = plant_tree((), place)
+    python = plant_tree(BUGS[options.plant].edits if options.plant else (), place)
     if options.commit:
         for name in PRODUCT:
             shutil.rmtree(place / name)

@@ -11,7 +11,18 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from tests.stories.model import HOUR, LEVELS, MEMBERS, MINUTE, NODES, Node, Secret, Service
+from tests.stories.model import (
+    HOUR,
+    LEVELS,
+    MEMBERS,
+    MINUTE,
+    NODES,
+    Model,
+    Node,
+    Observation,
+    Secret,
+    Service,
+)
 from tests.stories.stage import PROGRAM_HOOK
 from tests.stories.story import DENIED, STILL_WAITING, Story, expect, require
 from tests.support.running import Credential, wait_until
@@ -77,6 +88,8 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     done = story.run_and_wait(f"{line} --format json", by=operator, stdin=typed)
     if typed != one.value:
         _expect_replaced(story, one)
+    if typed in one.marked:
+        expect("evicted" in done.stderr, "exposure-not-reported", "no warning of an exposed value")
     number = json.loads(done.stdout)["version"]
     one.set_by_hand(number, typed, SECONDS[overlap], story.model.now, time.time())
 
@@ -253,25 +266,35 @@ def evict(story: Story, node: str) -> None:
     model.nodes[node].evicted = True
     rows = json.loads(done.stdout)["secrets"]
     listed = {row["secret"] for row in rows if row["outcome"] == "must be rotated"}
+    seen = story.stage.observe(model)
     for one in model.secrets.values():
-        had = {value for name, value in model.nodes[node].had if name == one.name}
-        if had and done.code == 0 and one.name not in listed:
-            _expect_useless(story, one, had)
-        one.exposed |= had
-        if had and (one.hook or one.period_s):
-            one.requests.append(0.0 if one.value in had else None)
-        if had:
-            one.cut_overlaps(model.now, certainly=False)
+        had = {number for name, number in model.nodes[node].had if name == one.name}
+        if not had:
+            continue
+        destroyed = seen.secrets[one.name].destroyed - {one.primary}
+        values, recognised = _values(one, had), _values(one, had - destroyed)
+        # Nothing is left of a destroyed value by which the managers could know it again.
+        typed_again = (values - recognised) & _values(one, one.versions.keys() - had)
+        if done.code == 0 and one.name not in listed:
+            _expect_useless(model, seen, one, values - typed_again)
+        one.exposed |= values
+        one.marked |= recognised
+        one.cut_overlaps(model.now, certainly=False)
+        if (one.hook or one.period_s) and one.value in values:
+            one.requests.append(0.0)
 
 
-def _expect_useless(story: Story, secret: Secret, stolen: set[str]) -> None:
+def _values(secret: Secret, numbers: set[int]) -> set[str]:
+    return {value for number in numbers if (value := secret.versions[number].value)}
+
+
+def _expect_useless(model: Model, seen: Observation, secret: Secret, stolen: set[str]) -> None:
     what = f"exit code 0 without {secret.name} in must_rotate, but"
-    if secret.hook:
-        valid = stolen & story.stage.redis.accepted_passwords(secret.name, stolen)
-        numbers = [number for number, one in secret.versions.items() if one.value in valid]
-        expect(not valid, "stolen-password-logs-in", f"{what} Redis accepts version {numbers}")
-    for place, content in story.stage.read_files().items():
-        if place[2] == secret.name and not story.model.nodes[place[0]].evicted:
+    valid = stolen & seen.logins.get(secret.name, frozenset())
+    numbers = [number for number, one in secret.versions.items() if one.value in valid]
+    expect(not valid, "stolen-password-logs-in", f"{what} Redis accepts version {numbers}")
+    for place, content in seen.files.items():
+        if place[2] == secret.name and not model.nodes[place[0]].evicted:
             expect(content not in stolen, "stolen-value-in-use", f"{what} {'/'.join(place)} has it")
 
 

@@ -56,6 +56,8 @@ class Secret:
     """A rotation was requested while Redis is stopped."""
     exposed: set[str] = field(default_factory=set)
     """Values that a node had when it was evicted."""
+    marked: set[str] = field(default_factory=set)
+    """Those of them that the managers can recognise: they were not destroyed by then."""
     revoked: set[str] = field(default_factory=set)
     """Passwords that Redis was seen to refuse."""
     unmanaged: set[str] = field(default_factory=set)
@@ -138,8 +140,8 @@ class Service:
 class Node:
     drained: bool = False
     evicted: bool = False
-    had: set[tuple[str, str]] = field(default_factory=set)
-    """Each secret and value that was seen in its files."""
+    had: set[tuple[str, int]] = field(default_factory=set)
+    """Each secret and version that was seen in its files."""
 
 
 @dataclass(frozen=True)
@@ -231,8 +233,10 @@ class Model:
             model._learn_value(secret, seen)
             if secret.hook:
                 _follow_revocations(secret, seen.logins[secret.name])
-        for (node, _, file), content in seen.files.items():
-            model.nodes[node].had.add((file.removesuffix(PREVIOUS), content))
+        for node, service, secret, pin in model.references():
+            model.nodes[node].had.add((secret.name, pin or secret.primary))
+            if secret.before and (node, service, secret.name + PREVIOUS) in seen.files:
+                model.nodes[node].had.add((secret.name, secret.before))
         return model
 
     def _follow_rotations(self, secret: Secret, seen: Observation) -> None:

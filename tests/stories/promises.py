@@ -146,7 +146,7 @@ def _check_rotation(model: Model, secret: Secret, seen: Observation) -> Iterator
 def _check_exposure(model: Model, secret: Secret, seen: Observation) -> Iterator[Violation]:
     is_marked = seen.secrets[secret.name].must_rotate
     in_use = {secret.primary, *model.pins(secret, previous_too=False)}
-    exposed = sorted(n for n in in_use if secret.versions[n].value in secret.exposed)
+    exposed = sorted(n for n in in_use if secret.versions[n].value in secret.marked)
     if exposed and not (is_marked and any("evicted" in one for one in seen.findings)):
         detail = f"an evicted node had the value of version {exposed[0]} of {secret.name}"
         yield Violation("exposure-not-reported", f"{detail}, and status does not say so")

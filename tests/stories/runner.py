@@ -73,7 +73,8 @@ class Runner:
             return
         is_new = outcome.kind not in self._failures
         self._failures[outcome.kind] += 1
-        (logs / "steps.txt").write_text(f"{format_steps(outcome.steps)}\n{outcome.violation}\n")
+        lines = [format_steps(outcome.steps), outcome.kind, outcome.violation.detail]
+        (logs / "steps.txt").write_text("\n".join([*lines, *outcome.transcript, ""]))
         if is_new:
             _say(f"{_headline(outcome.violation)}\nlogs: {logs}")
             self._print_failure(seed, self._shrink(outcome))

@@ -164,7 +164,7 @@ def test_a_rotation_that_cannot_reach_redis_must_be_in_status(model):
 
 
 def test_an_exposed_value_stays_marked_under_a_new_number(model):
-    model.secrets["db"].exposed.add("first-db")
+    model.secrets["db"].exposed = model.secrets["db"].marked = {"first-db"}
     model.secrets["db"].set_by_hand(2, "first-db", None, 0.0, 0.0)
     again = {"db": ("first-db", "first-db"), "findings": ("a node was evicted",)}
     assert kinds(model, observation(**again)) == {"exposure-not-reported"}

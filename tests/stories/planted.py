@@ -1,0 +1,130 @@
+"""Faults that release 0.2.0 had, planted again in a copy of the product: stories must find each.
+
+`make stories-planted [ARGS="NAME ..."]` plays random stories on each copy until one breaks the
+expected promise, and then the same steps on the product without the bug, where they must pass.
+"""
+
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from tests.support.planted import ROOT, Replacement
+
+SEARCH: Final = ("--seed", "1", "--minutes", "15", "--patience", "15", "--shrink", "0")
+
+
+@dataclass(frozen=True)
+class Bug:
+    kind: str
+    """Of the violation that shows it."""
+    edits: tuple[Replacement, ...]
+
+
+BUGS: Final = {
+    # A queued rotation reports the success of the one before it.
+    "earlier-rotation-reported": Bug(
+        "false-success",
+        (
+            (
+                "cluster/cli/secret_rotation.py",
+                'requested = started.get("requested_operation")',
+                "requested = None",
+            ),
+            (
+                "cluster/cli/secret_rotation.py",
+                'is_own = is_named is not (started.get("queued") is True)',
+                "is_own = is_named",
+            ),
+        ),
+    ),
+    # An eviction gives the stolen password an overlap, and waits only for the new primary.
+    "stolen-password-overlaps": Bug(
+        "stolen-password-logs-in",
+        (
+            (
+                "cluster/control/operations/scheduled.py",
+                " or (overlap_s is None and secret.primary.exposed_at is not None)",
+                "",
+            ),
+            ("cluster/cli/exposure.py", 'if "secrets" in exposure:', "if False:"),
+        ),
+    ),
+    # A pin or --give-up ends a rotation, and its revocation with it.
+    "revocation-forgotten": Bug(
+        "revocation-not-reported",
+        (
+            (
+                "cluster/control/rules/revocations.py",
+                "is_unrevoked = after.finished_at is not None and not move.is_revoked",
+                "is_unrevoked = False",
+            ),
+        ),
+    ),
+    # Rotations that only wait for their overlap use up the room for scheduled ones.
+    "overlaps-stop-schedules": Bug(
+        "rotation-not-started",
+        (("cluster/control/duties/rotations.py", "_is_working(one.record, now_s) for", "1 for"),),
+    ),
+    # A revocation does not tell which other passwords the account accepts.
+    "other-passwords-ignored": Bug(
+        "other-password-not-reported",
+        (
+            (
+                "cluster/control/rules/revocations.py",
+                "other_passwords=tuple(other_passwords)",
+                "other_passwords=()",
+            ),
+        ),
+    ),
+    # Storing the stolen value again clears the mark.
+    "same-value-clears-mark": Bug(
+        "exposure-not-reported",
+        (
+            (
+                "cluster/control/operations/exposed_values.py",
+                "original = next(own, None) or next(recorded, None)",
+                "original = None",
+            ),
+        ),
+    ),
+}
+
+
+def _play(*words: str) -> int:
+    command = [sys.executable, "-m", "tests.stories", *words]
+    return subprocess.run(command, cwd=ROOT, check=False).returncode
+
+
+def _search(name: str) -> tuple[bool, str]:
+    """Return whether the bug counts as found, and how or why not."""
+    kind = BUGS[name].kind
+    with tempfile.TemporaryDirectory(prefix="srs-") as directory:
+        _play(*SEARCH, "--plant", name, "--until", kind, "--output", directory)
+        failures = {
+            path.parent.name: path.read_text().splitlines()
+            for path in Path(directory).glob("*/steps.txt")
+        }
+    for story, (steps, found_kind, *_) in failures.items():
+        if found_kind == kind:
+            if _play("--replay", steps) != 0:
+                return False, f"{story} fails without the bug too"
+            return True, f"{kind} in {story}, step {steps.count(';') + 1}; passes without the bug"
+    return False, f"no story showed {kind}"
+
+
+def main(names: Sequence[str]) -> int:
+    if unknown := {*names} - BUGS.keys():
+        sys.stderr.write(f"no bug {unknown.pop()}; there are {', '.join(BUGS)}\n")
+        return 2
+    results = {name: _search(name) for name in names or BUGS}
+    for name, (is_found, how) in results.items():
+        sys.stdout.write(f"{name}: {'found' if is_found else 'MISSED'}: {how}\n")
+    return int(not all(is_found for is_found, _ in results.values()))
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
