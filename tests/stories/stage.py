@@ -278,7 +278,7 @@ def _is_busy(progress: dict[str, Any]) -> bool:
     if "revocations" not in progress:
         return rotation["step"] not in {"retire", "done", "failed"}
     states = {one["version"]: one["state"] for one in progress["revocations"]}
-    if {"due", "failing", "waiting"} & {*states.values()}:
+    if {"due", "failing"} & {*states.values()}:
         return True
     if rotation["step"] == "retire":
         return states.get(rotation["previous"]) != "overlap"

@@ -86,6 +86,8 @@ def _reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]
     """Yield smaller sequences, the boldest first, each with the size of its missing piece."""
     last = len(steps) - 1  # the step that showed the failure stays
     for secret in _secrets(steps):
+        named = [one for one in steps[:last] if ("secret", secret) in one.arguments]
+        yield [*named, steps[last]], size
         yield [one for one in steps if dict(one.arguments).get("secret", secret) == secret], size
     size = min(size, max(last // 2, 1))
     while size:
