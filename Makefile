@@ -73,6 +73,10 @@ faults-mutants: venv tools ## Plant bugs and show that the fault runs find each 
 stories: venv tools ## Type random operator actions on a real cluster and check each against a model (MINUTES=30 SEED=7)
 	@tools/keep_ownership.sh $(PY) -m tests.stories --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
+.PHONY: stories-planted
+stories-planted: venv tools ## Plant bugs and show that random stories find each (ARGS="NAME ...")
+	@tools/keep_ownership.sh $(PY) -m tests.stories.planted $(ARGS)
+
 AGENTS ?= 1000
 SECRETS ?= 10000
 SERVICES ?= 200
