@@ -320,15 +320,21 @@ class Receipts:
             sent if last is not None else None,
             last.number if last is not None and ack.revision == last else None,
         )
+        # Every ack repeats the failures of all services.
+        failures = [
+            result
+            for result in results.values()
+            if result.error and result.service_id in sent and self._is_new_error(node_id, result)
+        ]
         await self._reported.do(reported, node_id, reported.touches)
-        for service_id, result in results.items():
-            if result.error and service_id in sent:
-                log.warning(
-                    "agent.refused",
-                    node_id=node_id,
-                    service_id=service_id,
-                    error=result.error[:ERROR_LENGTH],
-                )
+        for result in failures:
+            error = result.error[:ERROR_LENGTH]
+            log.warning("agent.refused", node_id=node_id, service_id=result.service_id, error=error)
+
+    def _is_new_error(self, node_id: NodeId, result: ServiceResult) -> bool:
+        statuses = self.store.view.task_statuses
+        stored = statuses.get_intact(task_id(ServiceId(result.service_id), node_id))
+        return stored is None or stored.record.error != result.error[:ERROR_LENGTH]
 
     async def _complete_all(self, reported: Sequence[Reported]) -> Sequence[Exception | None]:
         left = list(reported)
