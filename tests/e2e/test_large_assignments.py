@@ -11,7 +11,7 @@ import pytest
 from tests.support import large_services as large
 from tests.support.running import AgentProcess, RunningCluster, running_cluster, wait_until
 
-pytestmark = [pytest.mark.needs_root, pytest.mark.slow]
+pytestmark = [pytest.mark.needs_root, pytest.mark.slow, pytest.mark.threat("T-112")]
 
 SCALE = int(os.environ.get("SCALE", "1"))
 MIB = 1024 * 1024
