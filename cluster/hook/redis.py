@@ -128,9 +128,7 @@ async def _revoke(server: Server, call: HookCall, state: _State) -> HookResult:
         rules = [*(f"#{_digest(one)}" for one in restored), f"#{digest}", f"!{digest}"]
         await execute(server, ("ACL", "SETUSER", server.account, *rules))
     try:
-        # A new password on the server shows that its `prepare` could save.
-        was_prepared = any(_digest(one) in state.digests for one in passwords_of([call.new]))
-        await save_users(server, state.info, was_rotated=was_prepared)
+        await save_users(server, state.info, was_rotated=_was_rotated(call, state))
     except CredentialRefused as error:
         if was_accepted or call.action is HookAction.RETIRE:
             raise HookFailed(error.message) from None
@@ -181,10 +179,11 @@ async def _log_in_as_control(server: Server, call: HookCall) -> Login:
 
 
 def _was_rotated(call: HookCall, state: _State) -> bool:
-    """Return whether the current version is a generated one that this server has received."""
-    return call.previous.version > 1 and any(
+    """Return whether the server has the password of a version that a rotation generated."""
+    rotated = [one for one in (call.new, call.previous, *call.active) if one.version > 1]
+    return any(
         GENERATED.fullmatch(password) and _digest(password) in state.digests
-        for password in passwords_of([call.previous])
+        for password in passwords_of(rotated)
     )
 
 

@@ -4,6 +4,7 @@ An application logs in with what its file holds, again and again; no login is ev
 """
 
 import contextlib
+import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -11,6 +12,8 @@ from typing import Any
 
 import pytest
 
+from tests.faults.cluster import FAKETIME
+from tests.stories.clock import clock_environment
 from tests.support.database import (
     MANAGERS,
     describe,
@@ -20,7 +23,7 @@ from tests.support.database import (
     redis_admits,
     redis_says,
 )
-from tests.support.postgresql import postgresql
+from tests.support.postgresql import PostgreSQL, postgresql
 from tests.support.running import RunningCluster, empty_cluster, wait_until
 
 Admits = Callable[[str], bool]
@@ -112,3 +115,108 @@ def test_no_login_is_refused_during_rotations(
         assert all(logins)
         assert admits(file.read_text())
         assert not admits(first)
+
+
+URL_TEMPLATE = (
+    'postgres://{{ secret "db-password" | postgresql-user "web" | url }}'
+    ':{{ secret "db-password" | postgresql-password | url }}@127.0.0.1:%d/app'
+)
+PERIOD_S, OVERLAP_S = 400, 100
+
+
+class Application(threading.Thread):
+    """Opens a connection for each query, with the URL that its file has at that time."""
+
+    def __init__(self, server: PostgreSQL, file: Path) -> None:
+        super().__init__()
+        self.server, self.file = server, file
+        self.stopped = threading.Event()
+        self.results: list[tuple[str, str]] = []
+
+    def query(self, url: str) -> str:
+        argv = [self.server.programs / "psql", "-XAtw", url, "-c", "SELECT item FROM orders"]
+        done = subprocess.run(argv, capture_output=True, text=True, check=False, env={})
+        return (done.stdout + done.stderr).strip()
+
+    def run(self) -> None:
+        while not self.stopped.wait(0.05):
+            url = self.file.read_text()
+            self.results.append((url, self.query(url)))
+
+    def wait_for_url_other_than(self, old: str) -> str:
+        wait_until(lambda: self.results and self.results[-1][0] != old, "it uses a new URL")
+        return self.results[-1][0]
+
+
+def set_up_existing_database(server: PostgreSQL) -> None:
+    """A role with a password and a schema of its own; the hook's login, as the manual says."""
+    password = MANAGERS.replace("'", "''")
+    server.query(
+        "CREATE ROLE web LOGIN PASSWORD 'first'; ALTER ROLE web SET search_path = shop;"
+        f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{password}';"
+        "GRANT web TO strongroom WITH ADMIN OPTION"
+    )
+    server.query("CREATE DATABASE app OWNER web")
+    server.set_hba(
+        "host app +web 127.0.0.1/32 scram-sha-256",
+        "host postgres strongroom 127.0.0.1/32 scram-sha-256",
+    )
+    tables = "CREATE SCHEMA shop; CREATE TABLE orders AS SELECT 'tea' AS item"
+    url = f"postgres://web:first@127.0.0.1:{server.port}/app"
+    subprocess.run([server.programs / "psql", "-Xqw", url, "-c", tables], check=True, env={})
+
+
+@pytest.mark.slow
+def test_template_login_is_never_refused_over_scheduled_rotations() -> None:
+    """Only the manager's calendar is moved; the schedule starts each rotation and each retire."""
+    if not FAKETIME.exists():
+        pytest.skip("libfaketime is not in .tools; run `make tools`")
+    with postgresql() as server, empty_cluster("sqlite") as cluster:
+        set_up_existing_database(server)
+        login = {"address": f"127.0.0.1:{server.port}", "user": "strongroom", "account": "web"}
+        describe(cluster.base / "hooks", type="postgresql", **login)
+        cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
+        clock, usual = cluster.base / "clock", cluster.env
+        cluster.env = usual | clock_environment(clock)
+        cluster.found(1)
+        cluster.env = usual
+        agent = cluster.add_agent()
+
+        def move_clock(offset_s: int) -> None:
+            clock.with_suffix(".new").write_text(f"+{offset_s}")
+            clock.with_suffix(".new").replace(clock)
+
+        def wait_for_step(step: str) -> None:
+            path = "/v1/secrets/db-password/rotation"
+            wait_until(lambda: cluster.ok("GET", path)["rotation"]["step"] == step, step)
+
+        cluster.create_secret("db-password", b"known-to-nobody-so-far-0123456789")
+        schedule = {"every_s": PERIOD_S, "generator": "password", "hook": "db"}
+        cluster.ok("PUT", "/v1/secrets/db-password/schedule", schedule)
+        rotate(cluster)
+        cluster.ok("PATCH", "/v1/secrets/db-password", {"overlap_s": OVERLAP_S})
+        template = (URL_TEMPLATE % server.port).encode()
+        cluster.ok("POST", "/v1/configs?name=url&template_driver=golang", template)
+        references = [{"source": "db-password"}, {"source": "url", "config": True}]
+        cluster.create_service("web", 20_003, references=references)
+
+        application = Application(server, agent.mount("web") / "url")
+        application.start()
+        try:
+            url = application.wait_for_url_other_than("")
+            for period in (1, 2, 3):
+                start_s = period * (PERIOD_S + OVERLAP_S)
+                move_clock(start_s)
+                old, url = url, application.wait_for_url_other_than(url)
+                wait_for_step("retire")
+                assert application.query(old) == "tea"
+                move_clock(start_s + OVERLAP_S + 1)
+                wait_for_step("done")
+                assert "FATAL" in application.query(old)
+                if period == 1:
+                    server.query("ALTER ROLE web NOLOGIN")
+        finally:
+            application.stopped.set()
+            application.join()
+        assert {result for _url, result in application.results} == {"tea"}
+        assert len({url for url, _result in application.results}) == 4

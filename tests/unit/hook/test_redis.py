@@ -9,6 +9,7 @@ import pytest
 
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
 from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.server import Server
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.support.database import (
     MANAGERS,
@@ -227,7 +228,7 @@ async def test_unseen_configuration_is_rewritten_with_permission_or_as_before(
         await tell(hooks, HookAction.PREPARE, generated, OLD)
         hooks = hook_for_listed_users(base, tmp_path, **remote)
         await tell(hooks, HookAction.PREPARE, NEW, generated, old_version=2)
-        await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[generated])
         restart(base)
         assert accepted(base) == (False, True)
 
@@ -288,11 +289,17 @@ async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResu
         return result, int(calls.partition(",")[0] or 0)
 
 
-async def test_password_crosses_the_network_in_clear_only_with_permission(tmp_path: Path) -> None:
+@pytest.mark.control("T-XX", without="cluster/hook/server.py::Server")
+async def test_password_crosses_the_network_in_clear_only_with_permission(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the description's decision, every check sends the password."""
     result, logins = await count_logins_in_clear(tmp_path)
     assert (result.checked, logins) == (False, 0)
     assert 'cleartext_check = "allow"' in result.not_checked_reason
     assert await count_logins_in_clear(tmp_path, cleartext_check="allow") == (HookResult(), 3)
+    monkeypatch.setattr(Server, "may_send_password", True)
+    assert await count_logins_in_clear(tmp_path) == (HookResult(), 3)
 
 
 async def test_client_certificate_is_presented(tmp_path: Path) -> None:
