@@ -66,6 +66,15 @@ class HookDirectory:
         if secret and isinstance(described, Server):
             _check_secret(name, described, secret)
 
+    def find_secret(self, name: str) -> str:
+        """Return the secret that a database hook is for; "" for other hooks and unusable ones."""
+        with suppress(HookFailed):
+            found = self._find(name)
+            described = read_description(found.path) if found.kind == "description" else None
+            if isinstance(described, Server):
+                return described.secret
+        return ""
+
     async def call(self, name: str, call: HookCall) -> HookResult:
         """Call a hook, and end it after `timeout_s`. Raises HookFailed."""
         found = self._find(name)
@@ -84,7 +93,7 @@ class HookDirectory:
     ) -> HookResult:
         """Try what a hook does, and change no credential. Raises HookFailed with the problem.
 
-        `current` is the primary version of `secret`, with which a database hook logs in.
+        `current` is the primary version of the secret that `find_secret` names, for a login.
         Programs and endpoints get the action `test` without values: one that does not know the
         action has nothing that it could put into use.
         """
@@ -93,7 +102,7 @@ class HookDirectory:
         if isinstance(described, Server):
             # The id of a test is random, and only its first characters are used in names.
             made = Credential(VersionNumber(0), SecretBytes(operation.encode()))
-            if current is None or secret != described.secret:
+            if current is None:
                 current = Credential(VersionNumber(0), None)
             call = HookCall(operation, HookAction.TEST, described.secret, made, current)
             return await self._limit(_SERVERS[described.type].test(described, call, self.timeout_s))

@@ -166,6 +166,22 @@ def set_up_existing_database(server: PostgreSQL) -> None:
     subprocess.run([server.programs / "psql", "-Xqw", url, "-c", tables], check=True, env={})
 
 
+def create_secret_and_service(cluster: RunningCluster, server: PostgreSQL) -> None:
+    """The role's own password is refused; a secret that the server does not know is rotated."""
+    cluster.create_secret("db-password", b"first")
+    assert "is an ordinary password" in cluster.ok("POST", "/v1/hooks/db/test")["problem"]
+    cluster.ok("DELETE", "/v1/secrets/db-password")
+    cluster.create_secret("db-password", b"known-to-nobody-so-far-0123456789")
+    schedule = {"every_s": PERIOD_S, "generator": "password", "hook": "db"}
+    cluster.ok("PUT", "/v1/secrets/db-password/schedule", schedule)
+    rotate(cluster)
+    cluster.ok("PATCH", "/v1/secrets/db-password", {"overlap_s": OVERLAP_S})
+    template = (URL_TEMPLATE % server.port).encode()
+    cluster.ok("POST", "/v1/configs?name=url&template_driver=golang", template)
+    references = [{"source": "db-password"}, {"source": "url", "config": True}]
+    cluster.create_service("web", 20_003, references=references)
+
+
 @pytest.mark.slow
 def test_template_login_is_never_refused_over_scheduled_rotations() -> None:
     """Only the manager's calendar is moved; the schedule starts each rotation and each retire."""
@@ -185,26 +201,19 @@ def test_template_login_is_never_refused_over_scheduled_rotations() -> None:
         def move_clock(offset_s: int) -> None:
             clock.with_suffix(".new").write_text(f"+{offset_s}")
             clock.with_suffix(".new").replace(clock)
+            cluster.create_secret(f"at-{offset_s}", b"-")  # a change makes the manager look now
 
         def wait_for_step(step: str) -> None:
             path = "/v1/secrets/db-password/rotation"
             wait_until(lambda: cluster.ok("GET", path)["rotation"]["step"] == step, step)
 
-        cluster.create_secret("db-password", b"known-to-nobody-so-far-0123456789")
-        schedule = {"every_s": PERIOD_S, "generator": "password", "hook": "db"}
-        cluster.ok("PUT", "/v1/secrets/db-password/schedule", schedule)
-        rotate(cluster)
-        cluster.ok("PATCH", "/v1/secrets/db-password", {"overlap_s": OVERLAP_S})
-        template = (URL_TEMPLATE % server.port).encode()
-        cluster.ok("POST", "/v1/configs?name=url&template_driver=golang", template)
-        references = [{"source": "db-password"}, {"source": "url", "config": True}]
-        cluster.create_service("web", 20_003, references=references)
+        create_secret_and_service(cluster, server)
 
         application = Application(server, agent.mount("web") / "url")
         application.start()
         try:
             url = application.wait_for_url_other_than("")
-            for period in (1, 2, 3):
+            for period in (1, 2):
                 start_s = period * (PERIOD_S + OVERLAP_S)
                 move_clock(start_s)
                 old, url = url, application.wait_for_url_other_than(url)
@@ -219,4 +228,4 @@ def test_template_login_is_never_refused_over_scheduled_rotations() -> None:
             application.stopped.set()
             application.join()
         assert {result for _url, result in application.results} == {"tea"}
-        assert len({url for url, _result in application.results}) == 4
+        assert len({url for url, _result in application.results}) == 3

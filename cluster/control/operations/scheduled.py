@@ -261,7 +261,9 @@ class Scheduled:
             context, Action.HOOK_USE, Resource("hook", name), decide
         )
         tested = str(answer.body["secret"])
-        problem, not_checked, current = "", "", self._open_primary(tested)
+        # A database hook logs in with its secret, also before that has been given the hook.
+        database_secret = self._hooks.find_secret(name)
+        problem, not_checked, current = "", "", self._open_primary(database_secret)
         try:
             result = await self._hooks.test(name, self._entropy.id(), tested, current)
             not_checked = result.not_checked_reason
