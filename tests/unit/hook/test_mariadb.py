@@ -217,7 +217,7 @@ async def test_own_or_locked_account_is_refused(server: Path, tmp_path: Path) ->
     await assert_refused(hook(server, tmp_path), "first", "is locked")
 
 
-@pytest.mark.threat("T-XX")
+@pytest.mark.threat("T-113")
 async def test_plugin_that_sends_the_password_is_not_loaded_without_tls(
     server: Path, port: int, tmp_path: Path
 ) -> None:

@@ -286,7 +286,7 @@ async def test_expired_role_is_refused_and_retains_its_password(
     ("method", "permission", "is_checked"),
     [("password", "refuse", False), ("password", "allow", True), ("scram-sha-256", "refuse", True)],
 )
-@pytest.mark.threat("T-XX")
+@pytest.mark.threat("T-113")
 async def test_password_crosses_the_network_in_clear_only_with_permission(
     server: PostgreSQL, tmp_path: Path, method: str, permission: str, is_checked: bool
 ) -> None:

@@ -289,7 +289,7 @@ async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResu
         return result, int(calls.partition(",")[0] or 0)
 
 
-@pytest.mark.control("T-XX", without="cluster/hook/server.py::Server")
+@pytest.mark.control("T-113", without="cluster/hook/server.py::Server")
 async def test_password_crosses_the_network_in_clear_only_with_permission(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
