@@ -273,7 +273,7 @@ def add_terms(parser: Parser, *, keep: bool, never: bool = False) -> None:
         type=duration,
         metavar="TIME",
         help="how long the old version stays active after a rotation: 10m, 0s, ...; `rotate "
-        "--generate --overlap 0s` also ends an overlap that is running",
+        "--overlap 0s` also ends an overlap that is running",
     )
     parser.add_argument(
         "--expires",

@@ -91,6 +91,8 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     if typed in one.marked:
         expect("evicted" in done.stderr, "exposure-not-reported", "no warning of an exposed value")
     number = json.loads(done.stdout)["version"]
+    if overlap == "0s":
+        one.cut_overlaps(story.model.now, certainly=False)
     one.set_by_hand(number, typed, SECONDS[overlap], story.model.now, time.time())
 
 

@@ -54,6 +54,7 @@ from strongroom.cluster.control.rules.versions import (
     overlap_of,
     rollback_target,
     rotated,
+    with_overlaps_ended,
 )
 from strongroom.cluster.protocol.errors import SecretInUse, SecretNotFound
 from strongroom.cluster.protocol.ids import SecretId, check_name
@@ -265,8 +266,9 @@ class Secrets(Contents[SecretRecord]):
     ) -> Answer:
         """Make `value` the primary version and start its rollout. Raises SecretNotFound.
 
-        `terms`: overlap and expiry for this rotation only; `policy`: changes of the rollout policy
-        for it. The secret's hook is not called, and the answer names it. A value that an evicted
+        `terms`: overlap and expiry for this rotation only, and an overlap of 0 ends the running
+        ones too; `policy`: changes of the rollout policy for it.
+        The secret's hook is not called, and the answer names it. A value that an evicted
         node had keeps its mark, and the answer says so.
         """
         check_size(value)
@@ -279,7 +281,8 @@ class Secrets(Contents[SecretRecord]):
             now_s = self._requests.clock.now_s()
             expires_at = expiry_of(terms, now_s)
             overlap_s = overlap_of(terms, stored.record.primary, expires_at, now_s)
-            room = retire_if_crowded(view, stored.record, now_s)
+            secret = with_overlaps_ended(stored.record, now_s) if overlap_s == 0 else stored.record
+            room = retire_if_crowded(view, secret, now_s)
             after = rotated(
                 room.record,
                 len(value),

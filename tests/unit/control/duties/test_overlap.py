@@ -139,6 +139,14 @@ async def test_a_reference_to_the_version_before_keeps_it_where_no_overlap_was_n
     assert states(lab) == {1: "destroyed", 2: "retired", 3: "primary"}
 
 
+async def test_rotation_without_an_overlap_ends_the_one_that_is_running(lab: ControlLab) -> None:
+    await lab.secret("db", b"1")
+    await rotate(lab, b"2", VersionTerms(overlap_s=3600))
+    await rotate(lab, b"3", VersionTerms(overlap_s=0))
+    await settle(lab)
+    assert states(lab) == {1: "destroyed", 2: "retired", 3: "primary"}
+
+
 async def test_what_the_duty_did_is_in_the_audit(lab: ControlLab) -> None:
     await lab.secret("db", b"1")
     for number in (b"2", b"3"):
