@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from strongroom.cluster.dispatcher.assignments import Assignments, difference, versions_of
 from strongroom.cluster.dispatcher.capacity import value_bytes
 from strongroom.cluster.dispatcher.manifests import deferred
+from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.message_parts import encoded_bytes
 from strongroom.cluster.protocol.wire import (
     MAX_MESSAGE_BYTES,
@@ -21,6 +22,7 @@ from strongroom.cluster.protocol.wire import (
     ServiceAssignment,
     VersionKey,
 )
+from strongroom.cluster.store.records import task_id
 from strongroom.cluster.store.view import View
 
 ROUND_BYTES: Final = 4 * 1024 * 1024
@@ -43,6 +45,7 @@ class Round(NamedTuple):
 class Rounds:
     """The rounds of one session."""
 
+    node_id: NodeId
     accepts_parts: bool
     """If not, the manifest of each round must fit into one message."""
     unacknowledged_bytes: int = 0
@@ -68,10 +71,9 @@ class Rounds:
             manifest = encoded_bytes(plan.removed)
         costs: list[tuple[int, int, str]] = []
         for service in changed:
-            # Such a service is in place already, as after a new connection.
-            is_free = sent is None and versions_of(service) <= held
+            is_free = sent is None and self._is_in_place(view, service, held)
             encoded = encoded_bytes(service)
-            work = 0 if is_free else encoded + _files_bytes(view, service)
+            work = 0 if is_free or service.fault else encoded + _files_bytes(view, service)
             costs.append((work, encoded, service.service_id))
         total, self.has_more = 0, False
         for work, encoded, service_id in sorted(costs):
@@ -82,6 +84,18 @@ class Rounds:
             total, manifest = total + work, manifest + encoded
             assignments[service_id] = desired[service_id]
         return Round(assignments, total)
+
+    def _is_in_place(
+        self, view: View, service: ServiceAssignment, held: AbstractSet[VersionKey]
+    ) -> bool:
+        """Return whether the agent has nothing to write for a service, as after a reconnect."""
+        stored = view.task_statuses.get_intact(task_id(ServiceId(service.service_id), self.node_id))
+        if stored is None or stored.record.error:
+            return False
+        mounted = {VersionKey(one.secret_id, one.version) for one in stored.record.mounted}
+        return stored.record.spec_number == service.spec_number and (
+            versions_of(service) <= mounted.intersection(held)
+        )
 
 
 def _files_bytes(view: View, service: ServiceAssignment) -> int:

@@ -205,7 +205,8 @@ class AgentSession:
         self.session_id = self.parts.entropy.id()
         self._recipient = Recipient.choose(hello.envelope_keys, self.node_id, self.session_id)
         self._abilities, self._capacity = AgentAbilities.of(hello), Capacity.of(hello)
-        self._rounds, self._full_mounts = Rounds(self._capacity.accepts_parts), FullMounts.of(hello)
+        self._rounds = Rounds(self.node_id, self._capacity.accepts_parts)
+        self._full_mounts = FullMounts.of(hello)
         cluster = self.parts.store.cluster
         managers = self._managers = managers_of(self.parts.store.view)
         await self.link.send(

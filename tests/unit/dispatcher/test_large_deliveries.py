@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.dispatcher.capacity import Capacity
 from strongroom.cluster.dispatcher.rounds import Rounds
 from strongroom.cluster.pki.node_envelope import NodeKeys
@@ -47,7 +48,7 @@ async def test_a_released_agent_gets_everything_in_manifests_that_it_accepts(
     lab: DispatchLab,
 ) -> None:
     """The Snapshot names every service, so that the agent removes none."""
-    desired, rounds = wide_services(), Rounds(accepts_parts=False)
+    desired, rounds = wide_services(), Rounds(NodeId("n"), accepts_parts=False)
     held = {wire.VersionKey(f.secret_id, 1) for one in desired.values() for f in one.files}
     sent = rounds.plan(lab.view, desired, None, held).assignments
     wire.decode_from_manager(wire.encode(wire.Snapshot(REVISION, tuple(sent.values()))))
@@ -121,8 +122,17 @@ async def test_a_round_ends_after_a_few_templates_that_may_become_large(lab: Dis
     inserted = (wire.Inserted("large", large.secret_id, 1, False, None),)
     file = wire.FileSpec("t", text.secret_id, "t", 1, None, None, 0o440, False, template=inserted)
     desired = {f"s{n}": replace(assignment(f"s{n}", 0), files=(file,)) for n in range(100)}
-    first = Rounds(accepts_parts=True).plan(lab.view, desired, {}, {large, text})
-    assert 0 < len(first.assignments) < 10
+    for sent in ({}, None):  # a Delta, and the Snapshot after a restart of the agent
+        first = Rounds(NodeId("n"), accepts_parts=True).plan(lab.view, desired, sent, {large, text})
+        assert 0 < sum(not one.fault for one in first.assignments.values()) < 10
+
+
+async def test_a_service_that_is_in_place_takes_nothing_of_a_round(lab: DispatchLab) -> None:
+    node_id = await lab.running("db")
+    await lab.mounted("red", node_id, {"db": 1})
+    desired, rounds = assignments_of(lab.view, node_id), Rounds(node_id, accepts_parts=True)
+    assert rounds.plan(lab.view, desired, None, {lab.key_of("db")}) == (desired, 0)
+    assert rounds.plan(lab.view, desired, None, set()).size_bytes > 0
 
 
 async def test_a_service_larger_than_a_mount_gets_neither_value_nor_receipt(
