@@ -60,6 +60,9 @@ def test_a_store_on_sqlite_is_taken_over(told: Tellings, earlier: Release) -> No
     site.start(manager, NEW)
     admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"and on")
     assert [agent.read(name, "db-password") for name in ("web", "nobody")] == [b"and on"] * 2
+    if earlier is V2:  # An urgent rotation also ends the overlap that 0.2.0 began.
+        admin.ok("secret", "rotate", "hooked", "--generate", "--overlap", "0s", "--timeout", "90s")
+        assert ThirdParty(site.cluster.base).accepted() == {agent.read("hooked", "hooked")}
 
 
 def test_0_2_0_reads_what_today_wrote_before_the_upgrade_is_finished(told: Tellings) -> None:
