@@ -44,8 +44,8 @@ class Secret:
     overlap_s: float | None = None
     has_previous_file: bool = False
     primary: int = 1
-    before: int | None = None
-    """The version that the file `NAME.previous` may have."""
+    replaced: list[int] = field(default_factory=list)
+    """The versions that were primary, in that order."""
     next_at: float = math.inf
     """When the managers last said that the schedule rotates it."""
     requests: list[float | None] = field(default_factory=list)
@@ -68,6 +68,11 @@ class Secret:
     @property
     def value(self) -> str | None:
         return self.versions[self.primary].value
+
+    @property
+    def before(self) -> int | None:
+        """The version that `NAME.previous` may have; a rollback skips the later ones."""
+        return next((one for one in reversed(self.replaced) if one < self.primary), None)
 
     def known_values(self) -> set[str]:
         return {one.value for one in self.versions.values() if one.value} | self.unmanaged
@@ -96,7 +101,8 @@ class Secret:
         unset = math.inf if self.has_previous_file else 0.0
         left.ends_at = latest + max(unset if one is None else one for one in lengths)
         self.versions[number] = Version(self.versions[number].value)
-        self.before, self.primary, self.queued, self.failing = self.primary, number, False, False
+        self.replaced.append(self.primary)
+        self.primary, self.queued, self.failing = number, False, False
         return left
 
     def set_by_hand(

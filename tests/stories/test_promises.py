@@ -171,6 +171,15 @@ def test_an_exposed_value_stays_marked_under_a_new_number(model):
     assert kinds(model, observation(**again, report={"must_rotate": True})) == set()
 
 
+def test_a_rollback_makes_the_version_before_its_target_the_previous_one(model):
+    secret = model.secrets["api-key"]
+    for number in (2, 3):
+        secret.set_by_hand(number, f"typed-{number}", None, 0.0, 0.0)
+    assert secret.before == 2
+    secret.set_by_hand(2, "typed-2", 0.0, 0.0, 0.0)
+    assert secret.before == 1
+
+
 def test_a_failing_service_must_be_named_and_not_only_counted(model):
     model.unhealthy_services.add("mailer")
     assert kinds(model, observation(findings=("failed: 1",))) == {"failing-service-not-named"}
