@@ -5,6 +5,8 @@ removed, only named.
 """
 
 import hashlib
+import hmac
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookCall, HookResult
@@ -53,7 +55,7 @@ async def change(server: Server, call: HookCall, _timeout_s: float) -> HookResul
         rules = [f"#{_digest(one)}" for one in (*passwords_of([call.previous]), password)]
         await execute(server, ("ACL", "SETUSER", server.account, *rules))
         await save_users(server, state.info, was_rotated=was_rotated)
-    elif _digest(password) not in state.digests:
+    elif not _is_among(_digest(password), state.digests):
         raise CredentialRefused(f"user {server.account} no longer has the new password")
     return _mention_replicas(state, judge_new_login(control, await log_in(server, password)))
 
@@ -68,7 +70,10 @@ async def test(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
             f"user {server.account} needs no password, so the first rotation would lock out its "
             f"clients; give them one, and run `ACL SETUSER {server.account} >PASSWORD`"
         )
-    if call.previous.value is None and state.digests == [_own_digest(server)]:
+    has_only_own_password = len(state.digests) == 1 and _is_among(
+        _own_digest(server), state.digests
+    )
+    if call.previous.value is None and has_only_own_password:
         raise HookFailed(explain_own_account(server.account))
     await check_saving(server, state.info, was_rotated=_was_rotated(call, state))
     name, digest = f"strongroom-{call.operation[:12]}", _digest(text_of(call.new))
@@ -113,7 +118,9 @@ def _check_setup(server: Server, call: HookCall, state: _State) -> None:
         )
     versions = map(_digest, passwords_of([call.previous, *call.active]))
     if server.user == server.account and (
-        server.password is None or "nopass" in state.flags or _own_digest(server) in versions
+        server.password is None
+        or "nopass" in state.flags
+        or _is_among(_own_digest(server), versions)
     ):
         raise CredentialRefused(explain_own_account(server.account))
 
@@ -121,7 +128,7 @@ def _check_setup(server: Server, call: HookCall, state: _State) -> None:
 async def _revoke(server: Server, call: HookCall, state: _State) -> HookResult:
     password = revoked_password(call)
     digest, retained = _digest(password), [_digest(one) for one in passwords_of(call.retained)]
-    was_accepted = digest in state.digests
+    was_accepted = _is_among(digest, state.digests)
     if was_accepted:
         restored = passwords_of([call.previous]) if call.action is HookAction.ROLLBACK else []
         # Removing a password that another manager has just removed would be an error.
@@ -134,7 +141,8 @@ async def _revoke(server: Server, call: HookCall, state: _State) -> HookResult:
             raise HookFailed(error.message) from None
         return not_checked(error.message)  # `prepare` stopped at this, before its change
     after = await _fetch_state(server)
-    if digest in after.digests or ("nopass" in after.flags and call.action is HookAction.RETIRE):
+    accepts_any = "nopass" in after.flags and call.action is HookAction.RETIRE
+    if accepts_any or _is_among(digest, after.digests):
         raise HookFailed(f"user {server.account} still accepts version {call.revoked.version}")
     sessions = await _count_sessions(server)
     # Where no password may be sent, the server's own list of passwords is the proof.
@@ -153,7 +161,7 @@ def _name_other_passwords(server: Server, state: _State, known: set[str]) -> tup
         f"{len(state.digests)} in `ACL GETUSER {user}`; `ACL SETUSER {user} !HASH` and `ACL SAVE` "
         "(without an aclfile, `CONFIG REWRITE`) remove it"
         for number, digest in enumerate(state.digests, start=1)
-        if digest not in known
+        if not _is_among(digest, known)
     )
 
 
@@ -182,7 +190,7 @@ def _was_rotated(call: HookCall, state: _State) -> bool:
     """Return whether the server has the password of a version that a rotation generated."""
     rotated = [one for one in (call.new, call.previous, *call.active) if one.version > 1]
     return any(
-        GENERATED.fullmatch(password) and _digest(password) in state.digests
+        GENERATED.fullmatch(password) and _is_among(_digest(password), state.digests)
         for password in passwords_of(rotated)
     )
 
@@ -192,6 +200,10 @@ def _own_digest(server: Server) -> str:
     if server.user != server.account or server.password is None:
         return ""
     return hashlib.sha256(server.password.reveal()).hexdigest()
+
+
+def _is_among(digest: str, others: Iterable[str]) -> bool:
+    return any(hmac.compare_digest(digest.encode(), other.encode()) for other in others)
 
 
 def _digest(password: str) -> str:
