@@ -365,7 +365,7 @@ class Receipts:
             yield from self._status(view, one.node_id, result)
         for service_id in one.dropped - one.results.keys():
             # A later task of the service on this node must not begin with the results of this one.
-            ended = view.task_statuses.get(task_id(ServiceId(service_id), one.node_id))
+            ended = view.task_statuses.get_intact(task_id(ServiceId(service_id), one.node_id))
             if ended is not None and (after := without_results(ended.record)) != ended.record:
                 yield (Replace(ended, after),)
         now = self.clock.now_s()
@@ -400,8 +400,8 @@ class Receipts:
     ) -> Iterable[tuple[Step, ...]]:
         service_id = ServiceId(result.service_id)
         task = view.tasks.get(task_id(service_id, node_id))
-        service = view.services.get(service_id)
-        if task is None or service is None:
+        service = view.services.get_intact(service_id)
+        if task is None or service is None or view.task_statuses.is_damaged(task.record.id):
             return
         stored = view.task_statuses.get(task.record.id)
         before = stored.record if stored else None

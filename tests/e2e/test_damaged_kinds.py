@@ -53,13 +53,14 @@ REQUESTS = {
     "rotate": ("POST", "/v1/secrets/other/versions", b"next"),
     "service ls": ("GET", "/v1/services", b""),
     "node ls": ("GET", "/v1/nodes", b""),
+    "operator rm": ("DELETE", "/v1/operators/{phase}", b""),
 }
 EVERY_REQUEST = set(REQUESTS)
 REFUSED = {
     "cluster": EVERY_REQUEST,
     "authority": EVERY_REQUEST,
     "operator": EVERY_REQUEST,
-    "keyring": {"verify", "create", "rotate"},
+    "keyring": {"verify", "create", "rotate", "operator rm"},
     "node": {"node ls"},
     "node-status": {"node ls"},
     "secret": {"secret ls"},
@@ -101,6 +102,8 @@ def filled() -> Iterator[Filled]:
         shell.ok("config", "create", "settings", "-", stdin=b"text")
         shell.ok("team", "create", "red", "--grant", "team=red:control")
         shell.ok("project", "create", "red", "-l", "team=red", "--max-secrets", "9")
+        for phase in ("running", "restarted"):
+            shell.ok("operator", "add", phase, "--role", "auditor", "--output", f"{phase}.token")
         nodes = {name: cluster.node(name)["id"] for name in ("n1", "n2")}
         assert manager.stop() == 0
         assert cluster.operator is not None

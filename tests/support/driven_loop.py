@@ -6,6 +6,8 @@ from functools import partial
 from typing import Any
 
 PATIENCE_S = 90.0
+_WAKING_ITERATIONS = 8
+"""More iterations of the loop than an expired timeout needs to reach its task."""
 _PAUSES = {asyncio.sleep.__code__, asyncio.wait_for.__code__, asyncio.Event.wait.__code__}
 
 
@@ -36,18 +38,24 @@ class DrivenLoop(asyncio.SelectorEventLoop):
                     handle, expire = self._timers.pop(task)
                     handle.cancel()
                     expire()
-                while not all(task.done() or self._is_paused(task) for task in tasks):  # noqa: ASYNC110  # a pause sets no event
+                for _ in range(_WAKING_ITERATIONS):
+                    await asyncio.sleep(0)
+                while not all(task.done() or _is_idle(task) for task in tasks):  # noqa: ASYNC110  # a pause sets no event
                     await asyncio.sleep(0.002)
                 driven |= {task.get_name() for task in tasks if not task.done()}
         return driven
 
     def _is_paused(self, task: asyncio.Task[Any]) -> bool:
         """Return whether a named task sleeps, or waits for an event with a timeout."""
-        if task.done() or task.get_name().startswith("Task-") or task not in self._timers:
+        if task.done() or task.get_name().startswith("Task-"):
             return False
         handle, _ = self._timers[task]
-        innermost: Any = task.get_coro()
-        while hasattr(innermost.cr_await, "cr_await"):
-            innermost = innermost.cr_await
-        is_pending = not handle.cancelled() and handle.when() > self.time()
-        return is_pending and innermost.cr_code in _PAUSES
+        return not handle.cancelled() and handle.when() > self.time() and _is_idle(task)
+
+
+def _is_idle(task: asyncio.Task[Any]) -> bool:
+    """Return whether a task sleeps or waits for an event, not for the result of its work."""
+    innermost: Any = task.get_coro()
+    while hasattr(innermost.cr_await, "cr_await"):
+        innermost = innermost.cr_await
+    return innermost.cr_code in _PAUSES

@@ -233,16 +233,17 @@ def _get(view: View, name: str) -> Stored[OperatorRecord]:
 
 
 def _unspent_tokens(view: View, name: str) -> list[Remove]:
+    # A damaged token admits nobody, and must not keep an operator from being removed.
     return [
         Remove(stored)
-        for stored in view.join_tokens.values()
+        for stored in view.join_tokens.intact()
         if stored.record.role is TokenRole.OPERATOR and stored.record.name == name
     ]
 
 
 def _tokens_by(view: View, name: str, now_s: float) -> list[str]:
     """Return the ids of an operator's join tokens that are still valid."""
-    tokens = (stored.record for stored in view.join_tokens.values())
+    tokens = (stored.record for stored in view.join_tokens.intact())
     return sorted(
         token.id
         for token in tokens

@@ -61,6 +61,15 @@ async def test_new_session_gets_a_placeholder_and_the_other_service(
         assert talk.link.values() == [b"blue"]
 
 
+async def test_damaged_status_of_one_task_loses_no_ack_of_another(
+    lab: DispatchLab, node_id: NodeId
+) -> None:
+    await damage(lab, Kind.TASK_STATUS, node_id)
+    async with lab.talk(node_id) as talk:
+        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    assert lab.receipt(node_id, "blue", 1, "blue").acked_at is not None
+
+
 async def test_new_version_replaces_a_damaged_value(lab: DispatchLab, node_id: NodeId) -> None:
     await damage(lab, Kind.SECRET_VALUE, node_id)
     async with lab.talk(node_id) as talk:
