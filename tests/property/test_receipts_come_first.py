@@ -66,7 +66,7 @@ def check(world: World) -> None:
     for node_id, secret_id, version in world.delivered:
         held = held_versions(view, NodeId(node_id))
         assert version in held.get(SecretId(secret_id), ()), (node_id, secret_id, version)
-        rows = node_exposure(view, NodeId(node_id))["receipts"]
+        rows = node_exposure(view, NodeId(node_id), ())["receipts"]
         assert isinstance(rows, list)
         assert any((row["secret_id"], row["version"]) == (secret_id, version) for row in rows)
 
