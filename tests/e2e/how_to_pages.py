@@ -23,7 +23,6 @@ MACHINE_ONLY: Final = {
 """Commands that set up the machine itself, and what does the same where it may be changed."""
 ELSEWHERE: Final = {
     ("managers#the-majority-is-lost-for-good", "strongroom"): "tests/e2e/test_lost_quorum.py",
-    ("audit#integrity", "strongroom status"): "tests/e2e/test_damage.py",
     ("audit", "strongroom audit archives"): "tests/e2e/test_audit_trim.py",
     ("audit", "strongroom audit export old.jsonl"): "tests/e2e/test_audit_trim.py",
     ("certificates", "strongroom-agent spiffe --files"): "tests/unit/agent/workload/test_spiffe.py",
