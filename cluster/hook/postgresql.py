@@ -36,9 +36,8 @@ from strongroom.cluster.hook.server import (
     text_of,
 )
 from strongroom.cluster.protocol.errors import HookFailed
+from strongroom.cluster.protocol.postgresql_login import ROLE_SUFFIX_SIZE
 
-NAME_SIZE: Final = 8
-"""Characters of a value that name its role."""
 _LONGEST_NAME: Final = 63
 """PostgreSQL truncates longer names."""
 
@@ -178,7 +177,7 @@ async def _revoke_role(found: _Inspection, call: HookCall) -> HookResult:
     results = []
     if role and role not in valid_roles:
         await found.commit(sql.REMOVE_ROLE.format(account=server.account, role=role))
-        revoked = await found.log_in(role, value[NAME_SIZE:])
+        revoked = await found.log_in(role, value[ROLE_SUFFIX_SIZE:])
         control = NO_CREDENTIAL
         if revoked.outcome is Outcome.REFUSED:
             control = await _log_in_as_version(found, retained)
@@ -229,13 +228,13 @@ async def _log_in_as_version(found: _Inspection, values: list[str]) -> Login:
     """Log in with the first of the values that has a role."""
     for value in values:
         if (role := _role_of(found.server, value)) in found.version_roles:
-            return await found.log_in(role, value[NAME_SIZE:])
+            return await found.log_in(role, value[ROLE_SUFFIX_SIZE:])
     return NO_CREDENTIAL
 
 
 def _role_of(server: Server, value: str) -> str:
     """Return the name of a value's role, or "" if it names none."""
-    name = f"{server.account}_{value[:NAME_SIZE]}"
+    name = f"{server.account}_{value[:ROLE_SUFFIX_SIZE]}"
     return name[:_LONGEST_NAME] if GENERATED.fullmatch(value) else ""
 
 
@@ -248,11 +247,11 @@ def _split_version(server: Server, credential: Credential) -> tuple[str, str]:
             f"version {credential.version} names no role: that takes a value of "
             "`--generate password`, of 24 characters or more"
         )
-    if len(role) <= len(server.account) + NAME_SIZE // 2:
+    if len(role) <= len(server.account) + ROLE_SUFFIX_SIZE // 2:
         raise CredentialRefused(
             f"the name of role {server.account} is too long to tell its versions apart; shorten it"
         )
-    return role, value[NAME_SIZE:]
+    return role, value[ROLE_SUFFIX_SIZE:]
 
 
 def _format_add_role(server: Server, call: HookCall) -> str:
