@@ -84,7 +84,9 @@ def _test(args: Namespace) -> int:
         return ExitCode.FAILED
     if args.format != "json":
         where = "every manager" if managers[1:] else f"manager {found[0]['manager']}"
-        say(args.name if args.quiet else f"hook {args.name} works on {where}; nothing was changed")
+        say(
+            args.name if args.quiet else f"hook {args.name} works on {where}; no credential changed"
+        )
     return ExitCode.DONE
 
 

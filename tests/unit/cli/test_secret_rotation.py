@@ -390,7 +390,7 @@ def test_hook_is_tested(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/status", managers("192.0.2.1:1"))
     manager.on("POST /v1/hooks/party/test", (200, {"name": "party", "problem": ""}))
     done = run("hook", "test", "party", "--secret", "db")
-    assert (done.code, done.out) == (0, "hook party works on manager m1; nothing was changed\n")
+    assert (done.code, done.out) == (0, "hook party works on manager m1; no credential changed\n")
     assert manager.asked[-1].path == "/v1/hooks/party/test?secret=db"
 
 
