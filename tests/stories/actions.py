@@ -91,8 +91,6 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     if typed in one.marked:
         expect("evicted" in done.stderr, "exposure-not-reported", "no warning of an exposed value")
     number = json.loads(done.stdout)["version"]
-    if overlap == "0s":
-        one.cut_overlaps(story.model.now, certainly=False)
     one.set_by_hand(number, typed, SECONDS[overlap], story.model.now, time.time())
 
 
@@ -442,7 +440,7 @@ ACTIONS: Final = {
         Action(rotate_generated, 14, _SECRET | _OVERLAP | _BY),
         Action(rotate_by_hand, 6, _SECRET | _VALUE | _OVERLAP | _BY),
         Action(roll_back, 5, _SECRET | {"back": ("1", "1", "2")} | _BY),
-        Action(give_up, 5, _SECRET),
+        Action(give_up, 14, _SECRET),
         Action(set_overlap, 2, _SECRET | {"overlap": ("1h", "0s", "2h")}),
         Action(set_keep, 2, _SECRET | {"keep": ("0", "0", "3")}),
         Action(prune, 3, _SECRET | _BY),
@@ -455,14 +453,14 @@ ACTIONS: Final = {
         Action(drain, 2, _NODE),
         Action(activate, 6, _NODE),
         Action(change_grant, 3, _TEAM | {"level": LEVELS}),
-        Action(toggle_member, 1, _TEAM),
+        Action(toggle_member, 2, _TEAM),
         Action(restart_manager, 1, {"how": ("kill", "stop")}),
         Action(restart_agent, 2, _NODE | {"how": ("kill", "stop", "lose_power")}),
-        Action(stop_redis, 2, {}),
+        Action(stop_redis, 3, {}),
         Action(start_redis, 10, {}),
         Action(restart_redis, 1, {}),
         Action(add_password, 2, _SECRET),
-        Action(remove_passwords, 3, _SECRET),
+        Action(remove_passwords, 6, _SECRET),
         Action(pass_time, 8, {"duration": ("70m", "70m", "25m", "200m")}),
     )
 }

@@ -59,8 +59,8 @@ BUGS: Final = {
         (
             (
                 "cluster/control/rules/revocations.py",
-                "is_unrevoked = after.finished_at is not None and not move.is_revoked",
-                "is_unrevoked = False",
+                "secret = _with_handed_over(secret, before, owed, move)",
+                "secret = without_revocation(secret, owed.version)",
             ),
         ),
     ),
