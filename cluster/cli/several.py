@@ -13,11 +13,13 @@ from strongroom.cluster.cli.arguments import Parser, label_change, warn_of_absen
 from strongroom.cluster.cli.connection import Connection, connect, path_of
 from strongroom.cluster.cli.output import (
     ExitCode,
+    cell,
     complain,
     print_json,
     print_object,
     print_result,
     say,
+    warn,
 )
 from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.errors import (
@@ -143,6 +145,11 @@ def remove_each(args: Namespace, noun: str) -> int:
             removed.append(answer)
         else:
             print_result(args, answer, f"{noun} {name} removed", "name")
+        if versions := answer.get("not_revoked"):
+            warn(
+                f"version {cell(versions)} of secret {name} was replaced by hand and not revoked "
+                "by its hook: check that the third party refuses it"
+            )
 
     try:
         return for_each(args.names, remove)

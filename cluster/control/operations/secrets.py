@@ -319,7 +319,7 @@ class Secrets(Contents[SecretRecord]):
 
         Raises SecretInUse, which names what still uses it: a current or previous spec (a rollback
         needs it), a running task of a removed service, or its own rotation. Raises Conflict while a
-        revocation is owed.
+        rotation's revocation is owed; the answer names versions that were replaced by hand.
         """
 
         def decide(view: View) -> Decision:
@@ -330,7 +330,13 @@ class Secrets(Contents[SecretRecord]):
             steps = self._removal(view, context.principal, stored, [own] if rotating else ())
             check_nothing_owed(stored.record)
             digests = self._exposed.missing_records(stored.record)
-            return Decision([*steps, *rotation_removals(view, secret_id), *digests], {"name": name})
+            answer: dict[str, JSON] = {"name": name}
+            detail = ""
+            if unrevoked := [owed.version for owed in stored.record.revocations]:
+                answer["not_revoked"] = unrevoked
+                detail = f"not revoked: version {', '.join(map(str, unrevoked))}"
+            steps = [*steps, *rotation_removals(view, secret_id), *digests]
+            return Decision(steps, answer, detail=detail)
 
         return await self._requests.run_once(
             context, Action.SECRET_REMOVE, lambda view: [SECRETS.resource(view, name)], decide

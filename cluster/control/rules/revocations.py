@@ -120,9 +120,11 @@ def has_room_to_fail(secret: SecretRecord, *, is_urgent: bool = False) -> bool:
 
 
 def check_nothing_owed(secret: SecretRecord) -> None:
-    """Raise Conflict if removing the secret would forget a revocation."""
-    if secret.revocations:
-        owed = secret.revocations[0]
+    """Raise Conflict if removing the secret would forget a revocation that a rotation owes.
+
+    A version that was replaced by hand is no obstacle: its operator changes the third party too.
+    """
+    if (owed := next((one for one in secret.revocations if not one.is_by_hand), None)) is not None:
         raise Conflict(
             f"version {owed.version} of secret {secret.name!r} must still be revoked by hook "
             f"{owed.hook!r}; see `strongroom secret rotation {secret.name}`, or revoke it yourself "
@@ -138,7 +140,9 @@ def with_primary_replaced(
     hook = hook_of(before)
     if not hook or view.format < FORMAT_3:
         return after
-    return with_revocation(after, OwedRevocation(before.primary.number, hook, operation))
+    # A rotation that caused this takes the revocation on when it is confirmed, or when it ends.
+    owed = OwedRevocation(before.primary.number, hook, operation, is_by_hand=True)
+    return with_revocation(after, owed)
 
 
 def with_successor_confirmed(secret: SecretRecord, rotation: RotationRecord) -> SecretRecord:
@@ -146,7 +150,7 @@ def with_successor_confirmed(secret: SecretRecord, rotation: RotationRecord) -> 
     if secret.primary.number != rotation.version:
         return secret
     revocations = tuple(
-        msgspec.structs.replace(owed, successor=rotation.version, next_try_at=0.0)
+        msgspec.structs.replace(owed, successor=rotation.version, next_try_at=0.0, is_by_hand=False)
         if owed.hook == rotation.hook
         else owed
         for owed in secret.revocations

@@ -53,6 +53,8 @@ class OwedRevocation(msgspec.Struct, frozen=True):
     next_try_at: float = 0.0
     error: str = ""
     """Why the last attempt failed."""
+    is_by_hand: bool = False
+    """Whether no rotation has taken it on, as after a value by hand or a rollback."""
 
 
 class QueuedRotation(msgspec.Struct, frozen=True):

@@ -380,6 +380,15 @@ def test_rotation_by_hand_says_that_the_hook_knows_nothing_of_it(
     assert "hook party was not called: check that the third party accepts this version" in done.err
 
 
+def test_removal_names_the_versions_that_were_not_revoked(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    manager.on("DELETE /v1/secrets/db", (200, {"name": "db", "not_revoked": [1, 2]}))
+    done = run("secret", "rm", "db")
+    assert (done.code, done.out) == (0, "secret db removed\n")
+    assert "version 1,2 of secret db was replaced by hand and not revoked" in done.err
+
+
 def managers(*addresses: str) -> tuple[int, dict[str, object]]:
     rows = [{"name": f"m{n}", "api_address": one} for n, one in enumerate(addresses, 1)]
     return 200, {"managers": rows}

@@ -216,6 +216,27 @@ async def test_only_an_admin_abandons_a_revocation_and_the_audit_has_it(
     assert len(control.view.secret_values) == 0
 
 
+@pytest.mark.parametrize("is_rotated", [False, True])
+async def test_version_replaced_by_hand_stops_no_removal_until_a_rotation_owes_it(
+    rotating: RotationLab, is_rotated: bool
+) -> None:
+    control = rotating.control
+    await control.secrets.rotate(control.context(), "db", SecretBytes(b"by hand"))
+    if is_rotated:
+        rotating.party.refuses.add(RETIRE)
+        await rotate(rotating)
+        await rotating.scheduled.give_up(control.context(), "db")
+        await rotating.scheduled.abandon_revocation(control.context(), "db", 2)
+    await control.services.remove(control.context(), "web")
+    await control.settle(control.duty())
+    if is_rotated:
+        with pytest.raises(Conflict, match="--abandon-revocation 1"):
+            await control.secrets.remove(control.context(), "db")
+    else:
+        assert (await control.secrets.remove(control.context(), "db")).body["not_revoked"] == [1]
+        assert len(control.view.secret_values) == 0
+
+
 async def test_failing_revocations_do_not_grow_without_a_limit(rotating: RotationLab) -> None:
     rotating.party.refuses.add(RETIRE)
     await rotate(rotating)
