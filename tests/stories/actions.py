@@ -262,7 +262,7 @@ def evict(story: Story, node: str) -> None:
     if model.redis_runs:
         done = story.run_and_wait(line)
     else:
-        done = story.run(f"{line} --timeout 0s", 0, STILL_WAITING)
+        done = story.run(f"{line} --timeout 0s", 0, 1, STILL_WAITING)  # 1: a rotation has failed
     model.nodes[node].evicted = True
     rows = json.loads(done.stdout)["secrets"]
     listed = {row["secret"] for row in rows if row["outcome"] == "must be rotated"}
