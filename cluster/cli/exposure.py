@@ -29,7 +29,7 @@ from strongroom.cluster.cli.output import (
     warn,
 )
 from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.protocol.errors import IntegrityError, Unavailable
 
 WIPE_S: Final = 4.0
 """How long to wait for the node's wipe. A manager waits 2 s for the report, then records it."""
@@ -188,11 +188,20 @@ def _evict(args: Namespace) -> int:
     answer = connection.write(
         "POST", path_of("nodes", args.name, "evict"), {"rotate": bool(args.rotate)}
     )
-    exposure = None if args.detach else _wait_for_wipe(connection, answer)
-    code = ExitCode.DONE
-    if args.rotate and not args.detach:
-        code, answer = _wait_for_rotations(args, connection, answer)
+    code, exposure = ExitCode.DONE, None
+    try:
+        exposure = None if args.detach else _wait_for_wipe(connection, answer)
+        if args.rotate and not args.detach:
+            code, answer = _wait_for_rotations(args, connection, answer)
+    except IntegrityError as error:
+        code = complain(f"the eviction's progress is not known: {error.message}")
     _print_eviction(args, answer, exposure)
+    if answer.get("damaged"):
+        return complain(
+            f"a record of kind {', '.join(answers.texts(answer, 'damaged'))} is damaged, so "
+            "secrets of the node may still work; repeat this command after the repair, see "
+            "docs/how-to/audit.md#integrity"
+        )
     return code
 
 

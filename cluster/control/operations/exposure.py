@@ -18,14 +18,18 @@ from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.pages import Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import JSON, Requests
+from strongroom.cluster.control.rules.eviction_damage import (
+    intact_held_versions,
+    with_damaged_secrets,
+)
 from strongroom.cluster.control.rules.eviction_report import eviction_outcomes
 from strongroom.cluster.control.rules.receipts import (
     EVICTED,
     REMOVED,
     find_node,
     find_secret,
-    held_versions,
     is_live,
+    is_source_damaged,
     must_rotate,
     namesakes,
     node_state,
@@ -337,14 +341,14 @@ class Exposure:
         self._requests.check(principal, Action.NODE_EXPOSURE, resource)
         view = self._requests.store.view
         node_id = find_node(view, name)
-        exposed, issued = ExposedValues(self._requests.store), held_versions(view, node_id)
+        exposed, issued = ExposedValues(self._requests.store), intact_held_versions(view, node_id)
         held = exposed.with_equal_values(issued)
         is_gone = node_state(view, node_id) in _GONE
         outcomes = eviction_outcomes(view, held if is_gone else {}, self._requests.clock.now_s())
         return {
             **node_exposure(view, node_id, exposed.reused(issued) if held != issued else ()),
             "eviction": _eviction(view, held),
-            "secrets": outcomes,
+            "secrets": with_damaged_secrets(view, node_id, outcomes) if is_gone else [],
         }
 
 
@@ -414,6 +418,8 @@ def _one_each(receipts: Iterable[ReceiptRecord]) -> Iterable[ReceiptRecord]:
 
 
 def _live(view: View, receipt: ReceiptRecord) -> bool:
+    if is_source_damaged(view, receipt):
+        return True
     stored = view.source(receipt.secret_id)
     return is_live(stored.record if stored is not None else None, receipt.version)
 

@@ -25,6 +25,11 @@ from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.pages import WHOLE, Listed, Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.eviction_damage import (
+    damaged_kinds,
+    intact_held_versions,
+    with_damaged_secrets,
+)
 from strongroom.cluster.control.rules.eviction_report import (
     MUST_ROTATE,
     NOTHING,
@@ -33,7 +38,6 @@ from strongroom.cluster.control.rules.eviction_report import (
 )
 from strongroom.cluster.control.rules.receipts import (
     find_node,
-    held_versions,
     node_state,
     version_of,
 )
@@ -242,15 +246,24 @@ class Evictions:
         NodeNotFound and the store's errors: committed steps stay, and a repeated call continues.
         """
         node_id = await self._evicted(context, name)
-        report: list[dict[str, JSON]] = []
-        if rotate:
-            # After the barrier the view has every receipt that other managers committed.
-            await self._requests.store.barrier()
-            held = await self._mark_values(context.principal, node_id)
-            failed = await self._start(context, held)
-            now_s = self._requests.clock.now_s()
-            report = eviction_outcomes(self._requests.store.view, held, now_s, failed)
-        return Answer(200, self._body(node_id, report))
+        try:
+            report = await self._rotate_held(context, node_id) if rotate else []
+            body = self._body(node_id, report)
+        except IntegrityError as error:
+            raise IntegrityError(
+                f"node {name[:64]} is evicted, but its secrets are not known: {error.message}"
+            ) from error
+        damaged = damaged_kinds(self._requests.store.view) if rotate else []
+        return Answer(200, {**body, "damaged": damaged} if damaged else body)
+
+    async def _rotate_held(self, context: RequestContext, node_id: NodeId) -> list[dict[str, JSON]]:
+        """Mark and rotate what an evicted node held; return each secret's outcome."""
+        # After the barrier the view has every receipt that other managers committed.
+        await self._requests.store.barrier()
+        held = await self._mark_values(context.principal, node_id)
+        failed = await self._start(context, held)
+        view, now_s = self._requests.store.view, self._requests.clock.now_s()
+        return with_damaged_secrets(view, node_id, eviction_outcomes(view, held, now_s, failed))
 
     async def _evicted(self, context: RequestContext, name: str) -> NodeId:
         """Evict the node unless it is evicted already, and return its id."""
@@ -258,7 +271,8 @@ class Evictions:
         resource = Resource(Kind.NODE.value, name[:64])
         self._requests.check(context.principal, Action.NODE_REMOVE, resource)
         node_id = find_node(view, name)
-        if node_state(view, node_id) in _GONE:
+        stored = view.nodes.get(node_id)
+        if stored is None or stored.record.revoked_at is not None:
             return node_id
         try:
             await self._nodes.remove(context, node_id)
@@ -272,7 +286,7 @@ class Evictions:
     ) -> dict[SecretId, frozenset[VersionNumber]]:
         """Mark and return the versions that the node held, and those with the same values."""
         view, exposed = self._requests.store.view, ExposedValues(self._requests.store)
-        issued = held_versions(view, node_id)
+        issued = intact_held_versions(view, node_id)
         held: dict[SecretId, frozenset[VersionNumber]] = {}
         # The second round finds a value that was stored again while the first one marked it.
         for _ in range(2):
@@ -348,9 +362,6 @@ class Evictions:
             "settled": _count(report, NOTHING),
             "secrets": report,
         }
-
-
-_GONE: Final = frozenset({"evicted", "removed"})
 
 
 def operation_id(node_id: NodeId) -> str:

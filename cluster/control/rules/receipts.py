@@ -10,7 +10,7 @@ from typing import Final
 
 from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.requests import JSON
-from strongroom.cluster.protocol.errors import NodeNotFound, SecretNotFound
+from strongroom.cluster.protocol.errors import IntegrityError, NodeNotFound, SecretNotFound
 from strongroom.cluster.protocol.ids import (
     NodeId,
     SecretId,
@@ -39,6 +39,8 @@ DESTROYED: Final = "destroyed"
 REMOVED: Final = "removed"
 """Of a version: its secret was removed; of a node: its record was removed."""
 EVICTED: Final = "evicted"
+DAMAGED: Final = "damaged"
+"""Of a version: its secret's record is damaged, so it counts as in use."""
 
 
 def find_secret(view: View, name: str) -> SecretId:
@@ -86,7 +88,7 @@ def namesakes(view: View, node_id: NodeId, name: str) -> list[str]:
     """Return the ids of the other recorded nodes that have or had the same name."""
     return sorted(
         stored.record.id
-        for stored in view.nodes.values()
+        for stored in view.nodes.intact()
         if stored.record.name.lower() == name.lower() and stored.record.id != node_id
     )
 
@@ -185,21 +187,32 @@ def _is_known(view: View, principal: Principal, receipt: ReceiptRecord) -> bool:
     return in_reach(principal, kept.labels if kept is not None else {})
 
 
+def is_source_damaged(view: View, receipt: ReceiptRecord) -> bool:
+    """Return whether the record of a receipt's secret or config cannot be read."""
+    try:
+        view.source(receipt.secret_id)
+    except IntegrityError:
+        return True
+    return False
+
+
 def _shown(view: View, receipt: ReceiptRecord, state: str) -> dict[str, JSON]:
-    stored = view.source(receipt.secret_id)
+    is_damaged = is_source_damaged(view, receipt)
+    stored = None if is_damaged else view.source(receipt.secret_id)
     secret = stored.record if stored is not None else None
     return {
         "secret": receipt.secret_name,
         "config": receipt.config,
         "secret_id": receipt.secret_id,
         "version": receipt.version,
-        "version_state": version_state(secret, receipt.version),
-        "live": is_live(secret, receipt.version),
+        "version_state": DAMAGED if is_damaged else version_state(secret, receipt.version),
+        "live": is_damaged or is_live(secret, receipt.version),
         "node": receipt.node_name,
         "node_id": receipt.node_id,
         "node_state": state,
         "service": receipt.service_name,
-        "service_gone": view.services.get(ServiceId(receipt.service_id)) is None,
+        "service_gone": not view.services.is_damaged(receipt.service_id)
+        and view.services.get(ServiceId(receipt.service_id)) is None,
         "since": iso_time(receipt.since),
         "issued_at": iso_time(receipt.issued_at),
         "acked_at": iso_time(receipt.acked_at),
@@ -213,7 +226,7 @@ def _shown(view: View, receipt: ReceiptRecord, state: str) -> dict[str, JSON]:
 
 def volumes_shown(view: View, task: str) -> list[JSON]:
     """Return the container volumes that hold a task's files, by the agent's last report."""
-    stored = view.task_statuses.get(task)
+    stored = view.task_statuses.get_intact(task)
     return [
         {"name": one.name, "containers": list(one.containers), "error": one.error}
         for one in (stored.record.volumes if stored is not None else ())

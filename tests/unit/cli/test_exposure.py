@@ -196,3 +196,25 @@ def test_configs_of_a_node_are_told_from_secrets(
     manager.on(path, (200, {**EXPOSURE, "receipts": [retired, config]}))
     done = run("node", "evict", "n1", "--rotate", "--timeout", "0s")
     assert (done.code, "still rotating" in done.err) == (0, False)
+
+
+@pytest.mark.parametrize("flags", [(), ("--detach",)])
+def test_evict_beside_damage_prints_its_report_and_fails(
+    run: Run, manager: Canned, context: Context, flags: tuple[str, ...]
+) -> None:
+    manager.on("POST /v1/nodes/n1/evict", (200, {**EVICTED, "damaged": ["rotation"]}))
+    manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, EXPOSURE))
+    done = run("node", "evict", "n1", "--rotate", *flags)
+    assert (done.code, "must be rotated  do it" in done.out) == (1, True)
+    assert "kind rotation" in done.err
+
+
+def test_evict_prints_its_report_if_damage_hides_the_progress(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    report = [{"secret": "db", "versions": [2], "outcome": "rotating", "detail": ""}]
+    manager.on("POST /v1/nodes/n1/evict", (200, {**EVICTED, "secrets": report, "rotating": 1}))
+    refusal = {"code": "integrity_error", "message": "damaged", "retryable": False}
+    manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (500, refusal))
+    done = run("node", "evict", "n1", "--rotate")
+    assert (done.code, "node n1 is evicted" in done.out) == (1, True)

@@ -1,0 +1,104 @@
+"""`node evict --rotate` beside a damaged record: it removes the node, and does what it can."""
+
+from typing import Any
+
+import pytest
+
+from strongroom.cluster.control.operations.nodes import Evictions
+from strongroom.cluster.protocol.errors import IntegrityError
+from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.store.records import Kind, task_id, value_id
+from tests.support.stores import StoreLab
+from tests.unit.control.lab import ADMIN
+from tests.unit.control.operations.test_exposure import deliver
+from tests.unit.control.rotation_lab import RotationLab
+from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab
+
+RECEIPTS = (Kind.RECEIPT, Kind.DELIVERY)
+
+
+@pytest.fixture
+async def rotating(stores: StoreLab) -> RotationLab:
+    """Node `n1` has had `db`, which has a hook, and `key`, which has no schedule."""
+    lab = DispatchLab(stores, await stores.open("m1"))
+    await lab.initialise()
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    await lab.secret("key", b"by hand")
+    await lab.service("api", "key", uid=23_009, gid=23_009)
+    await lab.settle(lab.duty())
+    await deliver(lab, rotating.node_id)
+    return rotating
+
+
+async def damage(rotating: RotationLab, kind: Kind) -> None:
+    """Overwrite the record of this kind that belongs to `key` or the node, or forge one."""
+    lab = rotating.control
+    secret, service = lab.view.secret_by_name("key").record, lab.view.service_by_name("api").record
+    task = task_id(ServiceId(service.id), rotating.node_id)
+    ids = {
+        Kind.SECRET: secret.id, Kind.SECRET_VALUE: value_id(secret.id, 1), Kind.SERVICE: service.id,
+        Kind.TASK: task, Kind.TASK_STATUS: task, Kind.NODE_STATUS: rotating.node_id,
+    }  # fmt: skip
+    key = lab.stores.key(kind, ids.get(kind, "any"))
+    await lab.view.wait_for(await lab.stores.put_raw(key, b"damaged"), PATIENCE_S)
+
+
+async def evict(rotating: RotationLab) -> dict[str, Any]:
+    lab = rotating.control
+    evictions = Evictions(lab.requests, lab.nodes, rotating.scheduled)
+    return (await evictions.evict(lab.context(), "n1", rotate=True)).body
+
+
+def outcomes(body: dict[str, Any]) -> dict[str, str]:
+    return {row["secret"]: row["outcome"] for row in body["secrets"]}
+
+
+def is_removed(rotating: RotationLab) -> bool:
+    return rotating.control.view.nodes[rotating.node_id].record.revoked_at is not None
+
+
+async def test_damaged_secret_is_listed_and_the_other_is_revoked(rotating: RotationLab) -> None:
+    await damage(rotating, Kind.SECRET)
+    body, lab = await evict(rotating), rotating.control
+    assert outcomes(body) == {"db": "rotating", "key": "must be rotated"}
+    assert (body["must_rotate"], body["damaged"]) == (1, ["secret"])
+    duty = rotating.duty()
+    for _ in range(14):
+        await duty.round()
+        await lab.settle(lab.duty())
+    assert rotating.party.accepted == {rotating.value(2)}
+    exposure = lab.exposure.of_node(ADMIN, "n1")
+    assert outcomes(exposure) == {"db": "nothing to do", "key": "must be rotated"}
+    (row,) = (row for row in exposure["receipts"] if row["secret"] == "key")
+    assert (row["version_state"], row["live"], exposure["live"]) == ("damaged", True, 1)
+
+
+async def test_damaged_rotation_leaves_every_secret_marked(rotating: RotationLab) -> None:
+    await damage(rotating, Kind.ROTATION)
+    body = await evict(rotating)
+    assert outcomes(body) == {"db": "must be rotated", "key": "must be rotated"}
+    assert body["damaged"] == ["rotation"]
+    for name in ("db", "key"):
+        assert rotating.control.view.secret_by_name(name).record.primary.exposed_by == "n1"
+
+
+@pytest.mark.parametrize("kind", sorted(set(Kind) - {Kind.CLUSTER, *RECEIPTS}))
+async def test_node_is_removed_and_no_secret_is_left_out(rotating: RotationLab, kind: Kind) -> None:
+    await damage(rotating, kind)
+    body = await evict(rotating)
+    assert is_removed(rotating)
+    assert set(outcomes(body)) == {"db", "key"}
+    assert body["settled"] == 0
+    exposure = rotating.control.exposure.of_node(ADMIN, rotating.node_id)
+    assert outcomes(exposure) == outcomes(body)
+
+
+@pytest.mark.parametrize("kind", RECEIPTS)
+async def test_damaged_receipt_fails_and_says_that_the_node_is_evicted(
+    rotating: RotationLab, kind: Kind
+) -> None:
+    await damage(rotating, kind)
+    with pytest.raises(IntegrityError, match=r"node n1 is evicted, but .*kind 'receipt'"):
+        await evict(rotating)
+    assert is_removed(rotating)
