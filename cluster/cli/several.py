@@ -147,8 +147,8 @@ def remove_each(args: Namespace, noun: str) -> int:
             print_result(args, answer, f"{noun} {name} removed", "name")
         if versions := answer.get("not_revoked"):
             warn(
-                f"version {cell(versions)} of secret {name} was replaced by hand and not revoked "
-                "by its hook: check that the third party refuses it"
+                f"version {cell(versions)} of secret {name} was not revoked by its hook: the "
+                "third party may accept it until you revoke it there"
             )
 
     try:

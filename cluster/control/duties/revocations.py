@@ -67,7 +67,9 @@ class Revoker:
         current = view.secrets.get(secret.id)
         if current is None:
             return None
-        after = with_revoked(current.record, owed.version, outcome.revoked, outcome.other_passwords)
+        after = with_revoked(
+            current.record, owed.version, owed.hook, outcome.revoked, outcome.other_passwords
+        )
         steps: list[Step] = [Replace(current, after)]
         rotation = view.rotations.get(owed.operation)
         if rotation is not None and rotation.record.step is RotationStep.DONE:

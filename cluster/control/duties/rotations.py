@@ -241,8 +241,9 @@ class RotationMoves:
             return move, None
         secret = self._secret(rotation).record
         if request.revokes is not None:
-            others = outcome.other_passwords
-            return move, with_revoked(secret, request.revokes, outcome.revoked, others)
+            return move, with_revoked(
+                secret, request.revokes, request.hook, outcome.revoked, outcome.other_passwords
+            )
         move = replace(move, record=msgspec.structs.replace(move.record, login=outcome.check))
         return move, with_successor_confirmed(secret, rotation)
 

@@ -23,6 +23,7 @@ from strongroom.cluster.control.rules.revocations import (
     has_room_to_fail,
     owed_revocations,
     state_steps,
+    with_hook_changed,
     without_revocation,
 )
 from strongroom.cluster.control.rules.rotation import new_rotation, next_time, open_rotation
@@ -33,7 +34,7 @@ from strongroom.cluster.control.rules.versions import VersionTerms, check_terms,
 from strongroom.cluster.hook.contract import OWN_HOOKS, Credential
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import Conflict, HookFailed, InvalidRequest, NotFound
-from strongroom.cluster.protocol.ids import SecretId, VersionNumber, check_name
+from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records import (
@@ -111,6 +112,7 @@ class Scheduled:
             after = msgspec.structs.replace(
                 stored.record, schedule=schedule, updated_at=self._requests.clock.now_s()
             )
+            after = with_hook_changed(view, stored.record, after, self._entropy.id())
             return Decision([Replace(stored, after)], _schedule_changed(view, after))
 
         return await self._requests.run_once(
@@ -135,6 +137,7 @@ class Scheduled:
             record = msgspec.structs.replace(
                 stored.record, schedule=after, updated_at=self._requests.clock.now_s()
             )
+            record = with_hook_changed(view, stored.record, record, self._entropy.id())
             steps = [] if before == after else [Replace(stored, record)]
             return Decision(steps, _schedule_changed(view, record))
 
@@ -193,25 +196,30 @@ class Scheduled:
     async def abandon_revocation(self, context: RequestContext, name: str, version: int) -> Answer:
         """Stop owing the revocation of a version, without calling the hook. Raises NotFound.
 
-        Only for those who may use hooks: afterwards nothing reports that the version may work.
+        Only for those who may use hooks: afterwards nothing reports that the version may work. If
+        it is owed to a former hook and to the present one, the present one still revokes it.
         """
 
         def decide(view: View) -> Decision:
             stored = SECRETS.get(view, name)
-            owed = {one.version: one for one in owed_revocations(view, stored.record)}
-            if version not in owed:
+            secret = stored.record
+            owed = [one for one in owed_revocations(view, secret) if one.version == version]
+            owed = [one for one in owed if one.hook != hook_of(secret)] or owed
+            if not owed:
                 raise NotFound(
                     f"no revocation of version {version} of secret {name!r} is owed; see "
                     f"`strongroom secret rotation {name}`"
                 )
             running = open_rotation(view, SecretId(stored.record.id))
-            if running is not None and running.record.id == owed[VersionNumber(version)].operation:
+            if running is not None and any(one.operation == running.record.id for one in owed):
                 raise Conflict(
                     f"the rotation that is under way revokes version {version}; first end it with "
                     f"`strongroom secret rotate {name} --give-up`"
                 )
+            for one in owed:
+                secret = without_revocation(secret, version, one.hook)
             return Decision(
-                [Replace(stored, without_revocation(stored.record, version))],
+                [Replace(stored, secret)],
                 {"name": name, "abandoned": version},
                 detail=f"the revocation of version {version} is abandoned",
             )

@@ -34,7 +34,7 @@ from strongroom.cluster.control.rules.retention import (
     retire_unneeded,
     value_removals,
 )
-from strongroom.cluster.control.rules.revocations import check_nothing_owed
+from strongroom.cluster.control.rules.revocations import check_nothing_owed, unrevoked_versions
 from strongroom.cluster.control.rules.rollouts import (
     AT_ONCE,
     UNCHANGED,
@@ -60,7 +60,13 @@ from strongroom.cluster.protocol.errors import SecretInUse, SecretNotFound
 from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Kind, SecretRecord, VersionState
+from strongroom.cluster.store.records import (
+    Kind,
+    RotationRecord,
+    RotationStep,
+    SecretRecord,
+    VersionState,
+)
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Entropy
@@ -319,20 +325,20 @@ class Secrets(Contents[SecretRecord]):
 
         Raises SecretInUse, which names what still uses it: a current or previous spec (a rollback
         needs it), a running task of a removed service, or its own rotation. Raises Conflict while a
-        rotation's revocation is owed; the answer names versions that were replaced by hand.
+        rotation's revocation is owed; the answer names the other versions that no hook revoked.
         """
 
         def decide(view: View) -> Decision:
             stored = SECRETS.get(view, name)
             secret_id = SecretId(stored.record.id)
-            rotating = open_rotation(view, secret_id) is not None
-            own = f"its own rotation (`strongroom secret rotate {name} --give-up`)"
-            steps = self._removal(view, context.principal, stored, [own] if rotating else ())
+            running = open_rotation(view, secret_id)
+            own = [_describe_rotation(running.record)] if running is not None else []
+            steps = self._removal(view, context.principal, stored, own)
             check_nothing_owed(stored.record)
             digests = self._exposed.missing_records(stored.record)
             answer: dict[str, JSON] = {"name": name}
             detail = ""
-            if unrevoked := [owed.version for owed in stored.record.revocations]:
+            if unrevoked := unrevoked_versions(stored.record):
                 answer["not_revoked"] = unrevoked
                 detail = f"not revoked: version {', '.join(map(str, unrevoked))}"
             steps = [*steps, *rotation_removals(view, secret_id), *digests]
@@ -341,3 +347,11 @@ class Secrets(Contents[SecretRecord]):
         return await self._requests.run_once(
             context, Action.SECRET_REMOVE, lambda view: [SECRETS.resource(view, name)], decide
         )
+
+
+def _describe_rotation(rotation: RotationRecord) -> str:
+    """Return an open rotation as an obstacle to the secret's removal, with the way to end it."""
+    command = f"`strongroom secret rotate {rotation.name} --give-up`"
+    if rotation.step in {RotationStep.REVERT, RotationStep.ROLLBACK}:
+        return f"its own rotation, which is being rolled back (wait, or run {command} once more)"
+    return f"its own rotation ({command})"

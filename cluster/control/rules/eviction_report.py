@@ -82,7 +82,7 @@ def _row(
 ) -> dict[str, JSON]:
     return {
         "secret": secret.name,
-        "versions": sorted(versions),
+        "versions": sorted(set(versions)),
         "outcome": outcome,
         "detail": detail,
         "is_primary": secret.primary.number in versions,
@@ -108,16 +108,17 @@ def _replaced_versions(
 ) -> Iterator[_Remaining]:
     """Yield those of `numbers` that are no longer primary and may still work."""
     secret_id = SecretId(secret.id)
-    owed = {one.version: one for one in owed_revocations(view, secret)}
+    owed = owed_revocations(view, secret)
     pinned, needed = pinned_now(view, secret_id), needed_versions(view, secret)
     is_rotating = open_rotation(view, secret_id) is not None
     for number in numbers:
         version = find_version(secret, number)
-        if number in owed:
-            state = revocation_state(view, secret, owed[number], now_s)
-            reason = describe_revocation(secret, owed[number], state)
-            outcome = ROTATING if state in _AUTOMATIC else MUST_ROTATE
-            yield number, outcome, f"version {number} must still be revoked: {reason}"
+        if revocations := [one for one in owed if one.version == number]:
+            for revocation in revocations:
+                state = revocation_state(view, secret, revocation, now_s)
+                reason = describe_revocation(secret, revocation, state)
+                outcome = ROTATING if state in _AUTOMATIC else MUST_ROTATE
+                yield number, outcome, f"version {number} must still be revoked: {reason}"
         elif version is None or version.state is not VersionState.ACTIVE or version.revoked:
             continue
         elif number in pinned:

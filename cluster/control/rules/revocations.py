@@ -7,7 +7,11 @@
 The secret's record lists them, so they outlive the rotation that caused them, and their values are
 retained. While a rotation is open, it calls the hook for its own version itself; all others are
 carried out by `duties.revocations`. Stores of a format before 3 have no such list: only the open
-rotation's revocation is known. Source: docs/explanation/versions.md#revocation.
+rotation's revocation is known.
+
+A revocation belongs to a version and a hook. If the secret loses a hook, the list also gets the
+primary version for that hook, which counts as owed once the version is replaced.
+Source: docs/explanation/versions.md#revocation.
 """
 
 from collections.abc import Sequence
@@ -28,7 +32,7 @@ from strongroom.cluster.control.rules.rotation import (
 )
 from strongroom.cluster.control.rules.versions import find_version, in_overlap, with_version
 from strongroom.cluster.protocol.errors import Conflict
-from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import (
     OwedRevocation,
@@ -66,7 +70,8 @@ def owed_revocations(view: View, secret: SecretRecord) -> list[OwedRevocation]:
     """Return the revocations that are owed, by version, with that of the open rotation."""
     running = open_rotation(view, SecretId(secret.id))
     own = _revocation_of(running.record, secret) if running is not None else None
-    return list((secret if own is None else with_revocation(secret, own)).revocations)
+    listed = (secret if own is None else with_revocation(secret, own)).revocations
+    return [owed for owed in listed if owed.version != secret.primary.number]
 
 
 def revocation_state(
@@ -99,6 +104,8 @@ def active_versions(view: View, secret: SecretRecord, hook: str, now_s: float) -
         for owed in owed_revocations(view, secret)
         if owed.hook == hook and not owed.is_rollback and not owed.attempts
     }
+    if _is_listed(secret, secret.primary.number, hook):
+        not_begun.add(secret.primary.number)
     # Without the hook, anybody who may rotate the secret can have chosen its values.
     has_hook = hook_of(secret) == hook
     return [
@@ -132,17 +139,41 @@ def check_nothing_owed(secret: SecretRecord) -> None:
         )
 
 
+def unrevoked_versions(secret: SecretRecord) -> list[int]:
+    """Return the versions that a hook's third party may still accept, with the primary."""
+    numbers = {owed.version for owed in secret.revocations}
+    if hook_of(secret) and secret.primary.revoked is None:
+        numbers.add(secret.primary.number)
+    return sorted(numbers)
+
+
+def with_hook_changed(
+    view: View, before: SecretRecord, after: SecretRecord, operation: str
+) -> SecretRecord:
+    """Return `after` with its primary version listed for the hook that only `before` has."""
+    hook, number = hook_of(before), after.primary.number
+    if hook == hook_of(after) or view.format < FORMAT_3:
+        return after
+    after = without_revocation(after, number, hook_of(after))
+    return _with_listed(after, number, hook, operation) if hook else after
+
+
 def with_primary_replaced(
     view: View, before: SecretRecord, after: SecretRecord, operation: str
 ) -> SecretRecord:
     """Return `after` with its new primary no longer owed, and the one of `before` owed."""
-    after = without_revocation(after, after.primary.number)
-    hook = hook_of(before)
-    if not hook or view.format < FORMAT_3:
+    if view.format < FORMAT_3:
         return after
+    hook, number = hook_of(before), after.primary.number
+    issuers = {owed.hook for owed in after.revocations if owed.version == number}
+    running = open_rotation(view, SecretId(after.id))
+    if running is not None and running.record.version == number:
+        issuers.add(running.record.hook)
+    after = without_revocation(after, number)
+    for former in issuers - {hook, ""}:
+        after = _with_listed(after, number, former, operation)
     # A rotation that caused this takes the revocation on when it is confirmed, or when it ends.
-    owed = OwedRevocation(before.primary.number, hook, operation, is_by_hand=True)
-    return with_revocation(after, owed)
+    return _with_listed(after, before.primary.number, hook, operation) if hook else after
 
 
 def with_successor_confirmed(secret: SecretRecord, rotation: RotationRecord) -> SecretRecord:
@@ -151,7 +182,7 @@ def with_successor_confirmed(secret: SecretRecord, rotation: RotationRecord) -> 
         return secret
     revocations = tuple(
         msgspec.structs.replace(owed, successor=rotation.version, next_try_at=0.0, is_by_hand=False)
-        if owed.hook == rotation.hook
+        if owed.hook == rotation.hook and owed.version != rotation.version
         else owed
         for owed in secret.revocations
     )
@@ -160,27 +191,38 @@ def with_successor_confirmed(secret: SecretRecord, rotation: RotationRecord) -> 
 
 def with_revocation(secret: SecretRecord, owed: OwedRevocation) -> SecretRecord:
     """Return `secret` with a revocation added, or replaced."""
-    others = without_revocation(secret, owed.version).revocations
-    revocations = tuple(sorted((*others, owed), key=lambda one: one.version))
+    others = without_revocation(secret, owed.version, owed.hook).revocations
+    revocations = tuple(sorted((*others, owed), key=lambda one: (one.version, one.hook)))
     return msgspec.structs.replace(secret, revocations=revocations)
 
 
-def without_revocation(secret: SecretRecord, number: int) -> SecretRecord:
-    """Return `secret` without the revocation of a version."""
-    revocations = tuple(owed for owed in secret.revocations if owed.version != number)
+def without_revocation(secret: SecretRecord, number: int, hook: str | None = None) -> SecretRecord:
+    """Return `secret` without the revocation of a version by `hook`; None: by any hook."""
+    revocations = tuple(
+        owed
+        for owed in secret.revocations
+        if owed.version != number or hook not in {None, owed.hook}
+    )
     return msgspec.structs.replace(secret, revocations=revocations)
 
 
 def with_revoked(
-    secret: SecretRecord, number: int, revoked: Revoked | None, other_passwords: Sequence[str]
+    secret: SecretRecord,
+    number: VersionNumber,
+    hook: str,
+    revoked: Revoked | None,
+    other_passwords: Sequence[str],
 ) -> SecretRecord:
     """Return `secret` after a revocation.
 
     `revoked`: None if the hook was not called, because a version in use has the same value.
     """
-    after = without_revocation(secret, number)
+    after = without_revocation(secret, number, hook)
     if revoked is None:
-        return after
+        # Without the hook, nothing would revoke the value as that other version.
+        lost = (one for one in secret.revocations if (one.version, one.hook) == (number, hook))
+        owed = next(lost, None) if hook != hook_of(secret) else None
+        return after if owed is None else _with_listed(after, number, hook, owed.operation)
     after = msgspec.structs.replace(after, other_passwords=tuple(other_passwords))
     version = find_version(after, number)
     if version is None:
@@ -212,6 +254,17 @@ def state_steps(
         # Also if it is unchanged: a concurrent change of the primary changes what is owed.
         steps.append(Replace(found, secret))
     return [*steps, *(candidate_removal(view, before) if is_value_unused else ())]
+
+
+def _with_listed(
+    secret: SecretRecord, number: VersionNumber, hook: str, operation: str
+) -> SecretRecord:
+    """Return `secret` with a revocation that no rotation has taken on."""
+    return with_revocation(secret, OwedRevocation(number, hook, operation, is_by_hand=True))
+
+
+def _is_listed(secret: SecretRecord, number: int, hook: str) -> bool:
+    return any((one.version, one.hook) == (number, hook) for one in secret.revocations)
 
 
 def _with_handed_over(
@@ -255,7 +308,8 @@ def _has_usable_successor(secret: SecretRecord, owed: OwedRevocation) -> bool:
     if owed.successor == secret.primary.number:
         return True
     return not owed.is_rollback and any(
-        one.version == owed.successor and not one.attempts for one in secret.revocations
+        (one.version, one.hook) == (owed.successor, owed.hook) and not one.attempts
+        for one in secret.revocations
     )
 
 

@@ -386,7 +386,7 @@ def test_removal_names_the_versions_that_were_not_revoked(
     manager.on("DELETE /v1/secrets/db", (200, {"name": "db", "not_revoked": [1, 2]}))
     done = run("secret", "rm", "db")
     assert (done.code, done.out) == (0, "secret db removed\n")
-    assert "version 1,2 of secret db was replaced by hand and not revoked" in done.err
+    assert "version 1,2 of secret db was not revoked by its hook" in done.err
 
 
 def managers(*addresses: str) -> tuple[int, dict[str, object]]:

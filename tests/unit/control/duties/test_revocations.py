@@ -181,7 +181,8 @@ async def test_removed_hook_gets_no_value_that_was_typed_since(rotating: Rotatio
     await rotating.scheduled.set_schedule(control.context(), "db", ScheduleDraft(hook=""))
     await control.secrets.rotate(control.context(), "db", SecretBytes(b"chosen"))
     await unpin(rotating)
-    await assert_owed(rotating, 1, "needs_hook")
+    await assert_owed(rotating, 2, "needs_hook")
+    assert b"first" not in rotating.party.accepted
     assert b"chosen" not in rotating.party.seen
 
 
@@ -233,7 +234,8 @@ async def test_version_replaced_by_hand_stops_no_removal_until_a_rotation_owes_i
         with pytest.raises(Conflict, match="--abandon-revocation 1"):
             await control.secrets.remove(control.context(), "db")
     else:
-        assert (await control.secrets.remove(control.context(), "db")).body["not_revoked"] == [1]
+        answer = await control.secrets.remove(control.context(), "db")
+        assert answer.body["not_revoked"] == [1, 2]
         assert len(control.view.secret_values) == 0
 
 

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.operations.nodes import Evictions
+from strongroom.cluster.control.operations.scheduled import ScheduleDraft
 from strongroom.cluster.hook.contract import HookAction, HookResult
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -133,3 +134,22 @@ async def test_other_password_may_be_a_version_that_a_restore_lost(
 async def test_options_of_a_rotation_wait_for_the_upgrade(rotating: RotationLab) -> None:
     with pytest.raises(Conflict, match="upgrade finish"):
         await rotating.start(overlap_s=0.0)
+
+
+@pytest.mark.parametrize("hook", ["", "other", None])
+async def test_password_of_a_hook_that_is_gone_must_be_rotated(
+    rotating: RotationLab, hook: str | None
+) -> None:
+    """None: the schedule goes too."""
+    lab = rotating.control
+    await in_overlap(rotating)
+    await deliver(lab, rotating.node_id)
+    if hook is None:
+        await rotating.scheduled.remove_schedule(lab.context(), "db", with_hook=True)
+        await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"by hand"))
+    else:
+        await rotating.scheduled.set_schedule(lab.context(), "db", ScheduleDraft(hook=hook))
+    row = await evict(rotating)
+    assert (row["outcome"], row["versions"]) == ("must be rotated", [2])
+    assert "no longer has hook party" in row["detail"]
+    assert b"first" not in rotating.party.accepted
