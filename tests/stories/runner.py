@@ -7,6 +7,7 @@ import traceback
 from argparse import Namespace
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -73,6 +74,7 @@ class Runner:
             return
         is_new = outcome.kind not in self._failures
         self._failures[outcome.kind] += 1
+        logs.mkdir(parents=True, exist_ok=True)
         lines = [format_steps(outcome.steps), outcome.kind, outcome.violation.detail]
         (logs / "steps.txt").write_text("\n".join([*lines, *outcome.transcript, ""]))
         if is_new:
@@ -107,7 +109,11 @@ class Runner:
     ) -> Outcome:
         """Perform up to `limit` steps on a new cluster; keep its logs after a violation."""
         options = self._options
-        with new_stage() as stage:
+        with ExitStack() as stack:
+            try:
+                stage = stack.enter_context(new_stage())
+            except Exception:  # noqa: BLE001  # a long run goes on, and fails at its end
+                return Outcome(violation=Violation("set-up-broke", traceback.format_exc()))
             outcome = Outcome(transcript=stage.transcript)
             model = initial_model(time.time())
             story = Story(stage, model, options.patience, bool(options.commit))
@@ -121,7 +127,7 @@ class Runner:
                         break
             except ViolationError as error:
                 outcome.violation = error.violation
-            except Exception:  # noqa: BLE001  # a long run goes on, and fails at its end
+            except Exception:  # noqa: BLE001  # likewise
                 outcome.violation = Violation("step-broke", traceback.format_exc())
             if outcome.violation and logs:
                 stage.save_logs(logs)
