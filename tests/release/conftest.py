@@ -9,7 +9,7 @@ import pytest
 
 from tests.release.releases import NEW, V1, V2, Release, Site
 from tests.release.story import Told, tell
-from tests.release.third_party import ThirdParty
+from tests.release.third_party import CredentialServer
 from tests.support.running import RunningCluster, empty_cluster
 
 Telling = tuple[Site, list[Told]]
@@ -53,7 +53,7 @@ def told(request: pytest.FixtureRequest) -> Iterator[Tellings]:
 def _fill(cluster: RunningCluster, manager: Release, commands: Release) -> Telling:
     stories = _STORIES[manager, commands, cluster.engine]
     if V2 in stories:
-        cluster.manager_flags = ThirdParty(cluster.base).install()
+        cluster.manager_flags = CredentialServer(cluster.base).install()
     # The commands of 0.2.0 meet today's manager during an upgrade, on a store of format 2.
     founder = V2 if commands is V2 else manager
     site = Site.found(cluster, founder, commands)

@@ -10,7 +10,7 @@ from tests.release.comparison import lost
 from tests.release.conftest import Tellings
 from tests.release.everything import OF_THE_MOMENT, everything
 from tests.release.releases import NEW, RELEASED, V1, V2, Release, of_release
-from tests.release.third_party import ThirdParty
+from tests.release.third_party import CredentialServer
 from tests.support.running import ManagerProcess, wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.needs_root]
@@ -62,7 +62,7 @@ def test_a_store_on_sqlite_is_taken_over(told: Tellings, earlier: Release) -> No
     assert [agent.read(name, "db-password") for name in ("web", "nobody")] == [b"and on"] * 2
     if earlier is V2:  # An urgent rotation also ends the overlap that 0.2.0 began.
         admin.ok("secret", "rotate", "hooked", "--generate", "--overlap", "0s", "--timeout", "90s")
-        assert ThirdParty(site.cluster.base).accepted() == {agent.read("hooked", "hooked")}
+        assert CredentialServer(site.cluster.base).accepted() == {agent.read("hooked", "hooked")}
 
 
 def test_0_2_0_reads_what_today_wrote_before_the_upgrade_is_finished(told: Tellings) -> None:
@@ -70,7 +70,7 @@ def test_0_2_0_reads_what_today_wrote_before_the_upgrade_is_finished(told: Telli
     credential whose overlap the other one began, and leaves the longer overlap alone."""
     site, _ = told(NEW, V2)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
-    party = ThirdParty(site.cluster.base)
+    party = CredentialServer(site.cluster.base)
     in_overlap = {b"initial", agent.read("hooked", "hooked")}
     before = everything(site, V1, V2)
     site.restart(manager, V2)

@@ -12,7 +12,7 @@ from tests.release.comparison import lost
 from tests.release.conftest import Tellings
 from tests.release.everything import OF_THE_MOMENT, everything
 from tests.release.releases import NEW, RELEASED, V2, Release, Shell, Site, of_release
-from tests.release.third_party import ThirdParty
+from tests.release.third_party import CredentialServer
 from tests.support.running import wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.needs_root]
@@ -125,7 +125,7 @@ def _use_format_2(site: Site, stage: str) -> None:
     admin.ok("secret", "rotate", stage, "--generate")
     value = agent.read(stage, stage)
     assert agent.read(stage, f"{stage}.conf") == b"<%s>" % value
-    assert {value, b"initial"} <= ThirdParty(cluster.base).accepted()
+    assert {value, b"initial"} <= CredentialServer(cluster.base).accepted()
 
     admin.ok("key", "unlock", "add", stage, "--output", f"{stage}.key")
     admin.ok("backup", "key", "create", "--output", f"{stage}-recovery.key")

@@ -29,7 +29,7 @@ elif call["action"] != "test":
 
 
 @dataclass(frozen=True, slots=True)
-class ThirdParty:
+class CredentialServer:
     """The hook `party` of a cluster's managers."""
 
     base: Path

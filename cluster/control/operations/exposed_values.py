@@ -11,6 +11,7 @@ The result tells whether a guess equals an exposed value. So a value is compared
 secrets whose value the caller may set by hand. Source: docs/how-to/nodes.md#compromised.
 """
 
+import hmac
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -62,7 +63,7 @@ class ExposedValues:
             return secret, steps
         digest = self.store.keyring.value_digest(value)
         equal = _records_with(view, digest)
-        own = (one for one in marked if self._digest(secret, one) == digest)
+        own = (one for one in marked if _is_among(self._digest(secret, one), (digest,)))
         recorded = (one.record for one in equal if _may_set_value(view, principal, one.record))
         original = next(own, None) or next(recorded, None)
         if original is None:
@@ -167,7 +168,7 @@ class ExposedValues:
         for other in others if digests or unknown else ():
             # Where the value is gone and has no record, an inherited mark is all that is known.
             inherited = other.exposed_at in unknown and other.created_at >= (other.exposed_at or 0)
-            if inherited or self._digest(secret, other) in digests:
+            if inherited or _is_among(self._digest(secret, other), digests):
                 yield secret_id, other.number
 
     def _creations(self, secret: SecretRecord, marked: Iterable[SecretVersion]) -> Iterator[Step]:
@@ -203,6 +204,10 @@ def exposure_shown(secret: SecretRecord) -> dict[str, JSON]:
     if secret.primary.exposed_at is None:
         return {}
     return {"exposed_by": secret.primary.exposed_by, "must_rotate": must_rotate(secret)}
+
+
+def _is_among(digest: bytes | None, others: Iterable[bytes]) -> bool:
+    return digest is not None and any(hmac.compare_digest(digest, other) for other in others)
 
 
 def _record(
