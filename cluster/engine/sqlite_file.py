@@ -84,6 +84,13 @@ def unreadable(error: sqlite3.Error) -> ClusterError:
     )
 
 
+def is_corrupt(error: ClusterError) -> bool:
+    """Return whether `unreadable` made this error of a damaged file, which no restart repairs."""
+    return isinstance(error, IntegrityError) and any(
+        f"({name}" in error.message for name in ("SQLITE_CORRUPT", "SQLITE_NOTADB")
+    )
+
+
 def lock(path: Path) -> int:
     """Lock a separate file: closing a descriptor of the store would drop SQLite's own locks."""
     try:

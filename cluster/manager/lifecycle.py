@@ -27,6 +27,7 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.engine.etcd_member import check_version, find_etcd
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.measured import measured
+from strongroom.cluster.engine.sqlite_file import is_corrupt
 from strongroom.cluster.manager.engine_change import EngineChanges
 from strongroom.cluster.manager.engine_start import (
     UNREADABLE_KEYRING,
@@ -71,7 +72,6 @@ from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     InvariantViolation,
     Locked,
-    OpenFailed,
     PermissionDenied,
     Unavailable,
     first_error,
@@ -139,8 +139,8 @@ class Lifecycle:
         self.metrics = Metrics()
         self.not_unlocked_because = ""
         """Why the last attempt to unlock without a person failed."""
-        self._is_keyring_unreadable = False
-        """Whether the store's keyring does not open; the process then stays up to report it."""
+        self._why_unreadable = ""
+        """The damage of the store's keyring or file; the process stays up to report it."""
         self._step = ""
         self._changing = asyncio.Lock()
         """Held while a command changes the state."""
@@ -322,8 +322,8 @@ class Lifecycle:
 
     def health(self) -> tuple[bool, str]:
         """Return whether this manager can serve, and if not, why."""
-        if self._is_keyring_unreadable:
-            return False, UNREADABLE_KEYRING
+        if self._why_unreadable:
+            return False, self._why_unreadable
         if self.state is not State.SERVING or self._unlocked is None:
             return False, f"the manager is {self.state.value}"
         faults = self._unlocked.store.view.faults
@@ -456,11 +456,7 @@ class Lifecycle:
     ) -> tuple[SealFileContents, SealedStore]:
         """Wait for a quorum and open the store. Returns the seal file's contents, which may have
         changed."""
-        try:
-            keyring, current = await wait_for_keyring(started, contents, self._set_step)
-        except OpenFailed as error:
-            self._is_keyring_unreadable = error.message == UNREADABLE_KEYRING
-            raise
+        keyring, current = await wait_for_keyring(started, contents, self._set_step)
         if current is not contents:
             contents = current
             await asyncio.to_thread(
@@ -536,8 +532,11 @@ class Lifecycle:
             self.state = State.FAILED
             self._step = ""
             log.error("manager.failed", error=loggable(self._failure))
-            # Its engine member keeps running too: intact managers may need it for their quorum.
-            if not self._is_keyring_unreadable:
+            error = cluster_error(self._failure)
+            if error.message == UNREADABLE_KEYRING or is_corrupt(error):
+                # Its engine member keeps running too: intact managers may need it for their quorum.
+                self._why_unreadable = error.message
+            else:
                 self.failed.set()
 
     async def stop(self) -> None:

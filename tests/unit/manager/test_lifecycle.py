@@ -3,10 +3,11 @@
 import asyncio
 import hashlib
 import socket
+import sqlite3
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -259,6 +260,22 @@ async def test_store_that_was_replaced_is_not_served(config: Config) -> None:
             await steps(life, unlock_key)
         assert stands(life, State.FAILED)
         assert life.failed.is_set()
+
+
+async def test_manager_stays_up_to_report_a_corrupt_sqlite_file(config: Config) -> None:
+    unlock_key = await founded(config)
+    path = config.engine_dir / "store.db"
+    with closing(sqlite3.connect(path)) as db:
+        (page,) = db.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'record'").fetchone()
+        (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
+    content = bytearray(path.read_bytes())
+    content[(page - 1) * page_bytes] ^= 0x40
+    path.write_bytes(content)
+    async with lifecycle(config) as life:
+        with pytest.raises(ClusterError, match="SQLITE_CORRUPT"):
+            await steps(life, unlock_key)
+        assert (life.state, life.failed.is_set()) == (State.FAILED, False)
+        assert "SQLITE_CORRUPT" in str((await life.status())["reason"])
 
 
 async def test_local_root_renews_an_operator(config: Config) -> None:
