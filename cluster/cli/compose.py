@@ -263,7 +263,9 @@ def _is_complete(task: Answer, spec_number: int) -> bool:
     if task.get("node_state") != "ready" or task.get("spec_number") != spec_number:
         return False
     return all(
-        one.get("version_mounted") == one.get("version_desired") for one in rows(task, "references")
+        one.get("version_mounted") is not None
+        and one.get("version_mounted") == one.get("version_desired")
+        for one in rows(task, "references")
     )
 
 

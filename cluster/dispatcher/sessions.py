@@ -362,6 +362,7 @@ class AgentSession:
             self._wake.clear()
             try:
                 await self._deliver()
+                self.parts.store.view.suspensions.resume_deliveries(self.node_id)
                 await self._health.write()
             except Evicted:
                 await self._wipe()
@@ -380,7 +381,7 @@ class AgentSession:
         """Wait for the next attempt. The session stays, to prolong leases and to order a wipe,
         unless another manager can deliver."""
         suspensions = self.parts.store.view.suspensions
-        suspensions.note(error, "deliveries")
+        suspensions.suspend_deliveries(error, self.node_id)
         if suspensions.has_intact_peer:
             raise SessionExpired("this manager has a damaged record, and another one has none")
         with suppress(TimeoutError):

@@ -16,6 +16,7 @@ from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import NodeState, NodeStatusRecord
 from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
+from strongroom.cluster.store.suspensions import DELIVERIES
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Clock, iso_time
 
@@ -109,7 +110,10 @@ def findings(view: View, watch: AckWatch) -> Iterator[str]:
             overdue.append(f"{node.record.name} (since {iso_time(since)})")
     if overdue:
         more = f" and {len(overdue) - NAMED} more" if len(overdue) > NAMED else ""
+        step = "read the agent's log there, or restart it"
+        if DELIVERIES in view.suspensions.reasons:
+            step = "deliveries are suspended by damaged data, see docs/how-to/audit.md#integrity"
         yield (
             "nodes that are ready but acknowledge nothing, so their files may be outdated: "
-            f"{', '.join(sorted(overdue)[:NAMED])}{more}; read the agent's log there, or restart it"
+            f"{', '.join(sorted(overdue)[:NAMED])}{more}; {step}"
         )

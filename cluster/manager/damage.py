@@ -79,13 +79,15 @@ def damage_findings(
     """Yield this manager's damaged kinds, what it has suspended, and the other damaged managers."""
     # The labels of a damaged record are unknown, so no team may learn its name.
     may_see_names = sees_all(principal) or principal.role is Role.LOCAL_ROOT
+    step = "run `strongroom audit verify`" if may_see_names else "tell an admin"
+    if principal.role is Role.LOCAL_ROOT:
+        step = "run `strongroom audit verify --admin-socket`"
     for kind in dict.fromkeys(fault.kind for fault in view.faults):
         names = sorted(_damaged_names(view, kind)) if may_see_names else []
         more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
         named = f" ({', '.join(names[:MAX_NAMED])}{more})" if names else ""
         yield (
-            f"stored data of kind {kind} failed its integrity check{named}; "
-            f"run `strongroom audit verify`, and see {PAGE}"
+            f"stored data of kind {kind} failed its integrity check{named}; {step}, and see {PAGE}"
         )
     if suspended := sorted(view.suspensions.reasons):
         yield f"work that needs damaged data is suspended: {', '.join(suspended)}; see {PAGE}"
@@ -99,10 +101,18 @@ def damage_findings(
         )
 
 
+def _is_wholly_damaged(view: View, kind: str) -> bool:
+    if kind == Kind.SECRET_VALUE:
+        return view.secret_values.is_wholly_damaged
+    return kind in _WITH_CLAIMED_NAME and view.table(Kind(kind)).is_wholly_damaged
+
+
 def _damaged_names(view: View, kind: str) -> Iterator[str]:
     """Yield the names of a kind's damaged records, as far as other records tell them."""
     with suppress(IntegrityError):
-        if kind == Kind.SECRET_VALUE:
+        if _is_wholly_damaged(view, kind):
+            yield "no record of this kind is trusted"
+        elif kind == Kind.SECRET_VALUE:
             for source in (*view.secrets.intact(), *view.configs.intact()):
                 for version in source.record.versions:
                     if view.secret_values.is_version_damaged(source.record.id, version.number):

@@ -16,6 +16,7 @@ from strongroom.cluster.protocol.errors import IntegrityError, first_error
 
 log = structlog.get_logger(__name__)
 
+DELIVERIES: Final = "deliveries"
 RETRY_S: Final = 15.0
 """The pause before suspended work is tried again."""
 
@@ -28,6 +29,8 @@ class Suspensions:
         """The first error of each kind of work."""
         self.has_intact_peer = False
         """Whether another manager runs and reports no damage, so that it can do the work."""
+        self._undelivered: set[str] = set()
+        """The nodes whose last delivery needed a damaged record."""
 
     def note(self, error: BaseException, work: str = "") -> None:
         """Record that `work` met a damaged record; by default the work is the current task."""
@@ -36,6 +39,17 @@ class Suspensions:
         if work not in self.reasons:
             self.reasons[work] = str(error)
             log.error("store.work_suspended", work=work, reason=str(error))
+
+    def suspend_deliveries(self, error: BaseException, node_id: str) -> None:
+        """Record that a delivery to a node met a damaged record."""
+        self._undelivered.add(node_id)
+        self.note(error, DELIVERIES)
+
+    def resume_deliveries(self, node_id: str) -> None:
+        """Record that a delivery to a node succeeded."""
+        self._undelivered.discard(node_id)
+        if not self._undelivered:
+            self.reasons.pop(DELIVERIES, None)
 
     @contextmanager
     def skip_if_damaged(self, work: str = "") -> Iterator[None]:

@@ -174,6 +174,11 @@ class Poisonable:
         """Whether any record is damaged."""
         return self._fault is not None
 
+    @property
+    def is_wholly_damaged(self) -> bool:
+        """Whether no record can be trusted."""
+        return self._damaged is None
+
     def is_damaged(self, record_id: str) -> bool:
         """Return whether the record with this id, or its absence, cannot be trusted."""
         return self._fault is not None and (

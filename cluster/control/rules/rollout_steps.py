@@ -22,7 +22,12 @@ import msgspec
 
 from strongroom.cluster.control.rules.retention import retire_unneeded, value_removals
 from strongroom.cluster.control.rules.revocations import with_primary_replaced
-from strongroom.cluster.control.rules.rollouts import Facts, affects, desired_version
+from strongroom.cluster.control.rules.rollouts import (
+    Facts,
+    affects,
+    describe_damaged_value,
+    desired_version,
+)
 from strongroom.cluster.control.rules.service_draft import check_usable
 from strongroom.cluster.control.rules.service_ids import restored_spec
 from strongroom.cluster.control.rules.versions import made_primary, rollback_target
@@ -485,6 +490,8 @@ def _version_back(view: View, rollout: RolloutRecord, now_s: float, request_id: 
         version = rollback_target(secret.record, rollout.before_version)
     except VersionNotFound as error:
         raise Conflict(error.message) from None
+    if reason := describe_damaged_value(view, secret.record, version.number):
+        raise Conflict(reason)
     back = made_primary(
         secret.record,
         version.number,

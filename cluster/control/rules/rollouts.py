@@ -21,6 +21,7 @@ from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.revocations import with_primary_replaced
 from strongroom.cluster.control.rules.service_draft import checked_update
 from strongroom.cluster.control.rules.versions import follows_primary, passed_over
+from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.indexes import RolloutHolds, is_holding
 from strongroom.cluster.store.records import (
@@ -305,6 +306,17 @@ class NewPrimary:
     steps: tuple[Step, ...]
 
 
+def describe_damaged_value(view: View, secret: SecretRecord, number: VersionNumber) -> str:
+    """Return why a version of `secret` cannot be primary if its value is damaged, else ""."""
+    exists = any(version.number == number for version in secret.versions)
+    if not exists or not view.secret_values.is_version_damaged(secret.id, number):
+        return ""
+    return (
+        f"the value of version {number} of secret {secret.name!r} is damaged; rotate to a new "
+        "value, and see docs/how-to/audit.md#integrity"
+    )
+
+
 def new_primary(
     view: View,
     stored: Stored[SecretRecord],
@@ -316,8 +328,11 @@ def new_primary(
     """Return the steps that replace `stored` with `after`, which has another primary version.
 
     Every change of a primary uses this: rotations, rollbacks, schedules. The caller stores the
-    value of a new version in the same transaction. `by`: who requested the change.
+    value of a new version in the same transaction. `by`: who requested the change. Raises
+    IntegrityError if the value of a version that exists already is damaged.
     """
+    if reason := describe_damaged_value(view, stored.record, after.primary.number):
+        raise IntegrityError(reason)
     left = stored.record.primary.number
     if _good_version(view, SecretId(after.id), left) != left and not hook_of(after):
         # Its rollout did not prove it. With a hook it is nevertheless what the third party knows.

@@ -349,7 +349,9 @@ def _health(service: ServiceRecord, status: TaskStatusRecord | None) -> dict[str
 def _mounted(
     view: View, task: TaskRecord, reference: SecretReference, status: TaskStatusRecord | None
 ) -> dict[str, JSON]:
-    secret = view.source(reference.secret_id)
+    # The task's error tells of a damaged secret; its primary version is then not known.
+    source_id = reference.secret_id
+    secret = view.secrets.get_intact(source_id) or view.configs.get_intact(source_id)
     mounted = [m for m in status.mounted if m.secret_id == reference.secret_id] if status else []
     held = view.holds.version(task, reference.secret_id)
     wanted = desired_version(reference, secret.record if secret is not None else None, held)

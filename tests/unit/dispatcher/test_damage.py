@@ -1,12 +1,22 @@
 """A damaged record changes no file, and stops only the services that need it."""
 
+import asyncio
+
+import msgspec
 import pytest
 
+from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.duties.placement import DOWN_AFTER_S
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.rules.rollout_steps import rollback_steps
+from strongroom.cluster.dispatcher import unacknowledged
 from strongroom.cluster.dispatcher.damage import REASON
+from strongroom.cluster.manager.damage import damage_findings
 from strongroom.cluster.protocol import wire
-from strongroom.cluster.protocol.ids import NodeId, ServiceId
+from strongroom.cluster.protocol.errors import Conflict, IntegrityError
+from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
 from strongroom.cluster.store.records import Availability, Kind, NodeState, task_id, value_id
+from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab
 
 SOURCES = [Kind.SECRET, Kind.SECRET_VALUE]
@@ -126,3 +136,82 @@ async def test_only_tasks_whose_files_can_be_delivered_move(
     lab.clock.advance(DOWN_AFTER_S)
     await lab.settle(duty)
     assert (lab.placed("red"), lab.placed("blue")) == ({red}, {blue})
+
+
+async def wait_for_suspension(lab: DispatchLab) -> None:
+    async with asyncio.timeout(PATIENCE_S):
+        while "deliveries" not in lab.view.suspensions.reasons:  # noqa: ASYNC110  # it has no event
+            await asyncio.sleep(0.01)
+
+
+def status_of(lab: DispatchLab, principal: Principal = ADMIN) -> list[str]:
+    return list(damage_findings(lab.view, principal, {}, ManagerId("m1")))
+
+
+async def test_no_rollback_makes_a_damaged_value_primary(lab: DispatchLab, node_id: NodeId) -> None:
+    await lab.rotate("red", b"second")
+    await damage(lab, Kind.SECRET_VALUE, node_id)
+    with pytest.raises(IntegrityError, match="version 1 of secret 'red' is damaged"):
+        await lab.versions.rollback(lab.context(), "red")
+    (rollout,) = (one for one in lab.view.rollouts.values() if one.record.before_version == 1)
+    with pytest.raises(Conflict, match="version 1 of secret 'red' is damaged"):
+        rollback_steps(lab.view, rollout, "failed", lab.clock.now_s())
+    assert lab.view.secret_by_name("red").record.primary.number == 2
+
+
+async def test_tasks_are_shown_beside_their_damaged_secret(
+    lab: DispatchLab, node_id: NodeId
+) -> None:
+    await damage(lab, Kind.SECRET, node_id)
+    (task,) = lab.services.tasks(ADMIN, "red")
+    assert not lab.services.waiting(ADMIN, "red")
+    assert [(one["source"], one["version_desired"]) for one in task["references"]] == [
+        ("red", None)
+    ]
+
+
+async def test_deliveries_are_reported_as_suspended_only_until_they_work(
+    lab: DispatchLab, node_id: NodeId
+) -> None:
+    """The first delivery finds the damaged value; the next one leaves its service out."""
+    key = lab.stores.key(Kind.SECRET_VALUE, value_id(lab.view.secret_by_name("red").record.id, 1))
+    row = lab.view.secret_values.rows[key]
+    changed = row.sealed[:-1] + bytes([row.sealed[-1] ^ 1])
+    lab.view.secret_values.rows[key] = msgspec.structs.replace(row, sealed=changed)
+    async with lab.talk(node_id) as talk:
+        await wait_for_suspension(lab)
+        await lab.rotate("blue", b"second")
+        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    (finding,) = status_of(lab)
+    assert "(version 1 of red)" in finding
+
+
+async def test_agents_are_not_blamed_for_suspended_deliveries(
+    lab: DispatchLab, node_id: NodeId
+) -> None:
+    await damage(lab, Kind.TASK, node_id)
+    async with lab.talk(node_id) as talk:
+        await talk.heard()
+        await wait_for_suspension(lab)
+        lab.clock.advance(unacknowledged.OVERDUE_S)
+        (finding,) = unacknowledged.findings(lab.view, lab.presence.acks)
+    assert "deliveries are suspended" in finding
+    assert "restart" not in finding
+
+
+async def test_a_kind_that_is_damaged_as_a_whole_names_no_object(
+    lab: DispatchLab, node_id: NodeId
+) -> None:
+    """As after a broken audit chain."""
+    lab.view.fault(Kind.SERVICE, "a record is newer than in the audit chain")
+    (finding,) = status_of(lab)
+    assert "kind service failed its integrity check (no record of this kind is trusted)" in finding
+
+
+async def test_only_those_who_may_verify_the_audit_are_told_to(
+    lab: DispatchLab, node_id: NodeId
+) -> None:
+    await damage(lab, Kind.SECRET, node_id)
+    assert "(red); run `strongroom audit verify`, " in status_of(lab)[0]
+    assert "run `strongroom audit verify --admin-socket`" in status_of(lab, LOCAL_ROOT)[0]
+    assert "integrity check; tell an admin" in status_of(lab, DEPLOYER)[0]
