@@ -7,6 +7,7 @@ import hashlib
 import json
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -52,7 +53,7 @@ def rule_of(password: str) -> Rule:
 
 def parse_privileges(text: str) -> Account:
     """Return the account in the column Priv of mysql.global_priv. Raises HookFailed."""
-    try:
+    with suppress(ValueError, AttributeError, TypeError, RecursionError):
         entry = json.loads(text)
         # An empty element of auth_or stands for the rule at the top level.
         parts = [part or entry for part in entry.get("auth_or") or [entry]]
@@ -60,9 +61,9 @@ def parse_privileges(text: str) -> Account:
             _make_rule(part.get("plugin") or NATIVE, part.get("authentication_string", ""))
             for part in parts
         ]
-        return _make_account(rules, is_locked=bool(entry.get("account_locked")))
-    except (ValueError, AttributeError, TypeError):
-        raise HookFailed("mysql.global_priv has an entry that the hook cannot read") from None
+        if all(isinstance(rule.plugin, str) and isinstance(rule.stored, str) for rule in rules):
+            return _make_account(rules, is_locked=bool(entry.get("account_locked")))
+    raise HookFailed("mysql.global_priv has an entry that the hook cannot read")
 
 
 def parse_definition(output: str) -> Account:

@@ -20,6 +20,7 @@ from strongroom.agent.local_http import read_request, server_side
 from strongroom.agent.plugin import server as plugin_server
 from strongroom.agent.workload import call, server, vault
 from strongroom.cluster.api.docker.shapes import Filters
+from strongroom.cluster.hook.mariadb_account import format_rules, parse_definition, parse_privileges
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.csr import OldLeaf, check_received
 from strongroom.cluster.pki.join_token import JoinToken
@@ -263,6 +264,22 @@ TARGETS: Final = (
         text(lambda sent: Filters(sent, ("name", "label"))),
         (b'{"name": ["c4n4ry77"], "label": {"a": true}}',),
         may_echo=True,  # an unknown filter's name goes back to the operator who typed it
+    ),
+    Target(
+        "mariadb-privileges",
+        text(lambda sent: format_rules(parse_privileges(sent).rules)),
+        (
+            b'{"plugin":"ed25519","authentication_string":"c4n4ry77","auth_or":[{},{"plugin":"a"}]}',
+            b'{"plugin":1}',
+            b'{"plugin":"a","authentication_string":[]}',
+        ),
+        words=(b'"plugin":1', b'"authentication_string":[]', b'"account_locked":true'),
+    ),
+    Target(
+        "mariadb-definition",
+        text(lambda sent: format_rules(parse_definition(sent).rules)),
+        (b"CREATE USER `a`@`%` IDENTIFIED VIA ed25519 USING 'c4n4ry77' OR unix_socket",),
+        words=(b"BY PASSWORD '*A'", b" OR ", b"''"),
     ),
     Target("vault-path", _vault_path, (b"/v1/secret/data/c4n4ry77?version=1", b"//[?list=true")),
     Target("vault-value", _vault_value, (b'{"a": {"b": "c4n4ry77"}}', b"c4n4ry77", b"\xff")),
