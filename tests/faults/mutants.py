@@ -331,7 +331,7 @@ MUTANTS: Final = (
         (
             (
                 "cluster/control/operations/nodes.py",
-                "            await self._mark(context.principal, node_id, held)\n",
+                "                await self._mark(principal, node_id, held)\n",
                 "",
             ),
         ),
