@@ -1,8 +1,9 @@
 """`strongroom secret import`: plans an import, writes it, and reports each value by its place.
 
-Everything is checked before the first write. Rights too: new secrets come first, and all have the
-same labels, so a first request that is refused has changed nothing. To complete an interrupted
-import, run it again: `cluster.pki.value_mark` recognises the values that arrived.
+The file and the secrets that the operator sees are checked before the first write. New secrets come
+first, and all have the same labels, so a request that is refused for them has changed nothing. A
+name that another team has is found only by its write. To complete an interrupted import, run it
+again: `cluster.pki.value_mark` recognises the values that arrived.
 """
 
 from argparse import Namespace
@@ -99,9 +100,15 @@ def _named(args: Namespace, entries: Sequence[Entry]) -> Mapping[str, Entry]:
         if first is not entry:
             problems.append(_describe_collision(name, first, entry))
         named[name] = entry
-    missing = set(args.keys) - {entry.key for entry in entries}
+    found = {entry.key for entry in entries}
+    # By position: a mistyped command line may have a value in place of a KEY.
+    missing = [str(place) for place, key in enumerate(args.keys, 1) if key not in found]
     if missing:
-        problems.append(f"{len(missing)} of the KEYs to import are not in the file")
+        problems.append(
+            f"{len(missing)} of the KEYs to import are not in the file (KEY number "
+            f"{', '.join(missing)}); case matters, and a key of a Kubernetes Secret is written "
+            "SECRET-KEY, such as web-password"
+        )
     _refuse(problems)
     if not named:
         raise InvalidRequest(
@@ -193,7 +200,10 @@ def _write(args: Namespace, connection: Connection, steps: Sequence[_Step]) -> i
                 version = _store(args, connection, step)
             except AlreadyExists:
                 # Its labels hide it from this operator.
-                code = complain(f"{step.entry.where}: {step.name} exists already, for another team")
+                code = complain(
+                    f"{step.entry.where}: {step.name} exists already, for another team, and is "
+                    "left out; to import it under another name, name only its KEY and add --prefix"
+                )
                 continue
             lines.append(_line(args, step, _DONE[step.plan], version))
     except ClusterError:

@@ -128,12 +128,17 @@ def _add_import(verbs: Verbs) -> None:
         "import",
         help="store the secrets of a .env file, a folder, Kubernetes or Vault",
         description="Stores the values of a .env file as docker compose reads it, of the files in "
-        "a folder, of Kubernetes Secrets in YAML, or of `vault kv get -format=json`. Everything is "
-        "checked before the first is stored. Run it again to complete an interrupted import.",
+        "a folder, of Kubernetes Secrets in YAML, or of `vault kv get -format=json`. The file and "
+        "the secrets that you see are checked before the first value is stored. A name that "
+        "another team has is found only when it is stored: that value is left out, and the exit "
+        "code is 1. Run it again to complete an interrupted import.",
     )
     imported.add_argument("file", metavar="FILE", help="file or folder; -: standard input")
     imported.add_argument(
-        "keys", metavar="KEY", nargs="*", help="import only these, by their names in the file"
+        "keys",
+        metavar="KEY",
+        nargs="*",
+        help="import only these, by their names in the file; for Kubernetes, SECRET-KEY",
     )
     imported.add_argument(
         "--from",
@@ -141,7 +146,11 @@ def _add_import(verbs: Verbs) -> None:
         choices=("env", "kubernetes", "vault"),
         help="the file's format (default: by its content)",
     )
-    imported.add_argument("--dry-run", action="store_true", help="check all and store nothing")
+    imported.add_argument(
+        "--dry-run",
+        action="store_true",
+        help="store nothing; does not check your rights, or names that other teams have",
+    )
     imported.add_argument(
         "--rotate", action="store_true", help="give secrets that exist the value of the file"
     )

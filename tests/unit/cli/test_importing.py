@@ -135,6 +135,7 @@ def test_a_name_of_another_team_does_not_keep_the_others_out(
     done = run("secret", "import", "-", stdin=ENV)
     assert done.code == 1
     assert "line 1: db-password exists already, for another team" in done.err
+    assert "name only its KEY and add --prefix" in done.err
     assert "line 2: api-key created" in done.out
 
 
@@ -160,6 +161,8 @@ def listed_on_one_line(*namespaces: str) -> bytes:
         (b"A" * 65 + b"=c4n4ry", (), "line 1: no secret can have its name"),
         (b"A=" + b"c4n4ry" * 90_000, (), "line 1: the value has more than 511,999 bytes"),
         (b"A=c4n4ry", ("B", "c4n4ry"), "2 of the KEYs to import are not in the file"),
+        (b"A=c4n4ry", ("A", "c4n4ry"), "not in the file (KEY number 2)"),
+        (listed_on_one_line("one"), ("key",), "of a Kubernetes Secret is written SECRET-KEY"),
         (b"A=$c4n4ry", (), "replaces the $ in line 1"),
         (b"# c4n4ry", (), "the file has no values"),
     ],
