@@ -100,8 +100,8 @@ def _escape_dotenv(value: bytes) -> bytes:
     has_variable = "}" in text.partition("${")[2]
     if text.endswith("\\") or has_variable or (has_dollar and not fits_single_quotes):
         raise Unwritable(
-            "has `${...}`, a backslash at its end, or `$` together with `\\\\`, `\\'` or CR, which "
-            "programs read differently in .env files; rotate it to a value without them"
+            "has ${...}, a last backslash, or $ together with \\\\, \\' or CR, which programs read "
+            "differently in .env files; rotate it to a value without them"
         )
     if has_dollar or (fits_single_quotes and "'" not in text):
         return b"'" + value.replace(b"'", b"\\'") + b"'"

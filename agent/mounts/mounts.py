@@ -366,18 +366,21 @@ class ServiceMount:
         return 0o750 if own else 0o751
 
     def _full_message(self) -> str:
-        return f"the tmpfs of service {self.service} is full; {self._larger()}"
+        return f"the tmpfs is full; {self._larger()}"
 
     def _larger(self) -> str:
-        """Return how to make this mount larger, with the settings' present values."""
+        """Return how to make this mount larger, with the settings' present values.
+
+        Managers store 200 characters of a reason.
+        """
         size, inodes = self.size_bytes, os.fstatvfs(self._directory).f_files
         how = f"raise size= or nr_inodes= of its volume (now {size // 1024}k and {inodes})"
         if self.kind is MountKind.KERNEL:
             how = (
-                f"raise size_bytes or inodes in the agent's configuration file (now {size} and "
-                f"{inodes}) and restart the agent"
+                f"raise size_bytes or inodes in the agent's configuration (now {size} and "
+                f"{inodes}) and restart it"
             )
-        return f"{how}: an update needs space for the old and the new files together"
+        return f"{how}: an update needs space for the old and the new files"
 
 
 def attached_services(root: Path) -> tuple[str, ...]:

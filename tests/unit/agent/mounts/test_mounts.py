@@ -13,6 +13,7 @@ from structlog.testing import capture_logs
 
 from strongroom.agent import linux
 from strongroom.agent.mounts.mounts import File, ServiceMount, attached_services
+from strongroom.cluster.dispatcher.receipts import ERROR_LENGTH
 from strongroom.cluster.protocol.checks import Strength
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -290,6 +291,14 @@ def test_adopting_a_mount_that_can_swap_now_empties_it(root: Path, tmp_path: Pat
     *_, refusal, last = done.stdout.splitlines()
     assert "swapped out to /swapfile" in refusal, done.stderr
     assert last == f"{bytes(4)!r} False"
+
+
+def test_full_mount_has_a_reason_that_managers_store_whole(root: Path) -> None:
+    mount = create(root, size=65_536)
+    with pytest.raises(StorageFull) as raised:
+        mount.publish([file("db", b"x" * 70_000)], b"m1")
+    largest = raised.value.message.replace("65536 and 64", f"{2**36} and {2**20}")
+    assert len(largest) <= ERROR_LENGTH
 
 
 def test_full_mount_names_the_option_and_keeps_the_old_set(root: Path) -> None:
