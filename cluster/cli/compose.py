@@ -262,6 +262,7 @@ def _is_complete(task: Answer, spec_number: int) -> bool:
     """Return whether the node has every file, by its last report. A node that is down has none."""
     if task.get("node_state") != "ready" or task.get("spec_number") != spec_number:
         return False
+    # The desired version of a damaged secret is not known.
     return all(
         one.get("version_mounted") is not None
         and one.get("version_mounted") == one.get("version_desired")

@@ -44,7 +44,7 @@ def add_commands(parser: Parser) -> None:
         ("inspect", _inspect, "show a node"),
         ("drain", _drain, "move a node's tasks to other nodes and place no new ones on it"),
         ("activate", _activate, "allow tasks on a drained node again"),
-        ("admit", _admit, "after a restore, admit nodes of the backup that call the managers"),
+        ("admit", _admit, "after a restore, admit nodes; their files get the backup's values"),
     ):
         verb = verbs.add_parser(name, help=help_text)
         verb.add_argument("names", metavar="NAME", nargs="+")

@@ -24,6 +24,7 @@ MAX_NAMED: Final = 10
 """Objects that are named for each kind of finding."""
 MAX_NODES: Final = 3
 """Nodes that are named for each service."""
+_ADMIT: Final = "read docs/how-to/backup.md#restore, then run `strongroom node admit NAME`"
 
 
 def failing_services(view: View, principal: Principal) -> Iterator[str]:
@@ -78,20 +79,23 @@ def paused_rollouts(view: View, principal: Principal) -> Iterator[str]:
 
 
 def nodes_down(view: View, principal: Principal) -> Iterator[str]:
-    """Yield one finding for all nodes that are down."""
-    names = sorted(
-        node.record.name
+    """Yield one finding for the nodes that are down, and one for those that are not admitted."""
+    down = [
+        node.record
         for status in view.node_statuses.values()
         if status.record.state is NodeState.DOWN
         and (node := view.nodes.get(status.record.id)) is not None
         and node.record.revoked_at is None
-    )
-    if not names:
-        return
-    if sees_all(principal) or principal.role is Role.LOCAL_ROOT:
-        yield f"nodes down: {len(names)} ({_join(names, MAX_NAMED)}); see `strongroom node ls`"
-    else:
-        yield f"nodes down: {len(names)}; an admin sees which"
+    ]
+    for waits, what, step in (
+        (False, "nodes down", "see `strongroom node ls`"),
+        (True, "nodes that wait for admission after a restore", _ADMIT),
+    ):
+        names = sorted(node.name for node in down if node.waits is waits)
+        if names and (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
+            yield f"{what}: {len(names)} ({_join(names, MAX_NAMED)}); {step}"
+        elif names:
+            yield f"{what}: {len(names)}; an admin sees which"
 
 
 def _task_findings(

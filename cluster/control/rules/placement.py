@@ -125,7 +125,8 @@ def _obstacle(
     if not nodes:
         return f"every {which} is drained; see `strongroom node ls`"
     if not any(n.id in statuses and statuses[n.id].state is NodeState.READY for n in nodes):
-        return f"no active {which} is ready; start its agent, see `strongroom node ls`"
+        step = "it waits for admission" if all(node.waits for node in nodes) else "start its agent"
+        return f"no active {which} is ready; {step}, see `strongroom node ls`"
     return f"every ready {which} has a task of it already"
 
 

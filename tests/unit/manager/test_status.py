@@ -177,9 +177,19 @@ async def test_both_lives_of_a_cluster_are_named(founded: Founded) -> None:
     assert why.startswith(f"n1 obeyed a later incarnation of this cluster, {obeyed}; ")
 
 
+async def test_nodes_of_a_backup_are_reported_as_waiting_for_admission(founded: Founded) -> None:
+    web = ServiceRecord(id="web", name="web", spec=ServiceSpec(), created_at=0.0, updated_at=0.0)
+    await write(founded, node("n1"), standing("n1", NodeState.DOWN), web)
+    nodes, service = await unhealthy(founded, ADMIN)
+    assert nodes.startswith("nodes that wait for admission after a restore: 1 (n1); ")
+    assert "`strongroom node admit NAME`" in nodes
+    assert "waits for admission" in service
+    assert "n1" not in "".join(await unhealthy(founded, RED))
+
+
 async def test_nodes_are_counted_and_their_faults_reported(founded: Founded) -> None:
     for name in ("up", "down", "weak", "new"):
-        await write(founded, node(name))
+        await write(founded, msgspec.structs.replace(node(name), serials=("1",)))
     await write(
         founded,
         standing("up", NodeState.READY),
