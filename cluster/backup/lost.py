@@ -15,10 +15,18 @@ from strongroom.cluster.control.policy import Action, Principal, Resource, autho
 from strongroom.cluster.control.requests import JSON, Answer, RequestContext, Requests
 from strongroom.cluster.control.rules.eviction_report import MUST_ROTATE, ROTATING
 from strongroom.cluster.control.rules.rotation import open_rotation
+from strongroom.cluster.control.rules.rotation_queue import BEFORE_PUSH, QUEUED
 from strongroom.cluster.dispatcher.presence import unsettled
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import SecretId
-from strongroom.cluster.store.records import Kind, LostVersion, NodeStatusRecord, SecretRecord
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import (
+    CLUSTER_ID,
+    Kind,
+    LostVersion,
+    NodeStatusRecord,
+    SecretRecord,
+)
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import Stored, View
 
@@ -126,8 +134,8 @@ def _rows(
         stored = view.secrets.get(secret_id)
         secret = stored.record if stored is not None else None
         name = next((lost.name for _, lost in lost_here if lost.name), secret_id)
-        is_rotating = secret_id in started or open_rotation(view, SecretId(secret_id)) is not None
-        outcome, detail = _outcome(secret, (failed or {}).get(secret_id, ""), is_rotating)
+        failure = (failed or {}).get(secret_id, "")
+        outcome, detail = _outcome(view, secret, failure, is_started=secret_id in started)
         rows.append(
             _Row(
                 secret=secret.name if secret is not None else name,
@@ -141,16 +149,33 @@ def _rows(
     return sorted(rows)
 
 
-def _outcome(secret: SecretRecord | None, failure: str, is_rotating: bool) -> tuple[str, str]:
+def _outcome(
+    view: View, secret: SecretRecord | None, failure: str, *, is_started: bool
+) -> tuple[str, str]:
     if secret is None:
         return ABSENT, "create it again with `strongroom secret create`"
     if failure:
         return MUST_ROTATE, failure
-    if is_rotating:
+    running = open_rotation(view, SecretId(secret.id))
+    # After its push, a rotation that the backup had open brings no further version.
+    is_before_push = running is not None and running.record.step in BEFORE_PUSH
+    if running is not None and not is_before_push and _waits(view, secret, is_started=is_started):
+        return QUEUED, (
+            f"behind a rotation in step {running.record.step.value}; `strongroom secret rotate "
+            f"{secret.name} --generate --overlap 0s` rotates now and ends every overlap"
+        )
+    if is_started or is_before_push or secret.queued is not None:
         return ROTATING, ""
     if secret.schedule is not None:
         return MUST_ROTATE, "run `strongroom backup lost --rotate`"
     return MUST_ROTATE, "run `strongroom secret rotate` with a new value"
+
+
+def _waits(view: View, secret: SecretRecord, *, is_started: bool) -> bool:
+    """Return whether a requested rotation waits for the open one; see `rules.rotation_queue`."""
+    if view.format < FORMAT_3:
+        return is_started and secret.primary.number < view.cluster[CLUSTER_ID].record.first_version
+    return secret.queued is not None and secret.queued.overlap_s != 0
 
 
 def _is_absent(view: View, lost: LostVersion) -> bool:

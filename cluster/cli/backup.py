@@ -541,7 +541,8 @@ def _tell_next_steps(args: Namespace, found: answers.Answer, context: str) -> No
         say(f"the new unlock key is in {args.new_unlock_key_file}: move it off this machine")
     warn(
         "who was evicted or removed after the backup is in these lists too: admit only those that "
-        "are still right. Secrets have the values of the backup: rotate those changed since"
+        "are still right, and evict compromised nodes again. Admitted nodes get the values of the "
+        "backup, also passwords that were revoked since: see docs/how-to/backup.md#restore"
     )
     for operator in answers.rows(found, "operators"):
         name = quote(cell(operator.get("name")))

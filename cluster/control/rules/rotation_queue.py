@@ -32,7 +32,7 @@ from strongroom.cluster.store.view import Stored, View
 
 QUEUED: Final = "queued"
 """Shown as the step of a rotation that has not started."""
-_BEFORE_PUSH: Final = frozenset({RotationStep.GENERATE, RotationStep.PREPARE, RotationStep.PUSH})
+BEFORE_PUSH: Final = frozenset({RotationStep.GENERATE, RotationStep.PREPARE, RotationStep.PUSH})
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +142,7 @@ def _may_join(
     view: View, secret: SecretRecord, running: RotationRecord, wanted: RotationRecord
 ) -> bool:
     """Return whether the open rotation does what is requested, and no node has its value yet."""
-    if running.step not in _BEFORE_PUSH or secret.queued is not None:
+    if running.step not in BEFORE_PUSH or secret.queued is not None:
         return False
     is_alike = (running.generator, running.length) == (wanted.generator, wanted.length)
     return view.format < FORMAT_3 or (is_alike and running.hook == wanted.hook)

@@ -9,8 +9,10 @@ from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId
+from tests.unit.control.duties.test_urgent_rotation import in_overlap
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER
 from tests.unit.control.operations.test_evict_rotate import FakeRotations, schedule
+from tests.unit.control.rotation_lab import RotationLab
 from tests.unit.dispatcher.lab import DispatchLab, hello_of
 
 OLD = wire.RevisionPair(0, "old", 7)
@@ -96,3 +98,18 @@ async def test_invented_versions_fill_nothing(
     monkeypatch.setattr(presence, "MAX_LOST", 1000)
     await report(lab, node_id, *held, **names)
     assert len(recorded(lab, node_id)) == 300
+
+
+async def test_rotation_behind_an_overlap_of_the_backup_is_called_queued(lab: DispatchLab) -> None:
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    await in_overlap(rotating)
+    await report(lab, rotating.node_id, lab.key_of("db", 3), **{rotating.secret.id: "db"})
+    lost = LostVersions(lab.requests, rotating.scheduled)
+    assert [row["outcome"] for row in lost.list(ADMIN)] == ["must be rotated"]
+    (row,) = (await lost.rotate(lab.context())).body["lost"]
+    assert row["outcome"] == "queued"
+    assert "secret rotate db --generate --overlap 0s" in row["detail"]
+    assert b"first" in rotating.party.accepted
+    await rotating.start(overlap_s=0.0)
+    assert [row["outcome"] for row in lost.list(ADMIN)] == ["rotating"]
