@@ -219,7 +219,8 @@ def _name_other_logins(found: _Inspection, valid_roles: set[str]) -> tuple[str, 
     if found.accepts_own_password and server.user != server.account:
         others.append(
             f"role {server.account} can still log in by itself, with any password that it had; "
-            f'`ALTER ROLE "{server.account}" NOLOGIN` ends that, and does not affect the versions'
+            "only after every client logs in with a version's role, end that with "
+            f'`ALTER ROLE "{server.account}" NOLOGIN`'
         )
     return tuple(others)
 

@@ -233,6 +233,7 @@ async def test_retire_names_the_other_logins_until_its_commands_are_run(
     server.start()
     result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
     assert (admits(server, lost), server.admits("web", "first")) == (True, True)
+    assert "only after every client logs in with a version's role" in result.other_passwords[-1]
     for other in result.other_passwords:
         server.query(other.split("`")[1])
     assert (admits(server, lost), server.admits("web", "first")) == (False, False)
