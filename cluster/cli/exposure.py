@@ -174,13 +174,35 @@ def _exposure(args: Namespace) -> int:
         for other in answers.texts(answer, "same_name"):
             say(f"same name    {other}")
         say("")
-        print_files(args, [_named(row) for row in rows], _EXPOSURE)
+        print_files(args, [{**_named(row), "live": _in_use(row)} for row in rows], _EXPOSURE)
     return ExitCode.DONE
 
 
 def _named(row: answers.Answer) -> answers.Answer:
     """Return a row for the table, with configs marked: a config and a secret may share a name."""
     return {**row, "secret": f"{cell(row.get('secret'))} (config)"} if row.get("config") else row
+
+
+def _in_use(row: answers.Answer) -> str:
+    """Return the cell IN USE; "no" only where nothing is left for the third party to revoke."""
+    if row.get("live"):
+        return "yes"
+    if row.get("revocation_owed"):
+        return "unrevoked"
+    return "unknown" if _is_removed_secret(row) else "no"
+
+
+def _is_removed_secret(row: answers.Answer) -> bool:
+    return row.get("version_state") == "removed" and not row.get("config")
+
+
+def _warn_of_removed(exposure: answers.Answer) -> None:
+    rows = answers.rows(exposure, "receipts")
+    if names := sorted({cell(row.get("secret")) for row in rows if _is_removed_secret(row)}):
+        warn(
+            f"the node had secrets that were removed since: {', '.join(names)}; removing revokes "
+            "nothing, so check that their third parties refuse them"
+        )
 
 
 def _evict(args: Namespace) -> int:
@@ -196,6 +218,8 @@ def _evict(args: Namespace) -> int:
     except IntegrityError as error:
         code = complain(f"the eviction's progress is not known: {error.message}")
     _print_eviction(args, answer, exposure)
+    if exposure is not None:
+        _warn_of_removed(exposure)
     if answer.get("damaged"):
         return complain(
             f"a record of kind {', '.join(answers.texts(answer, 'damaged'))} is damaged, so "
@@ -252,12 +276,12 @@ def _wait_for_rotations(
         "secrets": list(report.values()),
     }
     if failed := sorted(name for name in left if report[name].get("is_primary")):
-        why = f"not rotated: {', '.join(failed)}; see `strongroom secret rotation NAME`"
+        why = f"not rotated: {', '.join(failed)}; see `strongroom secret rotation {failed[0]}`"
         return complain(why), answer
     if waiting:
         why = (
             f"still rotating after {args.timeout:g} s: {', '.join(sorted(waiting))}; the "
-            "rotations continue, see `strongroom secret rotation NAME`"
+            f"rotations continue, see `strongroom secret rotation {min(waiting)}`"
         )
         return complain(why, ExitCode.STILL_WAITING), answer
     return ExitCode.DONE, answer

@@ -85,6 +85,11 @@ def warn_of_owed(args: Namespace, answer: Answer) -> None:
     """Warn if a change leaves revocations that a reader might think it had ended."""
     if owed := answer.get("revocations_owed"):
         warn(f"version {cell(owed)} must still be revoked; {_see(args)}")
+    if hooks := answer.get("former_hooks"):
+        warn(
+            f"rotations no longer call hook {cell(hooks)}: its third party gets no new value, and "
+            "accepts the present one until it is revoked"
+        )
 
 
 def _see(args: Namespace) -> str:
@@ -223,25 +228,51 @@ def _report(
             f"{args.timeout:g} s{why}; it continues, {_see(args)}",
             ExitCode.STILL_WAITING,
         )
+    # Revocations can be done between the request and the start of its rotation.
+    since = str(started.get("requested_at") or rotation.get("started_at"))
+    revoked = _revoked_since(progress, since)
+    failure = _describe_rollout_failure(connection, rotation)
     if args.format != "json":
-        lines = _describe_result(connection, args.name, progress, rotation)
+        where = "primary" if failure else _describe_delivery(connection, args.name)
+        lines = _describe_result(where, progress, rotation, revoked)
         for line in [args.name] if args.quiet else lines:
             say(line)
-    for line in _describe_remains(progress, rotation):
+    for line in _describe_remains(progress, rotation, revoked):
         warn(line)
+    code = complain(failure, ExitCode.STOPPED) if failure else ExitCode.DONE
     if started.get("urgent") and not _is_over(progress, started):
         why = f"an old version is not revoked after {args.timeout:g} s; the attempts continue"
         return complain(f"{why}, {_see(args)}", ExitCode.STILL_WAITING)
-    return ExitCode.DONE
+    return code
+
+
+def _describe_rollout_failure(connection: Connection, rotation: Answer) -> str:
+    """Return why the rotation's rollout ended with failed tasks, or ""."""
+    rollout = rotation.get("rollout")
+    if not isinstance(rollout, str):
+        return ""
+    try:
+        found = connection.get(path_of("rollouts", rollout))
+    except ClusterError:
+        return ""
+    if found.get("state") != "failed":
+        return ""
+    return (
+        f"the rollout of version {rotation.get('version')} ended as failed: {found.get('reason')}; "
+        f"see `strongroom rollout inspect {rollout}`"
+    )
+
+
+def _describe_delivery(connection: Connection, name: str) -> str:
+    is_used = _is_used(connection, name)
+    return "in place on every node that is up" if is_used else "stored; no service uses it yet"
 
 
 def _describe_result(
-    connection: Connection, name: str, progress: Answer, rotation: Answer
+    where: str, progress: Answer, rotation: Answer, revoked: list[Answer]
 ) -> Iterator[str]:
-    is_used = _is_used(connection, name)
-    where = "in place on every node that is up" if is_used else "stored; no service uses it yet"
     yield f"version {number(rotation, 'version')} is {where}{_describe_login(rotation)}"
-    for one in _revoked_by(progress, rotation):
+    for one in revoked:
         seen = "the server refuses it" if one.get("checked") else _not_checked(one)
         yield f"version {one.get('version')} is revoked; {seen}"
     for one in _owed(progress, rotation):
@@ -264,12 +295,12 @@ def _not_checked(check: Answer) -> str:
     return f"login not checked: {check.get('reason')}"
 
 
-def _describe_remains(progress: Answer, rotation: Answer) -> Iterator[str]:
+def _describe_remains(progress: Answer, rotation: Answer, revoked: list[Answer]) -> Iterator[str]:
     """Yield what can still get into the account besides the new version and an overlap."""
     for one in _owed(progress, rotation):
         if one.get("state") != "overlap":
             yield f"version {one.get('version')} must still be revoked: {one.get('reason')}"
-    for one in _revoked_by(progress, rotation):
+    for one in revoked:
         if one.get("open_sessions"):
             yield (
                 f"open sessions that may have logged in with version {one.get('version')}: "
@@ -279,10 +310,10 @@ def _describe_remains(progress: Answer, rotation: Answer) -> Iterator[str]:
         yield f"the account accepts other passwords: {other}"
 
 
-def _revoked_by(progress: Answer, rotation: Answer) -> list[Answer]:
-    """Return the revocations that were done since the rotation started."""
+def _revoked_since(progress: Answer, since: str) -> list[Answer]:
+    """Return the revocations that were done since a time."""
     revoked = rows(progress, "revoked") if "revoked" in progress else []
-    return [one for one in revoked if text(one, "at") >= text(rotation, "started_at")]
+    return [one for one in revoked if text(one, "at") >= since]
 
 
 def _is_used(connection: Connection, name: str) -> bool:

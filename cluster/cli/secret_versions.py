@@ -212,6 +212,12 @@ def warn_of_hook(answer: Answer) -> None:
             f"hook {hook} was not called: check that the third party accepts this version; the "
             "one that it replaced is not revoked"
         )
+    if answer.get("was_revoked"):
+        warn(
+            f"version {answer.get('version')} was revoked, so logins with it fail unless you set "
+            f"it again at the third party; `strongroom secret rotate {answer.get('name')} "
+            "--generate` makes a new one"
+        )
 
 
 def rotate(args: Namespace) -> ExitCode:

@@ -44,7 +44,7 @@ from strongroom.cluster.store.records import (
 )
 from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Entropy
+from strongroom.cluster.system import Entropy, iso_time
 
 SHORTEST_S: Final = 60.0
 LONGEST_S: Final = 366 * 86_400.0
@@ -379,6 +379,7 @@ class Scheduled:
             "step": admitted.step if ahead is None else ahead.step.value,
             "queued": ahead is not None,
             "requested_operation": admitted.operation,
+            "requested_at": iso_time(now_s),
             "urgent": is_urgent,
         }
         return Decision(admitted.steps, answer)
@@ -391,6 +392,9 @@ def _schedule_changed(view: View, secret: SecretRecord) -> dict[str, JSON]:
         "name": secret.name,
         **shown_schedule(secret.schedule),
         "revocations_owed": [one.version for one in owed if one.hook != hook_of(secret)],
+        "former_hooks": [
+            one.hook for one in secret.revocations if one.version == secret.primary.number
+        ],
     }
 
 

@@ -121,6 +121,7 @@ class SecretVersions:
                 "name": name,
                 "version": target,
                 "from_version": left,
+                "was_revoked": after.primary.revoked is not None,
                 "rollout": change.rollout.id,
                 "hook_not_called": hook_of(stored.record),
                 **exposure_shown(after),

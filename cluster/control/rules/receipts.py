@@ -207,6 +207,9 @@ def _shown(view: View, receipt: ReceiptRecord, state: str) -> dict[str, JSON]:
         "version": receipt.version,
         "version_state": DAMAGED if is_damaged else version_state(secret, receipt.version),
         "live": is_damaged or is_live(secret, receipt.version),
+        "revocation_owed": isinstance(secret, SecretRecord)
+        and receipt.version != secret.primary.number
+        and any(owed.version == receipt.version for owed in secret.revocations),
         "node": receipt.node_name,
         "node_id": receipt.node_id,
         "node_state": state,

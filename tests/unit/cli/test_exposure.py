@@ -218,3 +218,27 @@ def test_evict_prints_its_report_if_damage_hides_the_progress(
     manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (500, refusal))
     done = run("node", "evict", "n1", "--rotate")
     assert (done.code, "node n1 is evicted" in done.out) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("fields", "shown"),
+    [
+        ({"version_state": "retired"}, "no"),
+        ({"version_state": "retired", "revocation_owed": True}, "unrevoked"),
+        ({"version_state": "removed"}, "unknown"),
+    ],
+)
+def test_exposure_does_not_deny_that_a_value_may_work(
+    run: Run, manager: Canned, context: Context, fields: dict[str, object], shown: str
+) -> None:
+    receipts = [{**ROW, "live": False, **fields}]
+    manager.on("GET /v1/nodes/n1/exposure", (200, {**EXPOSURE, "receipts": receipts}))
+    assert run("node", "exposure", "n1").out.splitlines()[-1].split()[3] == shown
+
+
+def test_evict_names_removed_secrets(run: Run, manager: Canned, context: Context) -> None:
+    removed = {**ROW, "live": False, "version_state": "removed"}
+    receipts = [ROW, {**removed, "secret": "old"}, {**removed, "secret": "conf", "config": True}]
+    manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
+    manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, {**EXPOSURE, "receipts": receipts}))
+    assert "were removed since: old; " in run("node", "evict", "n1", "--rotate").err

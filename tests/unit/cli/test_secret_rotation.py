@@ -431,3 +431,40 @@ def test_older_manager_cannot_test_a_hook(run: Run, manager: Canned, context: Co
     done = run("hook", "test", "party")
     assert done.code == 1
     assert "on manager m1: it runs an earlier release, which cannot test hooks" in done.err
+
+
+@pytest.mark.parametrize(("state", "code"), [("failed", 6), ("finished", 0)])
+@pytest.mark.parametrize("output", ["table", "json"])
+def test_rotation_that_went_on_past_failed_tasks_is_no_success(
+    run: Run, manager: Canned, context: Context, state: str, code: int, output: str
+) -> None:
+    rotating(manager, seen(step="done", rollout="r1"))
+    manager.on("GET /v1/rollouts/r1", (200, {"state": state, "reason": "2 tasks failed"}))
+    done = run("secret", "rotate", "db", "--generate", "--format", output)
+    assert (done.code, "2 tasks failed" in done.err) == (code, bool(code))
+    assert ("on every node" in done.out) is (output == "table" and not code)
+
+
+def test_revocation_while_the_request_was_queued_is_named(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    revoked = [{"version": n, "at": f"2027-01-0{2 * n + 1}", "checked": True} for n in range(3)]
+    rotating(manager, {**seen(hook="db", version=3, started_at="2027-01-04"), "revoked": revoked})
+    manager.on("POST /v1/secrets/db/rotation", (202, {**STARTED, "requested_at": "2027-01-02"}))
+    lines = run("secret", "rotate", "db", "--generate").out.splitlines()
+    assert lines[1:] == [f"version {n} is revoked; the server refuses it" for n in (1, 2)]
+
+
+def test_removing_a_hook_warns_of_its_credential(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db", "former_hooks": ["party"]}))
+    done = run("secret", "update", "db", "--no-hook")
+    assert done.code == 0
+    assert "rotations no longer call hook party" in done.err
+
+
+def test_rollback_to_a_revoked_version_warns(run: Run, manager: Canned, context: Context) -> None:
+    answer = {"name": "db", "version": 1, "from_version": 2, "was_revoked": True}
+    manager.on("POST /v1/secrets/db/rollback", (200, answer))
+    assert "version 1 was revoked" in run("secret", "rollback", "db", "--detach").err

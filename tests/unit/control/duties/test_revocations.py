@@ -157,7 +157,7 @@ async def test_rollback_to_a_revoked_version_is_reported(rotating: RotationLab) 
     control = rotating.control
     await control.write(msgspec.structs.replace(rotating.secret, keep=1))
     await rotate(rotating)
-    await control.versions.rollback(control.context(), "db")
+    assert (await control.versions.rollback(control.context(), "db")).body["was_revoked"]
     await rotating.carry_out(moves=3)
     assert b"first" not in rotating.party.accepted
     assert "version 1 of secret db is primary although it was revoked" in rotating.findings()[0]
@@ -168,7 +168,7 @@ async def test_removed_hook_is_still_called_for_what_it_is_owed(rotating: Rotati
     await rotate(rotating)
     context = rotating.control.context()
     answer = await rotating.scheduled.remove_schedule(context, "db", with_hook=True)
-    assert answer.body["revocations_owed"] == [1]
+    assert (answer.body["revocations_owed"], answer.body["former_hooks"]) == ([1], ["party"])
     await assert_owed(rotating, 1, "pinned")
     await unpin(rotating)
     assert_settled(rotating)

@@ -1,6 +1,7 @@
 """`node evict --rotate` of a node that has versions with a hook, in both formats of the store."""
 
 from collections.abc import AsyncIterator
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
@@ -153,3 +154,5 @@ async def test_password_of_a_hook_that_is_gone_must_be_rotated(
     assert (row["outcome"], row["versions"]) == ("must be rotated", [2])
     assert "no longer has hook party" in row["detail"]
     assert b"first" not in rotating.party.accepted
+    (*_, newest) = sorted(lab.exposure.of_node(ADMIN, "n1")["receipts"], key=itemgetter("version"))
+    assert (newest["version"], newest["revocation_owed"]) == (2, True)
