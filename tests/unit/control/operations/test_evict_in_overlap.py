@@ -104,6 +104,8 @@ async def test_exposed_version_gets_no_overlap_from_a_value_by_hand(rotating: Ro
     await evict(rotating, moves=0)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"by hand"))
     await lab.settle(lab.duty())
+    assert lab.secrets.inspect(ADMIN, "db")["must_rotate"], "it is owed to the former hook"
+    await rotating.scheduled.abandon_revocation(lab.context(), "db", 1)
     assert lab.secrets.inspect(ADMIN, "db")["must_rotate"] == ""
 
 
