@@ -495,7 +495,7 @@ def _restore(args: Namespace) -> int:
             )
         raise
     clear_progress()
-    _tell_next_steps(args, found, name)
+    _tell_next_steps(args, found, name, is_default=files.is_default(name))
     return ExitCode.DONE
 
 
@@ -532,7 +532,9 @@ def _show_step(step: str) -> None:
         say(step)
 
 
-def _tell_next_steps(args: Namespace, found: answers.Answer, context: str) -> None:
+def _tell_next_steps(
+    args: Namespace, found: answers.Answer, context: str, *, is_default: bool
+) -> None:
     """Print whom the backup admitted, and the commands that admit them again."""
     as_of = found.get("as_of")
     say(f"the cluster of {_time(as_of if isinstance(as_of, float) else 0.0)} is restored")
@@ -542,8 +544,11 @@ def _tell_next_steps(args: Namespace, found: answers.Answer, context: str) -> No
     warn(
         "who was evicted or removed after the backup is in these lists too: admit only those that "
         "are still right, and evict compromised nodes again. Admitted nodes get the values of the "
-        "backup, also passwords that were revoked since: see docs/how-to/backup.md#restore"
+        "backup, also passwords that were revoked since: first copy newer values that only the "
+        "nodes have, and see docs/how-to/backup.md#restore"
     )
+    if not is_default:
+        say(f"  strongroom context use {context}")
     for operator in answers.rows(found, "operators"):
         name = quote(cell(operator.get("name")))
         if name != args.operator:

@@ -156,6 +156,10 @@ class ContextFiles:
             "an admin, or `strongroom init` for a new cluster"
         )
 
+    def is_default(self, name: str) -> bool:
+        """Return whether `context use` has chosen this context."""
+        return self._used() == name
+
     def _used(self) -> str | None:
         """Return the name that `context use` stored; None if there is none, or it is damaged."""
         try:

@@ -386,3 +386,32 @@ def test_a_token_on_the_command_line_is_not_repeated(run: Run, home: Path, token
     assert (done.code, token in done.err) == (2, False)
     done = run("operator", "enrol", "--manager", "127.0.0.1:1", stdin=b"canary")
     assert (done.code, "canary" in done.err) == (1, False)
+
+
+@pytest.mark.parametrize("others", [(), ("other",), ("other", "third")])
+def test_restore_prints_commands_that_reach_the_restored_cluster(
+    run: Run,
+    admin: Canned,
+    files: ContextFiles,
+    authority: ClusterAuthority,
+    others: tuple[str, ...],
+) -> None:
+    for name in others:
+        files.save(context_for(authority, ("127.0.0.1:1",))._replace(name=name))
+
+    def restored(asked: Asked) -> tuple[int, bytes]:
+        reply = reply_to(authority, asked.json["csr"], "127.0.0.1:1", "admin")
+        result = {"reply": reply, "nodes": [{"name": "n1"}], "operators": []}
+        return 200, lines(result, {"done": True})
+
+    admin.on("POST /admin/backup", (200, {"size": 0}))
+    admin.on("POST /admin/restore", restored)
+    backup = Path(__file__).parents[2] / "vectors" / "backup_v1.bin"
+    done = run(
+        "backup", "restore", str(backup), "--engine", "sqlite", "--admin-socket", admin.endpoint,
+        "--context", "new", "--unlock-key-file", "-", stdin=KEY.encode(),
+    )  # fmt: skip
+    commands = [line.strip() for line in done.out.splitlines() if line.startswith("  ")]
+    switch = ["strongroom context use new"] if others else []
+    assert commands == [*switch, "strongroom node admit n1"], done.err
+    assert "first copy newer values" in done.err
