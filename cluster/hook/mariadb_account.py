@@ -61,7 +61,8 @@ def parse_privileges(text: str) -> Account:
             _make_rule(part.get("plugin") or NATIVE, part.get("authentication_string", ""))
             for part in parts
         ]
-        if all(isinstance(rule.plugin, str) and isinstance(rule.stored, str) for rule in rules):
+        fields: list[object] = [field for rule in rules for field in (rule.plugin, rule.stored)]
+        if all(isinstance(field, str) for field in fields):
             return _make_account(rules, is_locked=bool(entry.get("account_locked")))
     raise HookFailed("mysql.global_priv has an entry that the hook cannot read")
 
