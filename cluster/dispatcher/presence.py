@@ -125,7 +125,7 @@ class Presence:
             seen = before.record if before is not None else None
             lost = lost_versions(view, hello, self.store.incarnation, seen)
             # A new session does not show that the node applies anything.
-            since = seen.unacknowledged_since if seen and seen.state is NodeState.READY else 0.0
+            since = seen.unacknowledged_since if seen and seen.state is NodeState.READY else None
             after = msgspec.structs.replace(status, lost=lost, unacknowledged_since=since)
             return _write(before, after)
 

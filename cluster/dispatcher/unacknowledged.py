@@ -60,10 +60,10 @@ class AckWatch:
         if not is_last:
             self.note_sent(node_id)
 
-    def overdue_since(self, status: NodeStatusRecord) -> float:
-        """Return since when a ready node has acknowledged nothing, in Unix seconds; else 0."""
+    def overdue_since(self, status: NodeStatusRecord) -> float | None:
+        """Return since when a ready node has acknowledged nothing, in Unix seconds; else None."""
         if status.state is not NodeState.READY or status.id in self._acked:
-            return 0.0
+            return None
         wait = self._waits.get(NodeId(status.id)) if status.manager_id == self.manager_id else None
         if wait is not None and self.clock.monotonic_s() - wait.began_s >= OVERDUE_S:
             return status.unacknowledged_since or wait.began_at

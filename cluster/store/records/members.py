@@ -88,8 +88,8 @@ class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     a machine."""
     rival_address: str = ""
     lost: tuple[LostVersion, ...] = ()
-    unacknowledged_since: float = 0.0
-    """Since when the node has acknowledged nothing, once that is overdue; else 0. Format 3."""
+    unacknowledged_since: float | None = None
+    """Since when the node has acknowledged nothing, once that is overdue. Format 3."""
 
 
 class OperatorRole(StrEnum):

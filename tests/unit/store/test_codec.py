@@ -55,3 +55,15 @@ def _fields(found: object) -> tuple[msgspec.structs.FieldInfo, ...]:
         if isinstance(inner, type) and issubclass(inner, msgspec.Struct):
             return msgspec.structs.fields(inner)
     return ()
+
+
+def test_no_field_of_format_3_has_a_float_as_its_default() -> None:
+    """msgspec omits a default by identity. It would write an equal float, which an older format
+    refuses."""
+    for path in INTRODUCED[FORMAT_3]:
+        kind, *fields = path.split(".")
+        found: object = RECORD_TYPES[Kind(kind)]
+        for name in fields:
+            (field,) = [one for one in _fields(found) if one.encode_name == name]
+            assert not isinstance(field.default, float), path
+            found = field.type
