@@ -29,6 +29,9 @@ def test_every_command_answers_as_an_earlier_release_did(
     _, promised = told(earlier, earlier)
     given = told(manager, commands)[1][: len(promised)]
     broken = [one for pair in zip(promised, given, strict=True) for one in _broken(*pair)]
+    # A cluster that today's release creates, or whose upgrade it finishes, has today's format.
+    formats = f".format is {NEW.store_format} and was {earlier.store_format}"
+    broken = [one for one in broken if one != f"strongroom status --format json: {formats}"]
     assert not broken, "\n".join(broken)
 
 

@@ -47,7 +47,8 @@ def test_a_store_on_sqlite_is_taken_over(told: Tellings, earlier: Release) -> No
     admin.release = NEW
     assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": True}
     admin.release = earlier
-    assert list(lost(before, everything(site, earlier), OF_THE_MOMENT)) == []
+    changed = set(lost(before, everything(site, earlier), OF_THE_MOMENT))
+    assert changed <= {f".status.format is {NEW.store_format} and was {earlier.store_format}"}
     admin.release = NEW
     manager.stop()
     of_release(manager, earlier)
