@@ -232,7 +232,8 @@ def test_a_rotation_runs_a_command_as_the_service(
         "operators are told",
     )
     findings = [one["why"] for one in cluster.ok("GET", "/v1/status")["findings"]]
-    assert any("on-change failed: 1" in why for why in findings)
+    (named,) = [why for why in findings if "on-change failed: the command timed out" in why]
+    assert "`strongroom service ps hanging`" in named
 
 
 def test_a_service_that_refuses_a_value_is_shown_unhealthy(

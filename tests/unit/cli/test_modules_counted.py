@@ -55,7 +55,7 @@ def keeps_to(found: Counter[str], *, ours: int, others: int, standard: int) -> N
 def test_a_list_of_secrets(manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     # Two of them read addresses and make text safe for a terminal, for both programs.
-    keeps_to(loaded("cluster", "secret", "ls", "-q"), ours=26, others=9, standard=57)
+    keeps_to(loaded("cluster", "secret", "ls", "-q"), ours=27, others=9, standard=57)
 
 
 @pytest.mark.parametrize(

@@ -167,5 +167,7 @@ async def test_records_of_0_1_0_are_read_and_grow_by_an_id_each(rotating: Rotati
         assert isinstance(read, SecretRecord | ServiceRecord | RotationRecord)
         assert (read.versions[0] if isinstance(read, SecretRecord) else read).request_id == ""
         assert decode(record.kind, encode(record)) == record
-        assert len(encode(record)) - len(old) == GROWTH
+        # Encoded as `old` is: with omitted defaults, the header of a map can be two bytes longer.
+        new = msgspec.msgpack.encode(msgspec.msgpack.decode(encode(record)))
+        assert len(new) - len(old) == GROWTH
         assert padded_size(len(encode(record))) - padded_size(len(old)) <= 64
