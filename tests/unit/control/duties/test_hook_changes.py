@@ -1,6 +1,5 @@
 """What a hook issued stays owed to it when the secret loses it. Judged at the third party."""
 
-
 import pytest
 
 from strongroom.cluster.control.operations.scheduled import ScheduleDraft
