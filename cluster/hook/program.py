@@ -110,13 +110,26 @@ async def _run(
     process = await _start(argv, output, _HOOK, files)
     try:
         async with asyncio.timeout(timeout_s):
-            # A hook need not read its input; only its exit status matters.
-            written, _none = await process.communicate(message)
+            written = await _exchange(process, message)
     except TimeoutError:
         raise HookFailed(f"the hook did not end within {timeout_s:g} s; it was killed") from None
     finally:
         await _end(process)
-    return process.returncode, written or b""
+    return process.returncode, written
+
+
+async def _exchange(process: asyncio.subprocess.Process, message: bytes) -> bytes:
+    """Send a program its input, and return its output once it has ended.
+
+    It need not read the input, and may have ended already, as a client whose login was refused.
+    `Process.communicate` would then write to a closed pipe, for which uvloop raises RuntimeError.
+    """
+    if process.stdin is not None and not process.stdin.is_closing():
+        process.stdin.write(message)
+        process.stdin.close()  # after the buffered input is written
+    written = b"" if process.stdout is None else await process.stdout.read()
+    await process.wait()
+    return written
 
 
 async def _start(

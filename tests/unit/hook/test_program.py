@@ -11,8 +11,9 @@ import sys
 from pathlib import Path
 
 import pytest
+import uvloop
 
-from strongroom.cluster.hook import launch
+from strongroom.cluster.hook import launch, program
 from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
@@ -342,3 +343,17 @@ def test_advice_on_a_byte_order_mark_works(hooks: HookDirectory) -> None:
     _before, advice, _after = problem.split("`")
     subprocess.run(f"{advice} {path}", shell=True, check=True)  # noqa: S602  # as a reader types it
     hooks.check("party")
+
+
+@pytest.mark.parametrize("reads", [False, True])
+def test_a_program_that_ended_before_its_input_is_judged_by_its_output(reads: bool) -> None:
+    """On the managers' event loop. A large input still reaches a program that reads it."""
+
+    async def exchange() -> tuple[bytes, int | None]:
+        line = "wc -c; exit 3" if reads else "echo 0; exit 3"
+        process = await program._start(["/bin/sh", "-c", line], asyncio.subprocess.PIPE, "it")
+        while not reads and not process.stdin.is_closing():  # noqa: ASYNC110  # no event exists
+            await asyncio.sleep(0.01)
+        return await program._exchange(process, b"x" * 1_000_000), process.returncode
+
+    assert uvloop.run(asyncio.wait_for(exchange(), 60)) == (b"1000000\n" if reads else b"0\n", 3)
