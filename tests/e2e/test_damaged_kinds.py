@@ -37,6 +37,7 @@ from tests.support.ports import free_ports
 from tests.support.running import TRUST_DOMAIN, Credential, running_cluster
 
 KINDS = [*(kind.value for kind in Kind), "audit", "keyring"]
+PRESENT_CHAIN = "the audit chain that the manager still writes"
 MANUAL = Path(__file__).parents[2] / "docs" / "how-to" / "audit.md"
 TASKS = {
     "placement", "authorities", "rotation", "orphans", "audit", "root-key", "presence", "refusals",
@@ -67,7 +68,8 @@ REFUSED = {
     "service": {"secret ls", "inspect", "rotate", "service ls"},
     "task": {"rotate", "service ls", "node ls"},
     "rollout": {"secret ls", "inspect", "rotate"},
-    "rotation": {"secret ls", "inspect"},
+    "rotation": {"secret ls", "inspect", "rotate"},
+    "team": {"operator rm"},
     "audit-stream": {"verify"},
 }
 """What a damaged record refuses to an admin, about other objects than its own."""
@@ -162,8 +164,9 @@ class Trial:
         db, web = view.secret_by_name("db").record, view.service_by_name("web").record
         if kind == "keyring":
             return KEYRING_KEY
-        if kind == "audit":
-            return keyring.stream_key(min(view.audit_streams), 1)
+        if kind in {"audit", PRESENT_CHAIN}:
+            streams = sorted(view.audit_streams.values(), key=lambda one: one.record.started_at)
+            return keyring.stream_key(streams[0 if kind == "audit" else -1].record.id, 1)
         if kind == Kind.SECRET_VALUE:
             return keyring.engine_key(kind, value_id(db.id, db.primary.number))
         records = [stored.record for stored in view.table(Kind(kind)).values()]
@@ -261,3 +264,25 @@ def test_manager_survives_damage_while_running_and_at_its_start(
 ) -> None:
     with asyncio.Runner(loop_factory=DrivenLoop) as runner:
         runner.run(try_damage(Trial(filled, tmp_path), kind))
+
+
+async def try_broken_present_chain(trial: Trial) -> None:
+    async with trial.started() as life:
+        await trial.unlock(life)
+        await trial.damage(life.serving().store, PRESENT_CHAIN)
+        assert await trial.refused_requests("running") == set()
+    async with trial.started() as life:
+        await trial.unlock(life)
+        await trial.run_every_task(life)
+        await require_report(life, "audit")
+        assert await trial.refused_requests("restarted") == EVERY_REQUEST
+
+
+@pytest.mark.slow
+@pytest.mark.needs_root
+def test_a_broken_chain_that_hides_an_operators_removal_leaves_only_roots_status(
+    filled: Filled, tmp_path: Path
+) -> None:
+    """After a restart, no readable link confirms the operators' records. The manager stays up."""
+    with asyncio.Runner(loop_factory=DrivenLoop) as runner:
+        runner.run(try_broken_present_chain(Trial(filled, tmp_path)))
