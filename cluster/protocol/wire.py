@@ -34,6 +34,8 @@ REQUEST_IDS: Final = 128
 """Limit of the request ids in one manifest."""
 PARTS: Final = "parts"
 """Capability: an agent accepts ManifestPart, a manager accepts Held."""
+SIGNED_IMAGES: Final = "signed-images"
+"""Capability: an agent enforces `ServiceAssignment.signing`."""
 MAX_HELD_PARTS: Final = 64
 """Limit of the Held messages after a Hello."""
 DEFERRED: Final = -1
@@ -109,6 +111,26 @@ class HealthCheck(msgspec.Struct, frozen=True, array_like=True):
     """Failures in a row that make it unhealthy."""
 
 
+class TeamSignatures(msgspec.Struct, frozen=True, array_like=True):
+    """What a designated team has signed, as sorted digests of the form `sha256:HEX`."""
+
+    team: str
+    signed: tuple[str, ...]
+    withdrawn: tuple[str, ...] = ()
+    """The digests whose last signature was withdrawn; none of them is in `signed`."""
+    is_complete: bool = False
+    """Whether no signature can have been lost, by a restore or damage, since the team was
+    designated. Only then does a digest that is merely absent take files from a container."""
+
+
+class SigningPolicy(msgspec.Struct, frozen=True, array_like=True):
+    """Admits an image if each team has signed one of its digests, not necessarily the same."""
+
+    teams: tuple[TeamSignatures, ...]
+    fault: str = ""
+    """Why the policy is unknown. Then it admits no image, and takes no files away."""
+
+
 class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     """What a node needs for one of its services."""
 
@@ -136,6 +158,8 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     or by a manager in a placeholder without files."""
     templates: tuple[TemplateText, ...] = ()
     """Only in the manifest that the node keeps in a mount, where the files are rendered."""
+    signing: SigningPolicy | None = None
+    """Which images may have its files; None: any. It changes without a new `spec_number`."""
 
 
 # --- agent to manager ---
@@ -246,6 +270,15 @@ class OnChangeResult(msgspec.Struct, frozen=True, tag="on-change"):
     """Why they were not notified; never output of the command."""
 
 
+class ContainerImage(msgspec.Struct, frozen=True, array_like=True):
+    """The image of a running container."""
+
+    container: str
+    """As in `VolumeUse.containers`."""
+    digests: tuple[str, ...]
+    """The image's id, then its repository digests, each as `sha256:HEX`."""
+
+
 class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
     """A volume of the node's container engine that holds a service's files."""
 
@@ -254,6 +287,8 @@ class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
     """The ids of the running containers that see it, as `docker ps` prints them."""
     error: str = ""
     """Why it lacks files, or why a container was not notified."""
+    images: tuple[ContainerImage, ...] = ()
+    """For previews of a withdrawal or a new signing policy; no decision depends on them."""
 
 
 class VolumeReport(msgspec.Struct, frozen=True, tag="volumes"):
