@@ -162,9 +162,13 @@ def _statement(payload: bytes) -> AuditStatement:
 
 
 def _signed_bytes(payload: bytes) -> bytes:
+    return encode_for_dsse(PAYLOAD_TYPE, payload)
+
+
+def encode_for_dsse(payload_type: str, payload: bytes) -> bytes:
     """Return DSSE's pre-authentication encoding, in which lengths separate type and payload."""
     return b"DSSEv1 %d %b %d %b" % (
-        len(PAYLOAD_TYPE), PAYLOAD_TYPE.encode(), len(payload), payload,
+        len(payload_type), payload_type.encode(), len(payload), payload,
     )  # fmt: skip
 
 

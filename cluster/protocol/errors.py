@@ -74,6 +74,33 @@ class MalformedMessage(InvalidRequest):
     default_message = "the message cannot be decoded; check that the versions of both sides match"
 
 
+class MalformedSigningKey(InvalidRequest):
+    """The text is not a public key that may sign images."""
+
+    code = "malformed_signing_key"
+    default_message = "this is not a public key; give cosign.pub, or the .pub file of an SSH key"
+
+
+class MalformedSignature(InvalidRequest):
+    """The document is not a signature of an image, or was changed after signing."""
+
+    code = "malformed_signature"
+    default_message = (
+        "this is not a signature of an image; give a bundle of cosign 3, or use "
+        "`strongroom image sign`"
+    )
+
+
+class ForeignSignature(InvalidRequest):
+    """The signature of an image was made with a key that the caller has not registered."""
+
+    code = "foreign_signature"
+    default_message = (
+        "the signature was not made with one of your signing keys; register the public key with "
+        "`strongroom operator signing-key add`"
+    )
+
+
 class TransactionTooLarge(InvalidRequest):
     """A transaction is over the engine's limits."""
 

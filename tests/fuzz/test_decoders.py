@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage
-from tests.fuzz import asked, imported, networked, stored
+from tests.fuzz import asked, imported, networked, signed, stored
 from tests.fuzz.mutations import inputs
 from tests.fuzz.target import CANARY, EchoedError, Target
 
@@ -23,7 +23,13 @@ pytestmark = [
 
 TARGETS: Final = {
     target.name: target
-    for target in (*networked.TARGETS, *stored.TARGETS, *asked.TARGETS, *imported.TARGETS)
+    for target in (
+        *networked.TARGETS,
+        *stored.TARGETS,
+        *asked.TARGETS,
+        *imported.TARGETS,
+        *signed.TARGETS,
+    )
 }
 EXAMPLES: Final = 40
 BYTES_CHANGED: Final = 100
