@@ -188,6 +188,15 @@ class Action(StrEnum):
     PROJECT_LIST = "project.list"
     PROJECT_UPDATE = "project.update"
     PROJECT_REMOVE = "project.remove"
+    SIGNING_KEY_ADD = "signing-key.add"
+    SIGNING_KEY_LIST = "signing-key.list"
+    SIGNING_KEY_REMOVE = "signing-key.remove"
+    IMAGE_SIGN = "image.sign"
+    """To submit a signature of one's own."""
+    IMAGE_LIST = "image.list"
+    IMAGE_WITHDRAW = "image.withdraw"
+    SIGNING_POLICY_LIST = "signing-policy.list"
+    SIGNING_POLICY_UPDATE = "signing-policy.update"
     MANAGER_LIST = "manager.list"
     MANAGER_JOIN = "manager.join"
     MANAGER_ACTIVATE = "manager.activate"
@@ -263,6 +272,9 @@ _READS = (
     Action.TEAM_LIST,
     Action.TEAM_INSPECT,
     Action.PROJECT_LIST,
+    Action.SIGNING_KEY_LIST,
+    Action.IMAGE_LIST,
+    Action.SIGNING_POLICY_LIST,
     Action.MANAGER_LIST,
     Action.STATUS_READ,
     Action.METRICS_READ,
@@ -317,6 +329,9 @@ _OPERATOR_WRITES = (
     Action.PROJECT_CREATE,
     Action.PROJECT_UPDATE,
     Action.PROJECT_REMOVE,
+    Action.SIGNING_KEY_REMOVE,
+    Action.IMAGE_WITHDRAW,
+    Action.SIGNING_POLICY_UPDATE,
     Action.MANAGER_REMOVE,
     Action.KEY_ROTATE,
     Action.ROOT_KEY_ROTATE,
@@ -379,7 +394,12 @@ _DEPLOYER_LISTED = (
     Action.EVENT_LIST,
     Action.TEAM_LIST,
     Action.PROJECT_LIST,
+    Action.SIGNING_KEY_LIST,
+    Action.IMAGE_LIST,
+    Action.SIGNING_POLICY_LIST,
 )
+_SIGNING = (Action.SIGNING_KEY_ADD, Action.IMAGE_SIGN)
+_OF_SIGNERS = (*_SIGNING, Action.SIGNING_KEY_REMOVE, Action.IMAGE_WITHDRAW)
 _WAY_BACK = (
     # For root on a manager's machine, when no operator can connect.
     Action.STATUS_READ,
@@ -441,10 +461,12 @@ _BY_LABEL: Final = {
     **dict.fromkeys(_DEPLOYER_LISTED, _Reach.LISTED),
     Action.OPERATOR_RENEW: _Reach.OWN,
     Action.TEAM_INSPECT: _Reach.OWN,
+    **dict.fromkeys(_OF_SIGNERS, _Reach.OWN),
 }
 _TABLE: Final[Mapping[Role, Mapping[Action, _Reach]]] = {
     Role.ADMIN: {
         **dict.fromkeys((*_READS, *_OPERATOR_WRITES), _Reach.ALL),
+        **dict.fromkeys(_SIGNING, _Reach.OWN),
         Action.OPERATOR_RENEW: _Reach.OWN,
     },
     Role.DEPLOYER: _BY_LABEL,
@@ -552,9 +574,11 @@ def _carries(labels: Mapping[str, str], required: Mapping[str, str]) -> bool:
     return all(labels.get(key) == value for key, value in required.items())
 
 
-def _denial(principal: Principal, action: Action) -> str:
+def _denial(principal: Principal, action: Action) -> str:  # one for each case
     """Return the message of a denial; nodes and managers get no details."""
     match principal.role:
+        case Role.DEPLOYER | Role.MEMBER if action in _OF_SIGNERS:
+            return f"{action.value} is only for your own keys and signatures; ask an admin"
         case Role.DEPLOYER if action in _CREATES:
             labels = " ".join(f"--label {key}={value}" for key, value in principal.labels.items())
             return f"what a deployer creates carries all of their labels; add {labels}"

@@ -37,6 +37,9 @@ RETURNING: Final = frozenset(
         Kind.PROJECT,
         Kind.SIGN_ON,
         Kind.RECOVERY_KEY,
+        Kind.SIGNING_KEY,
+        Kind.IMAGE_SIGNATURE,
+        Kind.SIGNING_POLICY,
     }
 )
 """Kinds whose ids may be reused after a removal; `batch` refuses that of others."""

@@ -208,6 +208,8 @@ class Table(Poisonable, Generic[R]):
         """Changed only by `View.put` and `View.drop`."""
         self.orders = NameOrders()
         """Changed only by these two as well."""
+        self.changes = 0
+        """How often they changed `rows`, for caches."""
 
     def get(self, record_id: str) -> Stored[R] | None:
         """Return the record with an id."""

@@ -34,6 +34,7 @@ from strongroom.cluster.store.records import (
     ConfigRecord,
     DeliveryRecord,
     ExposedValueRecord,
+    ImageSignatureRecord,
     JoinTokenRecord,
     Kind,
     ManagerRecord,
@@ -51,6 +52,8 @@ from strongroom.cluster.store.records import (
     RotationRecord,
     SecretRecord,
     ServiceRecord,
+    SigningKeyRecord,
+    SigningPolicyRecord,
     SignOnRecord,
     TaskHistoryRecord,
     TaskRecord,
@@ -73,7 +76,7 @@ Term = tuple[str, str]
 _WITH_RECEIPTS: Final = (Kind.RECEIPT, Kind.DELIVERY)
 _INDEXED: Final = {
     Kind.TASK, Kind.RECEIPT, Kind.SERVICE, Kind.ROTATION, Kind.SECRET, Kind.NAME, Kind.TEAM,
-    Kind.OPERATOR, Kind.EXPOSED_VALUE,
+    Kind.OPERATOR, Kind.EXPOSED_VALUE, Kind.IMAGE_SIGNATURE,
 }  # fmt: skip
 
 
@@ -118,6 +121,8 @@ def terms(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911  # a case fo
             return (("rotation.secret", record.secret_id),)
         case ExposedValueRecord():
             return (("exposed-value.digest", record.digest.hex()),)
+        case ImageSignatureRecord():
+            return [("image-signature.team", team) for team in record.teams]
         case NameRecord():
             return _name_terms(record)
         case TeamRecord():
@@ -224,7 +229,7 @@ class ViewChange:
 class View:
     """All records at `revision`; reads without an await between them see the same revision."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915  # a table for each kind
         self,
         blind_value: Callable[[str], bytes],
         engine_key: Callable[[str, str], bytes] | None = None,
@@ -261,6 +266,9 @@ class View:
         self.sign_on = Table[SignOnRecord](Kind.SIGN_ON)
         self.projects = Table[ProjectRecord](Kind.PROJECT)
         self.exposed_values = Table[ExposedValueRecord](Kind.EXPOSED_VALUE)
+        self.signing_keys = Table[SigningKeyRecord](Kind.SIGNING_KEY)
+        self.image_signatures = Table[ImageSignatureRecord](Kind.IMAGE_SIGNATURE)
+        self.signing_policies = Table[SigningPolicyRecord](Kind.SIGNING_POLICY)
         self.secret_values = SealedValues(blind_value)
         tables = (table for table in vars(self).values() if isinstance(table, Table))
         self._tables: dict[Kind, Table[Record]] = {table.kind: table for table in tables}
@@ -305,16 +313,22 @@ class View:
         collection.check_record(record_id)
 
     def services_with_damage(self, service_ids: Iterable[str]) -> frozenset[str]:
-        """Return the services whose record is damaged, or a secret or config that they need."""
+        """Return the services whose record is damaged, or a secret, config or signing policy that
+        they need."""
         collections = (self.services, self.secrets, self.configs, self.secret_values)
-        if not any(one.has_damage for one in collections):
+        if not any(one.has_damage for one in (*collections, self.signing_policies)):
             return frozenset()
         return frozenset(filter(self._needs_damaged_record, service_ids))
 
     def _needs_damaged_record(self, service_id: str) -> bool:
         try:
             service = self.services.get(service_id)
-            for reference in service.record.spec.references if service is not None else ():
+            if service is None:
+                return False
+            self.signing_policies.check_record(name_id(Kind.SERVICE, service.record.name))
+            for reference in service.record.spec.references:
+                if not reference.config:
+                    self.signing_policies.check_record(name_id(Kind.SECRET, reference.source))
                 source = self.source(reference.secret_id)
                 if source is not None:
                     number = reference.version or source.record.primary.number
@@ -374,8 +388,12 @@ class View:
 
     def services_referring_to(self, secret_id: SecretId) -> tuple[Stored[ServiceRecord], ...]:
         """Return the services whose current, previous or held spec refers to a secret."""
+        return self.services.pick(self.service_ids_with_secret(secret_id))
+
+    def service_ids_with_secret(self, secret_id: str) -> frozenset[str]:
+        """Return the ids of `services_referring_to`, also while other services are damaged."""
         found = self._indexes.get("service.secret", secret_id)
-        return self.services.pick(found | self.holds.services_holding(secret_id))
+        return found | self.holds.services_holding(SecretId(secret_id))
 
     @property
     def holds(self) -> RolloutHolds:
@@ -403,6 +421,11 @@ class View:
     def exposed_values_with(self, digest: bytes) -> tuple[Stored[ExposedValueRecord], ...]:
         """Return the intact records of the exposed versions whose value has a digest."""
         return self.exposed_values.intact(self._indexes.get("exposed-value.digest", digest.hex()))
+
+    def signatures_of_team(self, team: str) -> list[ImageSignatureRecord]:
+        """Return the intact signatures that were accepted for a team, withdrawn ones too."""
+        found = self.image_signatures.intact(self._indexes.get("image-signature.team", team))
+        return [stored.record for stored in found]
 
     def rotations_of(self, secret_id: SecretId) -> tuple[Stored[RotationRecord], ...]:
         """Return the running and the recorded past rotations of a secret."""
@@ -479,6 +502,7 @@ class View:
         table = self._tables[record.kind]
         before = table.rows.get(record.id)
         table.rows[record.id] = stored
+        table.changes += 1
         if record.kind in _WITH_RECEIPTS:
             return self._move_receipts(before, stored)
         self._indexes.move(before.record if before else None, record)
@@ -499,6 +523,7 @@ class View:
         before = table.rows.pop(record_id, None)
         if before is None:
             return ()
+        table.changes += 1
         if kind in _WITH_RECEIPTS:
             return self._move_receipts(before, None)
         self._indexes.move(before.record, None)

@@ -32,13 +32,25 @@ LISTS = frozenset(
         Action.ROLLOUT_LIST,
         Action.TEAM_LIST,
         Action.PROJECT_LIST,
+        Action.SIGNING_KEY_LIST,
+        Action.IMAGE_LIST,
+        Action.SIGNING_POLICY_LIST,
         Action.EVENT_LIST,
         Action.STATUS_READ,
     }
 )
 """What they get of these is what is in their reach."""
-OWN = frozenset({Action.OPERATOR_RENEW, Action.TEAM_INSPECT})
-"""Their own certificate, and a team that they are in."""
+OWN = frozenset(
+    {
+        Action.OPERATOR_RENEW,
+        Action.TEAM_INSPECT,
+        Action.SIGNING_KEY_ADD,
+        Action.SIGNING_KEY_REMOVE,
+        Action.IMAGE_SIGN,
+        Action.IMAGE_WITHDRAW,
+    }
+)
+"""Their own certificate, keys and signatures, and a team that they are in."""
 
 
 def _allowed(principal: Principal, resource: Resource) -> set[Action]:

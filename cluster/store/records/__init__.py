@@ -109,6 +109,11 @@ from strongroom.cluster.store.records.services import (
     inserted_reference,
     task_id,
 )
+from strongroom.cluster.store.records.signing import (
+    ImageSignatureRecord,
+    SigningKeyRecord,
+    SigningPolicyRecord,
+)
 
 __all__ = [
     "CHECKPOINT_ID",
@@ -135,6 +140,7 @@ __all__ = [
     "Health",
     "HeldSpec",
     "HookCheck",
+    "ImageSignatureRecord",
     "JoinTokenRecord",
     "KeptName",
     "Kind",
@@ -180,6 +186,8 @@ __all__ = [
     "ServiceRecord",
     "ServiceSpec",
     "SignOnRecord",
+    "SigningKeyRecord",
+    "SigningPolicyRecord",
     "TakenIdToken",
     "TargetState",
     "TaskHistoryRecord",

@@ -53,6 +53,11 @@ from strongroom.cluster.store.records.services import (
     TaskRecord,
     TaskStatusRecord,
 )
+from strongroom.cluster.store.records.signing import (
+    ImageSignatureRecord,
+    SigningKeyRecord,
+    SigningPolicyRecord,
+)
 
 RECORD_TYPES: dict[Kind, type[Record]] = {
     record.kind: record
@@ -86,6 +91,9 @@ RECORD_TYPES: dict[Kind, type[Record]] = {
         SignOnRecord,
         ProjectRecord,
         ExposedValueRecord,
+        SigningKeyRecord,
+        ImageSignatureRecord,
+        SigningPolicyRecord,
     )
 }
 
@@ -147,6 +155,8 @@ fields are declared with `omit_defaults=True`, so that defaults are not written 
 NEW_IN_3: Final = frozenset(
     {
         "exposed-value",
+        "image-signature",
+        "node-status.checks_images",
         "node-status.unacknowledged_since",
         "rotation.login",
         "rotation.on_failure",
@@ -155,6 +165,9 @@ NEW_IN_3: Final = frozenset(
         "secret.queued",
         "secret.revocations",
         "secret.versions.revoked",
+        "signing-key",
+        "signing-policy",
+        "task-status.volumes.images",
     }
 )
 """Kinds and fields that format 2 does not have."""

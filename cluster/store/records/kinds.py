@@ -41,6 +41,9 @@ class Kind(StrEnum):
     SIGN_ON = "sign-on"
     PROJECT = "project"
     EXPOSED_VALUE = "exposed-value"
+    SIGNING_KEY = "signing-key"
+    IMAGE_SIGNATURE = "image-signature"
+    SIGNING_POLICY = "signing-policy"
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):

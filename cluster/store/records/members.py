@@ -90,6 +90,8 @@ class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     lost: tuple[LostVersion, ...] = ()
     unacknowledged_since: float | None = None
     """Since when the node has acknowledged nothing, once that is overdue. Format 3."""
+    checks_images: bool | None = None
+    """Whether the agent enforces signing policies; None: not recorded yet. Format 3."""
 
 
 class OperatorRole(StrEnum):

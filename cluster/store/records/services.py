@@ -189,6 +189,8 @@ class TaskVolume(msgspec.Struct, frozen=True, omit_defaults=True):
     """The running containers that see it."""
     error: str = ""
     """Why it lacks files, or why a container was not notified of them."""
+    images: dict[str, tuple[str, ...]] = {}
+    """The digests of each container's image, as far as the node reported them. Format 3."""
 
 
 class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):

@@ -29,6 +29,7 @@ from strongroom.cluster.store.records import (
     ProjectRecord,
     Record,
     RecoveryKeyRecord,
+    SigningPolicyRecord,
     SignOnRecord,
     TeamRecord,
     name_id,
@@ -397,6 +398,7 @@ async def test_a_compacted_watch_lists_again(lab: StoreLab) -> None:
         OperatorRecord(id="ann", role=OperatorRole.MEMBER, created_at=0.0),
         TeamRecord(id="blues", members={}, groups={}, grants={}, created_at=0.0),
         ProjectRecord(id="reds", label="team=red", created_at=0.0),
+        SigningPolicyRecord(id=name_id(Kind.SECRET, "db"), name="db", teams={"reds": 1}),
         SignOnRecord(
             id=SIGN_ON_ID, issuer="https://i", client_id="c", name_claim="n", groups_claim="g",
             ttl_s=1.0,

@@ -1,0 +1,83 @@
+"""Reads from the view which teams must sign for a service, and what they have signed. Pure.
+
+The policies of a service and of its secrets add up. A damaged policy raises IntegrityError for the
+names that it may have had; a damaged signature does not count. Source:
+docs/how-to/signed-images.md.
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from strongroom.cluster.protocol.ids import NodeId, ServiceId
+from strongroom.cluster.protocol.wire import TeamSignatures
+from strongroom.cluster.store.records import (
+    CLUSTER_ID,
+    ImageSignatureRecord,
+    Kind,
+    ServiceRecord,
+    SigningPolicyRecord,
+    name_id,
+)
+from strongroom.cluster.store.view import View
+
+MAX_WITHDRAWN_DIGESTS: Final = 256
+"""How many of a team's withdrawn digests nodes get, the newest first."""
+
+
+def has_policies(view: View) -> bool:
+    """Return whether any policy exists, or may exist."""
+    return bool(view.signing_policies.rows) or view.signing_policies.has_damage
+
+
+def policies_for(view: View, service: str, secrets: Iterable[str]) -> list[SigningPolicyRecord]:
+    """Return the policies on the name of a service and on the names of its secrets."""
+    ids = {name_id(Kind.SERVICE, service), *(name_id(Kind.SECRET, name) for name in secrets)}
+    found = map(view.signing_policies.get, sorted(ids))
+    return [stored.record for stored in found if stored is not None]
+
+
+def secrets_referred_to(service: ServiceRecord) -> Iterator[str]:
+    """Yield the names of the secrets in a service's spec; templates can insert no others."""
+    return (reference.source for reference in service.spec.references if not reference.config)
+
+
+def secrets_held(view: View, service_id: str, node_id: NodeId) -> Iterator[str]:
+    """Yield the names of the secrets that a node may still have for a service, by its receipts."""
+    for stored in view.receipts_of_task(ServiceId(service_id), node_id):
+        receipt = stored.record
+        if not receipt.config:
+            secret = view.secrets.get_intact(receipt.secret_id)
+            yield receipt.secret_name if secret is None else secret.record.name
+
+
+def required_teams(view: View, service: ServiceRecord) -> list[str]:
+    """Return the teams that must sign the images of a service with its present spec, sorted."""
+    if not has_policies(view):
+        return []
+    policies = policies_for(view, service.name, secrets_referred_to(service))
+    return sorted({team for policy in policies for team in policy.teams})
+
+
+def services_under(view: View, policy: SigningPolicyRecord) -> list[ServiceRecord]:
+    """Return the intact services that a policy may apply to, also by an earlier spec."""
+    claim = view.names.get_intact(policy.id)
+    if claim is None:
+        return []
+    owner = claim.record.owner
+    ids = {owner} if policy.subject_kind is Kind.SERVICE else view.service_ids_with_secret(owner)
+    return [stored.record for stored in view.services.intact(frozenset(ids))]
+
+
+def teams_designated_since_restore(view: View, policy: SigningPolicyRecord) -> set[str]:
+    """Return the teams of a policy whose signatures no restore can have lost."""
+    present = view.cluster[CLUSTER_ID].record.first_version
+    return {team for team, first_version in policy.teams.items() if first_version == present}
+
+
+def team_signatures(team: str, signatures: Iterable[ImageSignatureRecord]) -> TeamSignatures:
+    """Return the digests in the signatures that were accepted for a team."""
+    newest_first = sorted(signatures, key=lambda one: one.withdrawn_at or 0.0, reverse=True)
+    signed = {digest for one in newest_first if one.withdrawn_at is None for digest in one.digests}
+    others = dict.fromkeys(d for one in newest_first for d in one.digests if d not in signed)
+    withdrawn = list(others)[:MAX_WITHDRAWN_DIGESTS]
+    return TeamSignatures(team, tuple(sorted(signed)), tuple(sorted(withdrawn)))
