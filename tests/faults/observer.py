@@ -14,6 +14,8 @@ LOOK_S: Final = 0.1
 BROKEN: Final = "broken"
 
 T = TypeVar("T")
+Place = tuple[str, str, str]
+"""Agent, service and target."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,9 +45,9 @@ def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
     return None
 
 
-def _identity(place: Path) -> tuple[int, int] | None:
+def _identity(place: Path, *, follow_symlinks: bool = True) -> tuple[int, int] | None:
     try:
-        found = place.stat()
+        found = place.stat(follow_symlinks=follow_symlinks)
     except (FileNotFoundError, NotADirectoryError):
         return None
     return found.st_dev, found.st_ino
@@ -67,6 +69,8 @@ class Observer:
     """Service and target."""
     sights: list[Sight] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
+    _marks: dict[Place, str] = field(default_factory=dict)
+    _links: dict[Place, tuple[int, int] | None] = field(default_factory=dict)
     _stop: threading.Event = field(default_factory=threading.Event)
     _thread: threading.Thread | None = None
 
@@ -81,17 +85,27 @@ class Observer:
         if self._thread is not None:
             self._thread.join(10)
 
+    def look_at_all(self) -> None:
+        """Note what changed since the last look."""
+        for agent in list(self.agents):
+            for service, target in self.files:
+                place = (agent.name, service, target)
+                # A rotation keeps a file's link. Another link shows a gap between two looks.
+                link = _identity(agent.mount(service) / target, follow_symlinks=False)
+                if self._links.get(place) not in {None, link}:
+                    self._note(place, "")
+                self._links[place] = link
+                self._note(place, look(agent, service, target))
+
+    def _note(self, place: Place, mark: str) -> None:
+        if self._marks.get(place, "") != mark:
+            self._marks[place] = mark
+            self.sights.append(Sight(time.monotonic(), *place, mark))
+
     def _run(self) -> None:
-        last: dict[tuple[str, str, str], str] = {}
         try:
             while not self._stop.wait(LOOK_S):
-                for agent in list(self.agents):
-                    for service, target in self.files:
-                        mark = look(agent, service, target)
-                        place = (agent.name, service, target)
-                        if last.get(place, "") != mark:
-                            last[place] = mark
-                            self.sights.append(Sight(time.monotonic(), *place, mark))
+                self.look_at_all()
         except Exception as error:  # an observer that broke would see nothing wrong
             self.failures.append(f"the observer broke: {type(error).__name__}: {error}")
             raise

@@ -86,6 +86,8 @@ class Rotations:
         client = self.workload.client("gate", gives_up=0)
         self._write(client, "create", refused=False)
         cluster.ok("POST", f"/v1/secrets?name={HOOKED}&overlap_s={OVERLAP_S}", FIRST_CREDENTIAL)
+        # A cluster that acknowledges too early is judged by its history, not by a failed set-up.
+        wait_until(lambda: cluster.call("GET", f"/v1/secrets/{HOOKED}").status == 200, HOOKED)
         schedule = {"every_s": EVERY_S, "generator": "hex", "hook": HOOK}
         cluster.ok("PUT", f"/v1/secrets/{HOOKED}/schedule", schedule)
         for draft in (gated_draft(), hooked_draft()):

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.logs import configure_logs
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, ServiceId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -192,6 +193,7 @@ async def _read_patiently(
 
 
 if __name__ == "__main__":
+    configure_logs("text")  # to standard error: standard output is the result
     program, socket, seal_file, at = sys.argv
     told = asyncio.run(
         _read_patiently(Path(socket), Path(seal_file), sys.stdin.read().strip(), int(at))

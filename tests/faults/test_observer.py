@@ -8,7 +8,8 @@ import pytest
 
 from strongroom.agent.mounts.generations import Generations, PlainFile
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.faults.observer import read_in_place
+from tests.faults.observer import Observer, read_in_place
+from tests.support.running import AgentProcess
 
 OLD, NEW = b"old", b"new"
 
@@ -76,3 +77,25 @@ def test_a_file_that_is_torn_where_it_is_stays_torn(published: Set) -> None:
 def test_nothing_is_read_where_nothing_is(published: Set) -> None:
     published.generations.clear()
     assert read_in_place(published.place, published.read_while()) is None
+
+
+def test_a_gap_between_two_looks_is_seen_and_a_rotation_is_no_gap(tmp_path):
+    agent = AgentProcess("n1", tmp_path, {})
+    mount = agent.mount("web")
+    mount.mkdir(parents=True)
+    observer = Observer([agent], [("web", "key")])
+
+    def publish(mark):
+        (mount / "next").write_text(f"{mark}\nvalue\nend")
+        (mount / "next").rename(mount / "current")
+
+    publish("first")
+    (mount / "key").symlink_to("current")
+    observer.look_at_all()
+    publish("second")
+    observer.look_at_all()
+    (mount / "key").rename(mount / "gone")  # not removed: its inode's number could be used again
+    publish("third")
+    (mount / "key").symlink_to("current")
+    observer.look_at_all()
+    assert [one.mark for one in observer.sights] == ["first", "second", "", "third"]
