@@ -7,13 +7,16 @@
 #   ENGINE_SUITE=forky tools/container_engine.sh COMMAND...     the engine of another Debian: 28.5, not 20.10
 #   SUITE=trixie tools/container_engine.sh COMMAND...           images of another Debian too, with its Python
 #
-# COMMAND finds `docker`, `docker-compose`, `dockerd` and `power-cut` on its PATH, and in its environment
+# COMMAND finds `docker`, `docker-compose`, `dockerd`, `power-cut` and `on-host` on its PATH, and in its environment
 #   STRONGROOM_ENGINE_ROOT   the engine's root directory, as this machine sees it
 #   STRONGROOM_LAB           a copy of the last commit below that root, with wheels and etcd: the build context
 #   STRONGROOM_MEMORY        an empty directory in memory, for values and keys
 #   BASE_IMAGE               an image made from Debian packages
 #   DATABASE_IMAGE           another one, with PostgreSQL
 # `docker-compose` runs in STRONGROOM_LAB, or in the directory below it that STRONGROOM_DIRECTORY names.
+# `on-host PROGRAM...` runs a program of this checkout or machine there too, as if it were installed beside the engine:
+# they share processes, network, /run, /tmp, /srv and /dev/shm. It writes to /var/lib, which is /var/lib/host in the
+# engine's root, and reads the rest of this machine. /etc/on-boot in the engine's root runs before each start of it.
 set -euo pipefail
 
 suite=${SUITE:-bookworm}
@@ -176,12 +179,14 @@ fetch_wheels() { # for the image's Python, whatever this machine's is
 write_start() { # what process 1 of the engine does: after a power cut it starts again, with empty memory
     cat >"$root/engine.sh" <<'PROGRAM'
 while :; do
-    status=0
+    mount --rbind /run /host/run
+    [[ ! -x /etc/on-boot ]] || /etc/on-boot >>/var/log/on-boot.log 2>&1
+    status=0 places=()
     dockerd --host unix:///run/docker.sock --cgroup-parent "/$1" --storage-driver overlay2 \
         --userland-proxy=false --log-level warn >>/var/log/dockerd.log 2>&1 || status=$?
     [[ -e /run/power-cut ]] || exit "$status"
     while read -r _ _ _ _ place _; do
-        [[ $place != /run* && $place != /var/lib/docker* ]] || places=("$place" "${places[@]}")
+        [[ $place != /run* && $place != /host/run* && $place != /var/lib/docker* ]] || places=("$place" "${places[@]}")
     done </proc/self/mountinfo
     umount --lazy "${places[@]}"
     mount -t tmpfs -o mode=0755,nosuid,nodev tmpfs /run
@@ -193,12 +198,20 @@ start_engine() {
     # shellcheck disable=SC2016
     setpriv --pdeathsig KILL "${alone[@]}" --net --ipc --uts bash -euc '
         root=$1 group=$2
+        shift 2
         mount --bind "$root" "$root"
         mount -t proc proc "$root/proc"
         mount --rbind /sys "$root/sys"
         mount --rbind /dev "$root/dev"
         mount -t tmpfs -o mode=0755,nosuid,nodev tmpfs "$root/run"
         mount -t tmpfs -o mode=1777,nosuid,nodev tmpfs "$root/tmp"
+        mount --bind -o ro / "$root/host"
+        for shared in proc sys dev tmp srv; do mount --rbind "$root/$shared" "$root/host/$shared"; done
+        mount --bind "$root/var/lib/host" "$root/host/var/lib"
+        for own in "$@"; do
+            mkdir -p "$root/host$own"
+            mount --bind "$own" "$root/host$own"
+        done
         ip link set lo up 2>/dev/null || true
         # Not chroot: `docker exec` enters the root of a mount namespace, which must be a container there.
         cd "$root"
@@ -207,7 +220,7 @@ start_engine() {
         umount --lazy /mnt
         mount --make-rshared / # as systemd has it
         exec env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin bash /engine.sh "$group"
-    ' engine "$root" "$group" </dev/null >/dev/null 2>&1 &
+    ' engine "$root" "$group" "$PWD" </dev/null >/dev/null 2>&1 &
     engine=$!
 }
 
@@ -228,6 +241,29 @@ exec $network --target \$(cat $work/pid) --mount --ipc --uts --pid --root -- \\
 PROGRAM
         chmod 0755 "$work/bin/$name"
     done
+}
+
+write_on_host() { # the command, its half inside the engine's root, and the engine's clients as its programs see them
+    mkdir -p "$root"/{host,var/lib/host,srv/bin,usr/local/bin}
+    cat >"$work/bin/on-host" <<PROGRAM
+#!/bin/sh
+exec nsenter --target \$(cat $work/pid) --net --mount --ipc --uts --pid --root -- \\
+    /usr/local/bin/on-host env -C "$lab/\${STRONGROOM_DIRECTORY:-.}" "\$@"
+PROGRAM
+    cat >"$root/usr/local/bin/on-host" <<PROGRAM
+#!/bin/bash
+exec /usr/sbin/chroot /host env -i PATH=/srv/bin:$PWD/.venv/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/var/lib/home \\
+    LANG=C.UTF-8 "\$@"
+PROGRAM
+    mkdir -m 0700 "$root/var/lib/host/home"
+    local name
+    for name in docker docker-compose; do
+        cat >"$root/srv/bin/$name" <<PROGRAM
+#!/bin/sh
+exec nsenter --target 1 --mount --root -- env -C "\$PWD" PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root $name "\$@"
+PROGRAM
+    done
+    chmod 0755 "$work/bin/on-host" "$root/usr/local/bin/on-host" "$root"/srv/bin/*
 }
 
 write_power_cut() { # a command that ends the engine and every container at once
@@ -268,6 +304,7 @@ ln -s ../run "$root/var/run"
 copy_checkout
 fetch_wheels
 write_programs
+write_on_host
 write_power_cut
 write_start
 start_engine

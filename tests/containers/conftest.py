@@ -4,6 +4,7 @@ Elsewhere nothing here is collected: an engine is not a thing that a test starts
 """
 
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from lab.compose.driver import ContainerLab, make_lab
 from lab.compose.story import play
 from lab.narrator import Narrator
+from tests.containers.machine import Machine
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 ONE_OF_EACH = ("m1", "bootstrap", "node1", "red")
@@ -30,3 +32,23 @@ def lab() -> ContainerLab:
     made.narrator.summary()
     # Nothing is taken down: the engine ends with all that is in it.
     return made
+
+
+@pytest.fixture(scope="module")
+def machine() -> Iterator[Machine]:
+    """Return the engine's machine with a new cluster on it, and no container."""
+    made = Machine()
+    made.install()
+    yield made
+    made.remove()
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Run the files that use `machine` last: it removes the lab."""
+    last = {
+        item.path
+        for item in items
+        if "machine" in getattr(item, "fixturenames", ())
+        and item.path.is_relative_to(Path(__file__).parent)
+    }
+    items.sort(key=lambda item: item.path in last)
