@@ -57,6 +57,7 @@ class RunOptions:
     seed: int
     minutes: float
     faults: str
+    all_long: bool = False
 
     def argv(self) -> list[str]:
         """Return the options as words of a command."""
@@ -64,6 +65,7 @@ class RunOptions:
             *("--seed", str(self.seed)),
             *("--minutes", f"{self.minutes:g}"),
             *("--only", self.faults),
+            *["--all-long"] * self.all_long,
         ]
 
 

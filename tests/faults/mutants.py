@@ -41,6 +41,8 @@ class Mutant:
     edits: tuple[Replacement, ...]
     faults: str
     minutes: float = 0.75
+    all_long: bool = False
+    """For a bug that shows only where a write's outcome stays unknown."""
 
 
 MUTANTS: Final = (
@@ -152,7 +154,8 @@ MUTANTS: Final = (
                 "                self._committed(batch, record, 0)\n",
             ),
         ),
-        "leader-alone,kill-engine,pause-engine",
+        "leader-alone,pause-engine",
+        all_long=True,
     ),
     Mutant(
         "cancel-moves-chain",
@@ -167,8 +170,8 @@ MUTANTS: Final = (
                 ),
             ),
         ),
-        "leader-alone,kill-engine,pause-engine,partition-one-way",
-        1.5,
+        "leader-alone,pause-engine",
+        all_long=True,
     ),
     Mutant(
         "lose-watch-revision",
@@ -458,7 +461,9 @@ def _results(chosen: Sequence[Mutant], source: Path, commit: str) -> list[Result
     output.mkdir(parents=True, exist_ok=True)
     results: list[Result] = []
     for mutant in chosen:
-        options = [RunOptions(seed, mutant.minutes, mutant.faults) for seed in SEEDS]
+        options = [
+            RunOptions(seed, mutant.minutes, mutant.faults, mutant.all_long) for seed in SEEDS
+        ]
         results.append(trials.result(mutant.name, options))
         sys.stderr.write(f"{results[-1].told()}\n")
         sys.stderr.flush()

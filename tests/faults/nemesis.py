@@ -50,7 +50,7 @@ class Nemesis:
     overlaps: int = 0
     """How often two faults struck at once."""
 
-    def strike(self, kind: str, *, overlap: float = 0.0) -> None:
+    def strike(self, kind: str, *, overlap: float = 0.0, all_long: bool = False) -> None:
         """Inject one fault, let it last, and heal it; with a share of `overlap`, one of another
         sort strikes while it lasts."""
         second = self.second(kind) if self.random.random() < overlap else None
@@ -58,7 +58,8 @@ class Nemesis:
             self.note(f"{kind} {both.enter_context(FAULTS[kind](self))}")
             if second is not None:
                 self.note(f"with {second} {both.enter_context(FAULTS[second](self))}")
-            self.rest(self.random.uniform(*(LONG_S if self.random.random() < LONG else SHORT_S)))
+            long = self.random.random() < LONG or all_long
+            self.rest(self.random.uniform(*(LONG_S if long else SHORT_S)))
         self.done[kind] += 1
         if second is not None:
             self.done[second] += 1

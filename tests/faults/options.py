@@ -20,6 +20,7 @@ class Options:
     seed: int
     only: tuple[str, ...]
     overlap: float
+    all_long: bool
     output: Path
     keep: bool
 
@@ -30,6 +31,7 @@ class Options:
             f"--minutes {self.minutes:g} --managers {self.managers} --agents {self.agents}",
             f"--clients {self.clients} --seed {self.seed} --overlap {self.overlap:g}",
         ]
+        words += ["--all-long"] * self.all_long
         return " ".join([*words, *([f"--only {','.join(self.only)}"] if self.only else [])])
 
 
@@ -43,6 +45,7 @@ def parse(arguments: Sequence[str]) -> Options:
     parser.add_argument("--seed", type=int, default=0, help="0: drawn")
     parser.add_argument("--only", default="", help="faults, by their beginnings, with commas")
     parser.add_argument("--overlap", type=float, default=0.25, help="share of faults with another")
+    parser.add_argument("--all-long", action="store_true", help="each fault outlasts a write")
     parser.add_argument("--output", type=Path, default=OUTPUT)
     parser.add_argument("--keep", action="store_true", help="keep the histories of a good run too")
     told = parser.parse_args(arguments)
@@ -54,6 +57,7 @@ def parse(arguments: Sequence[str]) -> Options:
         seed=told.seed or secrets.randbelow(10**6) + 1,
         only=tuple(word for word in told.only.split(",") if word),
         overlap=told.overlap,
+        all_long=told.all_long,
         output=told.output,
         keep=told.keep,
     )

@@ -144,7 +144,7 @@ def _strike(options: Options, nemesis: Nemesis, kinds: list[str], workload: Work
         nemesis.rest(nemesis.random.uniform(*PAUSE_S))
         if not left:
             left = nemesis.random.sample(kinds, len(kinds))
-        nemesis.strike(left.pop(), overlap=options.overlap)
+        nemesis.strike(left.pop(), overlap=options.overlap, all_long=options.all_long)
 
 
 def _counts(
