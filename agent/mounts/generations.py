@@ -3,17 +3,21 @@
     target      -> ..data/target          one symlink per target, never changed
     ..data      -> ..7                    replaced by one rename, which makes a new set visible
     ..7/target                            the files; ..7/..manifest describes them
+    ..7/..incomplete                      exists while files are left out because their lease ended
     ..6/                                  superseded, kept for a minute for programs that read it
 
 Only this module writes plaintext secrets into files. `agent.mounts.mounts` checks the mount before,
 also that only the agent can write to the directory: so a name that was checked with `lstat` cannot
 become a symlink afterwards. All steps that need space come before the rename, so a set is published
-completely or not at all. When space is short, generations share unchanged files by hard links; a
-file is overwritten with its last link. Source: the layout of Kubernetes' AtomicWriter.
+completely or not at all. Generations share unchanged files by hard links, so such a file stays
+valid for those who have it open or mounted. A file is erased with its last link; a reader then
+finds it empty, and never sees what overwrote it. Source: the layout of Kubernetes' AtomicWriter.
 """
 
+import fcntl
 import os
 import re
+import signal
 import stat
 from collections.abc import Iterable, Sequence
 from contextlib import contextmanager, suppress
@@ -21,6 +25,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from strongroom.cluster.protocol.errors import InvalidReference, MountRefused
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.system import Entropy
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -31,6 +36,7 @@ SUPERSEDED_AGE_S = 60.0
 _CURRENT = "..data"
 _NEXT = "..data.new"
 _MANIFEST = "..manifest"
+_INCOMPLETE = "..incomplete"
 _GENERATION = re.compile(r"\.\.([1-9][0-9]*)")
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -85,7 +91,12 @@ class Generations:
         if current is None:
             return ()
         with self._opened(current) as generation:
-            return tuple(sorted(set(_names(generation)) - {_MANIFEST}))
+            return tuple(sorted(set(_names(generation)) - {_MANIFEST, _INCOMPLETE}))
+
+    def is_complete(self) -> bool:
+        """Return whether a set is published from which no file was left out."""
+        marker = f"{_CURRENT}/{_INCOMPLETE}"
+        return self.current() is not None and not os.access(marker, os.F_OK, dir_fd=self._directory)
 
     def has_superseded(self) -> bool:
         """Return whether an older generation stays for programs that read it."""
@@ -110,10 +121,12 @@ class Generations:
         directory_mode: int,
         *,
         link_unchanged: bool = False,
+        complete: bool = True,
     ) -> None:
         """Replace the set. After any failure the old set stays, and the new one is removed.
 
         `link_unchanged`: share the files that both sets have, which saves their space.
+        `complete`: False marks the set as one with which no program may start.
         """
         name = f"..{max((_number(name) for name in self._all()), default=0) + 1}"
         linked = self._unchanged(files) if link_unchanged else frozenset()
@@ -122,6 +135,8 @@ class Generations:
         try:
             os.mkdir(name, 0o700, dir_fd=self._directory)
             self._link(name, linked)
+            if not complete:
+                _write_bytes(self._directory, f"{name}/{_INCOMPLETE}", b"", 0o400)
             written = [file for file in files if file.target not in linked]
             self._fill(name, written, manifest, group, directory_mode)
             self._add_links(set(targets) - before)
@@ -157,7 +172,7 @@ class Generations:
         self._drop_all([name for name in self._all() if name != current])
 
     def clear(self) -> None:
-        """Overwrite and remove all files of all generations at once.
+        """Erase and remove all files of all generations at once.
 
         Continues after a failure and raises the first one at the end.
         """
@@ -246,7 +261,7 @@ class Generations:
             with self._opened(name) as generation:
                 os.fchmod(generation, 0o700)
                 for entry in _names(generation):
-                    _overwrite(generation, entry)
+                    _erase(generation, entry)
                     os.unlink(entry, dir_fd=generation)
             os.rmdir(name, dir_fd=self._directory)
         except FileNotFoundError:
@@ -314,14 +329,41 @@ def _set_group(fd: int, group: int) -> None:
         raise InvalidReference(message) from None
 
 
-def _overwrite(generation: int, name: str) -> None:
-    # By default, the kernel does not zero freed tmpfs pages, and open descriptors keep them alive.
+def _erase(generation: int, name: str) -> None:
+    """Empty a file, also for those who have it open or mounted, and overwrite it if nobody has."""
     found = os.stat(name, dir_fd=generation, follow_symlinks=False)
     if not stat.S_ISREG(found.st_mode) or found.st_nlink > 1:
         return  # another generation has the file too
     os.chmod(name, 0o600, dir_fd=generation)
     fd = os.open(name, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=generation)
     try:
-        _write_all(fd, bytes(found.st_size))
+        if _lock_out_readers(fd):
+            _overwrite(fd, found.st_size)
     finally:
-        os.close(fd)
+        try:
+            os.ftruncate(fd, 0)
+        finally:
+            os.close(fd)
+
+
+def _lock_out_readers(fd: int) -> bool:
+    """Make every `open` of a file wait until `fd` is closed; False if somebody has it open.
+
+    The kernel grants a write lease (fcntl(2), "Leases") only to the file's owner, and only while
+    there is no other descriptor or mapping. It signals each waiting `open`, by default with SIGIO,
+    which would end the agent; SIGURG is ignored.
+    """
+    try:
+        if os.fstat(fd).st_uid != os.geteuid():
+            os.fchown(fd, os.geteuid(), -1)
+        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+    except OSError:
+        return False
+    return True
+
+
+def _overwrite(fd: int, size: int) -> None:
+    # By default, the kernel does not clear freed tmpfs pages. Not with zeros, which are a key that
+    # everybody knows: a pipe that splice(2) filled still refers to the pages.
+    _write_all(fd, Entropy().token(size))

@@ -1,12 +1,12 @@
 """A page that held a value is overwritten before it is given back: kernels do not clear it by
 default.
 
-A reader that maps the file keeps the very page, so through its eyes the tests see what the kernel
-gets back. What lies in pages that nobody maps any more cannot be looked at from here: there is no
+A pipe that splice(2) filled from the file refers to its very pages, so there the tests see what the
+kernel gets back. Pages that nothing refers to cannot be looked at from here: there is no
 /proc/kcore and no /dev/mem to look through, and where there is, root reads everything anyway.
 """
 
-import mmap
+import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -49,29 +49,32 @@ def root() -> Iterator[Path]:
 
 
 def what_is_given_back(root: Path, drop: Drop) -> bytes:
-    """Return what is in the pages of a value that was dropped while a reader had them mapped."""
+    """Return what is in the pages of a value that was dropped while a pipe referred to them."""
     mount = ServiceMount.create_kernel(root, "red", 61_001, 61_001, 1_048_576, 64)
     mount.publish([File("db", SecretBytes(VALUE), None, None)])
-    with (
-        (root / "red" / "db").open("rb") as reader,
-        mmap.mmap(reader.fileno(), 0, prot=mmap.PROT_READ) as pages,
-    ):
-        assert pages[:] == VALUE
+    pages, into = os.pipe()
+    with os.fdopen(pages, "rb") as pipe:
+        with (root / "red" / "db").open("rb") as reader, os.fdopen(into, "wb"):
+            assert os.splice(reader.fileno(), into, len(VALUE)) == len(VALUE)
         drop(mount)
-        left = pages[:]
+        left = pipe.read()
     mount.close()
     return left
 
 
 @pytest.mark.parametrize("drop", DROPS)
 def test_pages_of_a_value_are_overwritten(root: Path, drop: Drop) -> None:
-    assert what_is_given_back(root, drop) == bytes(len(VALUE))
+    left = what_is_given_back(root, drop)
+    assert len(left) == len(VALUE)
+    assert CANARY not in left
+    assert b"x" * 8 not in left
+    assert bytes(8) not in left
 
 
 @pytest.mark.parametrize("drop", DROPS)
 def test_pages_keep_the_value_where_nothing_overwrites_it(
     root: Path, monkeypatch: pytest.MonkeyPatch, drop: Drop
 ) -> None:
-    """The control: a file that is only removed leaves its pages as they are."""
+    """The control: a file that is only emptied leaves its pages as they are."""
     monkeypatch.setattr(generations, "_overwrite", lambda *_: None)
     assert CANARY in what_is_given_back(root, drop)

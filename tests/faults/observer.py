@@ -32,7 +32,7 @@ class Sight:
 def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
     """Return what `read` makes of the file or directory at `place`; None while there is none.
 
-    An agent overwrites what it takes away, under those who have it open too. So what was read
+    An agent empties what it takes away, under those who have it open too. So what was read
     counts only if the same is in place before and after it.
     """
     while (before := _identity(place)) is not None:

@@ -49,8 +49,8 @@ def published(tmp_path: Path) -> Iterator[Set]:
 
 
 def test_a_file_that_is_wiped_while_it_is_read_is_gone(published: Set) -> None:
-    """Control: what the reader itself got are the zeros that the agent wrote over the value."""
-    assert published.read_while(published.generations.clear)() == bytes(len(OLD))
+    """Control: what the reader itself got is an empty file, which is no value."""
+    assert published.read_while(published.generations.clear)() == b""
     published.publish(OLD)
     wiped = published.read_while(published.generations.clear)
     assert read_in_place(published.place, wiped) is None

@@ -163,18 +163,18 @@ def test_superseded_generation_can_be_dropped_at_once(root: Path) -> None:
     with (root / "red" / "db").open("rb", buffering=0) as reader:
         mount.publish([file("db", b"new")])
         mount.drop_superseded()
-        assert reader.read() == bytes(3)
+        assert reader.read() == b""
     assert mount.sweep(0.0) == 0
     assert mount.held() == ("db",)
 
 
-def test_revoke_zeroes_what_a_reader_still_holds_open(root: Path) -> None:
+def test_revoke_empties_what_a_reader_still_holds_open(root: Path) -> None:
     """An open descriptor outlives the mount, so the content goes first."""
     mount = create(root)
     mount.publish([file("db", b"secret")])
     with (root / "red" / "db").open("rb", buffering=0) as reader:
         mount.revoke()
-        assert reader.read() == bytes(6)
+        assert reader.read() == b""
     assert not (root / "red").exists()
     assert attached_services(root) == ()
     with pytest.raises(InvariantViolation):
@@ -290,7 +290,7 @@ def test_adopting_a_mount_that_can_swap_now_empties_it(root: Path, tmp_path: Pat
     done = run_in_private_mounts(NO_LONGER_SECURE, str(root), str(swaps))
     *_, refusal, last = done.stdout.splitlines()
     assert "swapped out to /swapfile" in refusal, done.stderr
-    assert last == f"{bytes(4)!r} False"
+    assert last == "b'' False"
 
 
 def test_full_mount_has_a_reason_that_managers_store_whole(root: Path) -> None:
@@ -313,7 +313,7 @@ def test_full_mount_names_the_option_and_keeps_the_old_set(root: Path) -> None:
         assert sorted(names(root / "red")) == ["..1", "..data", "db"]
 
 
-def test_unchanged_files_need_no_space_again_and_are_zeroed_with_their_last_link(
+def test_unchanged_files_need_no_space_again_and_are_erased_with_their_last_link(
     root: Path,
 ) -> None:
     mount = create(root, size=65_536)
@@ -327,10 +327,10 @@ def test_unchanged_files_need_no_space_again_and_are_zeroed_with_their_last_link
         mount.publish([kept, file("db", b"new")], link_unchanged=True)
         mount.drop_superseded()
         assert (root / "red" / "kept").read_bytes() == reader.read() == b"k" * 40_000
-        assert old.read() == bytes(3)
+        assert old.read() == b""
         reader.seek(0)
         mount.clear()
-        assert reader.read() == bytes(40_000)
+        assert reader.read() == b""
 
 
 @pytest.mark.parametrize("changed", [{"mode": 0o400}, {"uid": UID + 1}, {"gid": GID + 1}])

@@ -114,7 +114,7 @@ async def test_revocation_empties_a_running_service(node: Node) -> None:
     assert await process.stdout.readline() == b"ready\n"
     node.mounts["red"].revoke()
     done = await finished(process, stdin=b"\n")
-    assert done.stdout == f"[] {bytes(9)!r}\n"
+    assert done.stdout == "[] b''\n"
 
 
 async def test_program_ends_when_its_service_gets_a_new_mount(node: Node) -> None:
