@@ -308,13 +308,14 @@ class Agent:
                 assert_never(effect)
 
     async def _apply(self, work: effects.Apply) -> None:
+        incomplete = self._session.services_lapsed
         active = [service for service in work.services if not service.fault]
         checked = await self._ids.check(active, self._table.mounted.keys())
         services = (*checked, *(service for service in work.services if service.fault))
         self._certificates.follow(work.services, self._clock.boottime_s())
         await self._sockets.leave({service.service_id for service in work.services})
         began_s = self._clock.monotonic_s()
-        outcome = self._table.apply(services, work.values, self._envelope_keys)
+        outcome = self._table.apply(services, work.values, self._envelope_keys, incomplete)
         took_s = self._clock.monotonic_s() - began_s
         self._counters.applied(took_s, self._clock.boottime_s())
         self._follow_commands()

@@ -1,6 +1,6 @@
 """`strongroom-agent exec --service NAME -- COMMAND`: runs a program as a service, isolated.
 
-Gets the service's data from the agent, waits until its secrets are mounted, and calls
+Gets the service's data from the agent, waits until all its files are mounted, and calls
 `agent.programs.launch`. Needs root. Operators name a service. The agent, which uses this for health
 checks and commands, also passes the service's id and does not wait.
 """
@@ -114,9 +114,15 @@ def _awaited(arguments: argparse.Namespace) -> dict[str, object]:
                 raise
             problem = str(refusal)
             continue
-        if answer["mounted"]:
+        if not answer["mounted"]:
+            problem = f"the secrets of service {arguments.service!r} are not mounted yet"
+        elif answer.get("complete") is False:
+            problem = (
+                f"service {arguments.service!r} lacks files whose lease has ended; they return when"
+                " the node reaches an unlocked manager"
+            )
+        else:
             return answer
-        problem = f"the secrets of service {arguments.service!r} are not mounted yet"
     raise TimeoutError(f"{problem}; see `strongroom service ps` (waited {arguments.timeout:g} s)")
 
 

@@ -61,14 +61,14 @@ def build_set(
         )
 
 
-def write_set(mount: ServiceMount, file_set: FileSet) -> None:
+def write_set(mount: ServiceMount, file_set: FileSet, *, complete: bool) -> None:
     """Replace a mount's files atomically. Raises what `ServiceMount.publish` raises."""
     try:
-        mount.publish(file_set.files, file_set.manifest)
+        mount.publish(file_set.files, file_set.manifest, link_unchanged=True, complete=complete)
     except StorageFull:
         # Superseded generations stay for slow readers only while there is space for new files.
         mount.drop_superseded()
-        mount.publish(file_set.files, file_set.manifest, link_unchanged=True)
+        mount.publish(file_set.files, file_set.manifest, link_unchanged=True, complete=complete)
 
 
 def publish_set(
@@ -76,11 +76,13 @@ def publish_set(
     service: ServiceAssignment,
     values: Mapping[VersionKey, SecretBytes],
     certificate: CertificateFiles,
+    *,
+    complete: bool,
 ) -> None:
     """Build and write a service's files. After any failure the old files stay."""
     check_certificate(service, certificate)
     with build_set(mount, service, values, certificate) as file_set:
-        write_set(mount, file_set)
+        write_set(mount, file_set, complete=complete)
 
 
 def _certificate_mode(mount: ServiceMount, target: str) -> int:

@@ -97,7 +97,6 @@ class ServiceMount:
             root.mkdir(parents=True)
             root.chmod(0o711)  # for any umask: services reach their mount through it
         path = root / service
-        path.mkdir(mode=0o500, exist_ok=True)
         if os.path.ismount(path):
             raise AlreadyExists(f"{path} is mounted already; adopt it or unmount it")
         self = cls(MountKind.KERNEL, service, path, _Owner(uid, gid))
@@ -195,6 +194,13 @@ class ServiceMount:
         """Whether older files stay for programs that read them."""
         return self._held_generations().has_superseded()
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether a program may start with the published files: there is a set, and none of its
+        files is left out because its lease has ended.
+        """
+        return self._held_generations().is_complete()
+
     def held(self) -> tuple[str, ...]:
         """Return the targets of the published files, sorted."""
         return self._held_generations().held()
@@ -219,19 +225,26 @@ class ServiceMount:
         directory_mode: int | None = None,
         *,
         link_unchanged: bool = False,
+        complete: bool = True,
     ) -> None:
         """Replace all files atomically with `files`.
 
         `manifest`: stored with the files; only the agent can read it, and it contains no secret.
         `directory_mode`: of the mount's directory; None: others cannot list it.
-        `link_unchanged`: use no space for a second copy of files that stay as they are.
+        `link_unchanged`: files that stay as they are remain the same files, and need no new space.
+        `complete`: what `is_complete` returns afterwards, also for a later agent.
         Raises InvalidName, InvalidReference or StorageFull; then the old files stay.
         """
         plain = self._resolved(files)
         mode = self._directory_mode(plain) if directory_mode is None else directory_mode
         try:
             self._held_generations().publish(
-                plain, manifest, self._owner.gid, mode, link_unchanged=link_unchanged
+                plain,
+                manifest,
+                self._owner.gid,
+                mode,
+                link_unchanged=link_unchanged,
+                complete=complete,
             )
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
@@ -269,13 +282,13 @@ class ServiceMount:
         self._held_generations().drop_superseded()
 
     def clear(self) -> None:
-        """Overwrite and remove all files, but keep the mount for a later `publish`."""
+        """Erase and remove all files, but keep the mount for a later `publish`."""
         self._held_generations().clear()
         self._content_bytes = 0
         log.info("mount.cleared", service=self.service)
 
     def revoke(self) -> None:
-        """Overwrite and remove all files at once, then unmount a kernel mount."""
+        """Erase and remove all files at once, then unmount a kernel mount."""
         try:
             self.clear()
         finally:
@@ -313,6 +326,8 @@ class ServiceMount:
         if self._detached is None:
             raise InvariantViolation("the mount is already attached")
         linux.set_mount_attributes(self._detached, set_=linux.MOUNT_ATTR_RDONLY)
+        # Not earlier: a unit that binds the path would start with an empty directory.
+        self.path.mkdir(mode=0o500, exist_ok=True)
         target = os.open(self.path, _PATH_FLAGS)
         try:
             linux.attach_mount(self._detached, target)

@@ -185,6 +185,8 @@ class MountTable:
         self._shortages = Shortages(self._budget)
         self._lasting: set[str] = set()
         """The services whose failure in the current `apply` lasts."""
+        self._incomplete: AbstractSet[str] = frozenset()
+        """The services from which the current `apply` leaves out files."""
 
     @property
     def size_bytes(self) -> int:
@@ -221,10 +223,14 @@ class MountTable:
         desired: Iterable[ServiceAssignment],
         values: Mapping[VersionKey, SealedValue],
         keys: NodeKeys,
+        incomplete: AbstractSet[str] = frozenset(),
     ) -> Outcome:
         """Make the mounts match `desired`. A service that fails keeps its files and gets an error
         in the result.
+
+        `incomplete`: the ids of the services that are without files whose lease has ended.
         """
+        self._incomplete = incomplete
         wanted = {service.service_id: service for service in desired}
         self._staged.keep_only(wanted.keys())
         certified = {i for i, service in wanted.items() if service.certificate}
@@ -325,7 +331,7 @@ class MountTable:
             return None
         values = {version_key(f): _value_in(entry.mount, f) for f in entry.service.files}
         try:
-            publish_set(entry.mount, entry.service, values, files)
+            publish_set(entry.mount, entry.service, values, files, complete=entry.mount.is_complete)
         finally:
             for value in values.values():
                 value.wipe()
@@ -401,7 +407,7 @@ class MountTable:
                 self._shortages.await_budget(service_id, size)
                 raise StorageFull(refusal)
             try:
-                write_set(mount, file_set)
+                write_set(mount, file_set, complete=service_id not in self._incomplete)
             except StorageFull:
                 self._record_lasting(service_id, mount, is_full=True)
                 raise
@@ -441,7 +447,7 @@ class MountTable:
         try:
             values = {version_key(f): _value_in(entry.mount, f) for f in service.files}
             certificate = read_certificate(entry.mount.files) if service.certificate else {}
-            publish_set(entry.mount, service, values, certificate)
+            publish_set(entry.mount, service, values, certificate, complete=False)
             entry.mount.drop_superseded()
         except (ClusterError, OSError) as error:
             # The expired files must be removed, even if the others are lost with them.

@@ -137,6 +137,11 @@ class Session:
         """The number of files removed at the end of their lease and not restored yet."""
         return len(self._wiped)
 
+    @property
+    def services_lapsed(self) -> frozenset[str]:
+        """The ids of the services that lack such files."""
+        return frozenset(service_id for service_id, _ in self._wiped)
+
     # --- events ---------------------------------------------------------------------------------
 
     def on_connected(self, link: int, now_s: float) -> _Todo:

@@ -37,6 +37,8 @@ class ServiceDescription:
     """Whether the last lines of its output are kept for `service logs`."""
     service_id: str = ""
     """Distinguishes it from earlier and later services with the same name."""
+    complete: bool = True
+    """Whether a program may start: no file is left out because its lease has ended."""
 
 
 class LocalApi:
@@ -96,6 +98,8 @@ class LocalApi:
                     hidden=(str(self._config.data_dir), str(self._config.mount_root)),
                     logs=found.logs,
                     service_id=service_id,
+                    complete=self._table.mount_of(service_id).is_complete
+                    and all(map(self._may_serve, found.files)),
                 )
         return None
 

@@ -262,6 +262,9 @@ def _is_complete(task: Answer, spec_number: int) -> bool:
     """Return whether the node has every file, by its last report. A node that is down has none."""
     if task.get("node_state") != "ready" or task.get("spec_number") != spec_number:
         return False
+    # A failed update leaves the older files, which may be the same versions under other names.
+    if task.get("files_error"):
+        return False
     # The desired version of a damaged secret is not known.
     return all(
         one.get("version_mounted") is not None

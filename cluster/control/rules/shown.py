@@ -279,6 +279,7 @@ def _task(view: View, service: ServiceRecord, task: TaskRecord) -> dict[str, JSO
         "since": iso_time(task.created_at),
         "spec_number": status.spec_number if status is not None else None,
         "error": _error(status) if status is not None else "",
+        "files_error": status.error if status is not None else "",
         **_health(service, status),
         "volumes": volumes_shown(view, task.id),
         "references": [_mounted(view, task, reference, status) for reference in spec.references],

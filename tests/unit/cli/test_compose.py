@@ -68,6 +68,7 @@ def test_without_a_context_the_person_reads_how_to_get_one(run: Run) -> None:
         (tasks(node="n2"), "the service is on n2; is n1 this machine's name"),
         (tasks(node_state="down"), "the node is down; is strongroom-agent running?"),
         (tasks(spec_number=2, error="no room"), "no room"),
+        (tasks(error="no room", files_error="no room"), "no room"),
         (tasks(references=[{"version_desired": 2, "version_mounted": 1}]), "service ps"),
         (tasks(references=[{"version_desired": None, "version_mounted": None}]), "service ps"),
         ((200, {"tasks": [], "waiting": "no node satisfies x"}), "no node satisfies x"),
