@@ -25,6 +25,7 @@ from strongroom.agent.identity import DataDirectory
 from strongroom.agent.metrics.listener import AgentState, Counters, MetricsService
 from strongroom.agent.mounts.mounts import MountKind
 from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.plugin.deliveries import Deliveries
 from strongroom.agent.plugin.plugin import DockerPlugin
 from strongroom.agent.programs.health_checks import HealthChecks
 from strongroom.agent.programs.logs import ServiceLogs
@@ -150,8 +151,14 @@ class Agent:
                     )
                     api = LocalApi(self._config, self._table, self._may_serve)
                     self._sockets = ServiceSockets(self._config, api)
+                    self._deliveries = Deliveries(
+                        self._table,
+                        self._session,
+                        self._may_serve,
+                        lambda: self._links.failure,
+                    )
                     self._plugin = DockerPlugin(
-                        self._config, self._table, api, self._may_serve, self._clock, group
+                        self._config, self._table, api, self._deliveries, self._clock, group
                     )
                     await self._serve(stop)
             finally:
@@ -318,6 +325,7 @@ class Agent:
         outcome = self._table.apply(services, work.values, self._envelope_keys, incomplete)
         took_s = self._clock.monotonic_s() - began_s
         self._counters.applied(took_s, self._clock.boottime_s())
+        self._deliveries.record_results(outcome.results)
         self._follow_commands()
         await self._sockets.follow(self._table.mounted)
         log.info(

@@ -10,14 +10,13 @@ import asyncio
 import signal
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 import structlog
 
+from strongroom.agent.plugin.engine import SHORT_ID, Engine
 from strongroom.agent.plugin.volumes import Volume, Volumes
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.wire import VolumeReport, VolumeUse
 
 log = structlog.get_logger(__name__)
@@ -30,10 +29,6 @@ START_S: Final = 15.0
 """How long it looks that often after a mount; a busy engine takes some seconds."""
 LOOK_EVERY_S: Final = 30.0
 """Containers also end without a call of the engine, for example while the agent is away."""
-RESTART_TIMEOUT_S: Final = 60.0
-_SHORT: Final = 12
-"""The digits of a container's id that `docker ps` prints."""
-_NO_CONTENT: Final = 204
 
 
 class Containers:
@@ -42,11 +37,11 @@ class Containers:
     def __init__(
         self,
         volumes: Volumes,
-        engine: Path | None,
+        engine: Engine | None,
         group: asyncio.TaskGroup,
         now_s: Callable[[], float],
     ) -> None:
-        """`engine`: the engine's socket, if the agent may restart containers."""
+        """`engine`: None if the agent may not restart containers."""
         self._volumes = volumes
         self._engine = engine
         self._group = group
@@ -105,7 +100,7 @@ class Containers:
         uses: dict[str, list[VolumeUse]] = {}
         for volume, service in self._volumes.in_use():
             found = self._volumes.containers(volume.name)
-            containers = tuple(sorted(one.container_id[:_SHORT] for one in found))
+            containers = tuple(sorted(one.container_id[:SHORT_ID] for one in found))
             error = self._volumes.faults.get(volume.name) or self._errors.get(volume.name, "")
             uses.setdefault(service.service_id, []).append(
                 VolumeUse(volume.name, containers, error)
@@ -143,7 +138,7 @@ class Containers:
         """Signal the containers that were not signalled yet; return those that do not handle it."""
         waiting = set()
         for container in self._volumes.containers(volume.name):
-            short = container.container_id[:_SHORT]
+            short = container.container_id[:SHORT_ID]
             if short in signalled:
                 continue
             if not container.handles(number):
@@ -159,18 +154,9 @@ class Containers:
         if self._engine is None:
             return "the agent may not restart containers; start it with --engine-socket"
         for container_id in {one.container_id for one in self._volumes.containers(volume.name)}:
-            if error := await asyncio.to_thread(_restart, self._engine, container_id):
-                return error
+            try:
+                await self._engine.restart_container(container_id)
+            except ClusterError as error:
+                return f"container {container_id[:SHORT_ID]} was not restarted: {error.message}"
             log.info("volume.container_restarted", volume=volume.name, container=container_id)
         return ""
-
-
-def _restart(engine: Path, container_id: str) -> str:
-    path = f"/v1.24/containers/{container_id}/restart"
-    try:
-        answer = request([f"unix:{engine}"], "POST", path, timeout_s=RESTART_TIMEOUT_S)
-    except ClusterError:
-        return f"the engine did not restart container {container_id[:_SHORT]}"
-    if answer.status != _NO_CONTENT:
-        return f"the engine refused to restart container {container_id[:_SHORT]}"
-    return ""

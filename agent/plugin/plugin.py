@@ -2,20 +2,22 @@
 
 import asyncio
 import socket
-from collections.abc import Callable
 
 import structlog
 
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.mounts import MountKind
 from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.plugin.admission import Admission
 from strongroom.agent.plugin.containers import Containers
+from strongroom.agent.plugin.deliveries import Deliveries
+from strongroom.agent.plugin.engine import Engine
 from strongroom.agent.plugin.server import PluginServer, listen
 from strongroom.agent.plugin.volumes import Volumes
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.cluster.protocol.errors import InvalidRequest, ServiceNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.wire import FileSpec, VolumeReport
+from strongroom.cluster.protocol.wire import VolumeReport
 from strongroom.cluster.system import Clock
 
 log = structlog.get_logger(__name__)
@@ -29,7 +31,7 @@ class DockerPlugin:
         config: AgentConfig,
         table: MountTable,
         local: LocalApi,
-        may_serve: Callable[[FileSpec], bool],
+        deliveries: Deliveries,
         clock: Clock,
         group: asyncio.TaskGroup,
     ) -> None:
@@ -37,10 +39,12 @@ class DockerPlugin:
         self._table = table
         self._local = local
         self._clock = clock
-        self._volumes = Volumes(config, table, may_serve)
-        self._containers = Containers(self._volumes, config.engine_socket, group, clock.monotonic_s)
+        engine = None if config.engine_socket is None else Engine(config.engine_socket)
+        self._volumes = Volumes(config, table, deliveries.may_serve)
+        self._containers = Containers(self._volumes, engine, group, clock.monotonic_s)
+        admission = Admission(self._volumes, deliveries, engine)
         self._server = PluginServer(
-            self._volumes, self._containers, self._secret, config.run_dir, clock.now
+            self._volumes, self._containers, admission, self._secret, config.run_dir, clock.now
         )
 
     async def start(self, passed: socket.socket | None) -> None:

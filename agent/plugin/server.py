@@ -1,9 +1,9 @@
 """Serves the Docker plugin's socket: the volume driver, and the secret driver of a Swarm.
 
 Every call but Mount is answered at once, without a manager: an engine that starts asks for each
-volume before it runs any container. Mount waits for the service's files, but then answers in any
-case: an engine never starts a container again after a refused Mount, while a program that lacks its
-file ends and is restarted. Source: Docker's volume plugin protocol; RFC 9112, implemented by h11.
+volume before it runs any container. Mount may wait for the service's files, and is refused without
+them (`agent.plugin.admission`). An engine never repeats a refused start, so the agent does. Source:
+Docker's volume plugin protocol; RFC 9112, implemented by h11.
 """
 
 import asyncio
@@ -29,8 +29,9 @@ from strongroom.agent.local_http import (
     read_request,
     server_side,
 )
+from strongroom.agent.plugin.admission import Admission
 from strongroom.agent.plugin.containers import Containers
-from strongroom.agent.plugin.volumes import Volumes, parse
+from strongroom.agent.plugin.volumes import Volume, Volumes, parse
 from strongroom.cluster.protocol.addresses import short_address
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -45,6 +46,8 @@ log = structlog.get_logger(__name__)
 REQUEST_TIMEOUT_S: Final = 10.0
 """For reading a request and for sending its answer."""
 BACKLOG: Final = 128
+_RECHECK_S: Final = 0.25
+"""How often a waiting Mount checks whether a manager can still deliver."""
 _CONTENT_TYPE: Final = "application/vnd.docker.plugins.v1.2+json"
 _CREDENTIALS: Final = struct.Struct("3i")
 _REMAPPED: Final = re.compile(r"/([0-9]{5,10})\.([0-9]{5,10})/volumes/metadata\.db$")
@@ -64,12 +67,14 @@ class PluginServer:
         self,
         volumes: Volumes,
         containers: Containers,
+        admission: Admission,
         read_secret: ReadSecret,
         run_dir: Path,
         now: Callable[[], datetime],
     ) -> None:
         self._volumes = volumes
         self._containers = containers
+        self._admission = admission
         self._read_secret = read_secret
         self._run_dir = run_dir
         self._now = now
@@ -100,7 +105,7 @@ class PluginServer:
         self._changed.set()
 
     async def close(self) -> None:
-        """Answer waiting mounts with what is there, then stop.
+        """Refuse the mounts that wait for files, then stop.
 
         An engine repeats an unanswered Mount with an empty body, which no plugin can answer.
         """
@@ -200,30 +205,38 @@ class PluginServer:
         return {"Value": b64encode(self._read_secret(service, secret).reveal()).decode()}
 
     async def _mount(self, name: str, writer: asyncio.StreamWriter) -> _Answer:
-        """Return the volume's path when its service's files are there, or the time is up."""
+        """Return the volume's path. Raises Unavailable if no container may start with it now."""
         _require_visible(self._run_dir, writer)
         volume, path = self._volumes.find(name), self._volumes.mount(name, _first_ids(writer))
-        with suppress(TimeoutError):
-            async with asyncio.timeout(volume.wait_s):
-                while not (self._volumes.is_filled(name) or self._closing):
-                    self._changed.clear()
-                    await self._changed.wait()
-        if not self._volumes.is_filled(name):
-            log.warning("volume.empty", volume=name, service=volume.service)
+        await self._wait_for_files(volume)
+        reason = await self._admission.find_refusal(volume)
         if not path.is_mount():
             raise Unavailable(f"volume {name} was removed meanwhile; start the container again")
+        if reason:
+            raise Unavailable(self._admission.describe_refusal(volume, reason))
+        if self._admission.explain_missing(volume):
+            log.warning("volume.empty", volume=name, service=volume.service)
         self._containers.look_soon()
         return {"Mountpoint": str(path), "Err": ""}
+
+    async def _wait_for_files(self, volume: Volume) -> None:
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        while self._admission.explain_missing(volume) and not self._closing:
+            left_s = began_s + self._admission.get_wait_s(volume) - loop.time()
+            if left_s <= 0:
+                return
+            self._changed.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(left_s, _RECHECK_S)):
+                    await self._changed.wait()
 
     def _shown(self, name: str) -> dict[str, object]:
         volume, path = self._volumes.find(name), self._volumes.path(name)
         status = {"service": volume.service, "files": self._volumes.held(name)}
         fault = self._volumes.faults.get(name, "")
-        if path is not None and not self._volumes.is_filled(name):
-            fault = fault or (
-                f"service {volume.service} has no files on this node; see `strongroom service ps"
-                f" {volume.service}`"
-            )
+        if path is not None:
+            fault = fault or self._admission.explain_missing(volume)
         if fault:
             status["fault"] = fault
         return {

@@ -46,10 +46,19 @@ from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment
 # images expect ids of their own. Messages reach the person at `docker compose up`. Source:
 # docs/how-to/compose.md.
 
-OPTIONS: Final = ("service", "uid", "gid", "mode", "wait", "signal", "on-change-restart")
+OPTIONS: Final = (
+    "service",
+    "uid",
+    "gid",
+    "mode",
+    "wait",
+    "allow-empty",
+    "signal",
+    "on-change-restart",
+)
 DEFAULT_WAIT_S: Final = 20.0
 LONGEST_WAIT_S: Final = 60.0
-"""The engine gives up after 120 s and then never starts the container again."""
+"""The engine cancels a Mount after 120 s."""
 _HIGHEST_ID: Final = 2**32 - 2
 _MODE: Final = re.compile(r"0[0-7]{3}")
 _NUMBER: Final = re.compile(r"[0-9]{1,10}")
@@ -74,6 +83,15 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     created_at: str = ""
     first_ids: tuple[int, int] = (0, 0)
     """The uid and gid that root of the engine's containers has on this machine: `userns-remap`."""
+    allow_empty: bool = False
+    """Whether a container may start without the files."""
+    is_wait_given: bool = False
+    """Whether `wait` was among the options. Earlier releases did not record it."""
+
+    @property
+    def has_own_wait(self) -> bool:
+        """Whether the user chose how long a start waits."""
+        return self.is_wait_given or self.wait_s != DEFAULT_WAIT_S
 
 
 def parse(name: str, options: Mapping[str, str]) -> Volume:
@@ -90,6 +108,8 @@ def parse(name: str, options: Mapping[str, str]) -> Volume:
         wait_s=_wait(options),
         signal=_signal(options.get("signal", "")),
         restart=_boolean("on-change-restart", options),
+        allow_empty=_boolean("allow-empty", options),
+        is_wait_given="wait" in options,
     )
 
 
@@ -222,7 +242,7 @@ class Volumes:
         old = self._known.get(volume.name)
         if old is None:
             self._save({**self._known, volume.name: volume})
-        elif msgspec.structs.replace(old, created_at=volume.created_at, first_ids=(0, 0)) != volume:
+        elif _options_of(old) != _options_of(volume):
             raise AlreadyExists(
                 f"volume {volume.name} exists with other options; remove it first: docker volume"
                 f" rm {volume.name}"
@@ -275,9 +295,16 @@ class Volumes:
         """Return the names of a volume's files."""
         return list(self._mounts[name].held()) if name in self._mounts else []
 
-    def is_filled(self, name: str) -> bool:
-        """Return whether a mounted volume holds a set of its service."""
-        return bool(self._copied.get(name))
+    def lacks_copies(self, name: str) -> bool:
+        """Return whether a mounted volume lacks files that its service has on this node."""
+        if name not in self._mounts:
+            return False
+        service = self._known[name].service
+        return any(
+            not set(self._table.mount_of(service_id).held()) <= set(self.held(name))
+            for service_id, one in self._table.mounted.items()
+            if one.name == service
+        )
 
     # --- what the services' mounts change -------------------------------------------------------
 
@@ -342,6 +369,10 @@ class Volumes:
     def _save(self, known: dict[str, Volume]) -> None:
         durable.replace(self._file, msgspec.json.encode(list(known.values())))
         self._known = known
+
+
+def _options_of(volume: Volume) -> Volume:
+    return msgspec.structs.replace(volume, created_at="", first_ids=(0, 0), is_wait_given=False)
 
 
 def _decoded(content: bytes, file: Path) -> list[Volume]:

@@ -53,6 +53,8 @@ class Link:
     resyncs: int = 0
     on_change_results: bool = False
     """Whether the manager accepts OnChangeResult."""
+    capabilities: tuple[str, ...] = ()
+    """Those of the manager's Welcome."""
     held_parts: tuple[Held, ...] = ()
     """What did not fit into the Hello, until the Welcome."""
     parts: list[tuple[ServiceAssignment, ...]] = field(default_factory=list)

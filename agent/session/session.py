@@ -119,6 +119,16 @@ class Session:
         link = self._links.current
         return link is not None and link.on_change_results
 
+    def manager_supports(self, capability: str) -> bool:
+        """Return whether the Welcome of the current link lists a capability."""
+        link = self._links.current
+        return link is not None and capability in link.capabilities
+
+    @property
+    def assigned(self) -> Mapping[str, ServiceAssignment]:
+        """The node's services by id; before the first manifest, those of the adopted mounts."""
+        return self._holdings.desired
+
     @property
     def is_renewing(self) -> bool:
         """Whether a certificate was requested, or the link that will use it is not current yet."""
@@ -243,6 +253,7 @@ class Session:
         link.manager_id = message.manager_id
         link.session_id, link.suite = message.session_id, message.suite
         link.on_change_results = message.on_change_results
+        link.capabilities = message.capabilities
         held = link.held_parts if wire.PARTS in message.capabilities else ()
         link.held_parts = ()
         return [

@@ -36,6 +36,10 @@ PARTS: Final = "parts"
 """Capability: an agent accepts ManifestPart, a manager accepts Held."""
 SIGNED_IMAGES: Final = "signed-images"
 """Capability: an agent enforces `ServiceAssignment.signing`."""
+ENGINE_REPORTS: Final = "engine-reports"
+"""Capability: a manager accepts EngineReport."""
+MAX_HELD_CONTAINERS: Final = 64
+"""Limit of the containers in an EngineReport."""
 MAX_HELD_PARTS: Final = 64
 """Limit of the Held messages after a Hello."""
 DEFERRED: Final = -1
@@ -279,6 +283,16 @@ class ContainerImage(msgspec.Struct, frozen=True, array_like=True):
     """The image's id, then its repository digests, each as `sha256:HEX`."""
 
 
+class ContainerProblem(msgspec.Struct, frozen=True, array_like=True):
+    """Why a running container does not read what its volume holds."""
+
+    container: str
+    """Its id, as `docker ps` prints it."""
+    kind: str
+    """"stale": it has an earlier file. "covered": another mount hides a file."""
+    detail: str
+
+
 class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
     """A volume of the node's container engine that holds a service's files."""
 
@@ -289,6 +303,8 @@ class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
     """Why it lacks files, or why a container was not notified."""
     images: tuple[ContainerImage, ...] = ()
     """For previews of a withdrawal or a new signing policy; no decision depends on them."""
+    problems: tuple[ContainerProblem, ...] = ()
+    """0.2.0 ignores them."""
 
 
 class VolumeReport(msgspec.Struct, frozen=True, tag="volumes"):
@@ -299,6 +315,28 @@ class VolumeReport(msgspec.Struct, frozen=True, tag="volumes"):
 
     service_id: str
     volumes: tuple[VolumeUse, ...]
+
+
+class HeldContainer(msgspec.Struct, frozen=True, array_like=True):
+    """A container that does not run because one of its volumes was refused."""
+
+    container: str
+    """Its name; empty if the agent cannot ask the engine."""
+    volume: str
+    service: str
+    """The name in the volume's options; no such service need exist."""
+    reason: str
+
+
+class EngineReport(msgspec.Struct, frozen=True, tag="engine"):
+    """Reports the node's held containers; sent in each session and when it changes.
+
+    Sent only to a manager whose Welcome lists `ENGINE_REPORTS`.
+    """
+
+    held: tuple[HeldContainer, ...] = ()
+    cannot_start: str = ""
+    """Why the agent cannot start held containers; empty if it can, or has no volumes."""
 
 
 class ServiceSigningRequest(msgspec.Struct, frozen=True, tag="service-csr"):
@@ -495,6 +533,7 @@ FromAgent = (
     | HealthReport
     | OnChangeResult
     | VolumeReport
+    | EngineReport
     | ServiceSigningRequest
     | LogChunk
     | LeaseRequest

@@ -24,9 +24,12 @@ PARSERS: Final = re.compile(
 """What turns bytes or text of others into something else."""
 STORE: Final = "a record that `records` took, of the sealed store"
 MANAGER: Final = "the answer of a manager whose certificate was checked"
+ENGINE: Final = "the response of the container engine, which is root on the node"
 FRAMED: Final = "the own agent's answer, framed by `local-answer`"
 WITHOUT: Final = {
     "agent/plugin/server.py::_engine": "what the kernel says of a peer",
+    "agent/plugin/engine.py::_decode": ENGINE,
+    "agent/plugin/engine.py::_read_response": ENGINE,
     "agent/workload/server.py::attested": "what the kernel says of a peer",
     "agent/certificates/certificates.py::_pem": "a chain that `received-leaf` took",
     "agent/cli/exec.py::_asked": FRAMED,

@@ -23,12 +23,22 @@ def test_every_option_is_taken() -> None:
         "gid": "998",
         "mode": "0400",
         "wait": "5s",
+        "allow-empty": "true",
         "signal": "SIGHUP",
         "on-change-restart": "true",
     }
     assert set(given_options) == set(OPTIONS)
     assert parse("v", given_options) == Volume(
-        name="v", service="db", uid=999, gid=998, mode=0o400, wait_s=5, signal="HUP", restart=True
+        name="v",
+        service="db",
+        uid=999,
+        gid=998,
+        mode=0o400,
+        wait_s=5,
+        signal="HUP",
+        restart=True,
+        allow_empty=True,
+        is_wait_given=True,
     )
 
 

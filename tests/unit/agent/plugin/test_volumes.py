@@ -234,13 +234,14 @@ async def test_names_outlive_the_agent_and_files_stay_meanwhile(
         assert listed["Volumes"] == []
 
 
-async def test_mount_without_its_service_gives_an_empty_set_that_is_filled_later(
+async def test_volume_that_allows_an_empty_start_gives_an_empty_set_that_is_filled_later(
     config: AgentConfig, manager: ServedManager, history: History
 ) -> None:
     history.commit({})
     await manager.push()
     async with running(config):
-        path = await mounted(config, wait="0")
+        path = await mounted(config, wait="0", **{"allow-empty": "true"})
+        await until(lambda: bool(manager.core.acks))
         shown = await call(config.docker_plugin, "VolumeDriver.Get", Name="shop_red")
         assert "`strongroom service ps red`" in str(shown["Volume"])
         # An engine copies the image's files into a directory that is bare.
@@ -250,7 +251,7 @@ async def test_mount_without_its_service_gives_an_empty_set_that_is_filled_later
         await until((path / "a").exists)
 
 
-async def test_waiting_mount_is_answered_when_the_files_come_and_when_the_agent_stops(
+async def test_waiting_mount_succeeds_when_the_files_come_and_is_refused_when_the_agent_stops(
     config: AgentConfig, manager: ServedManager, history: History
 ) -> None:
     history.commit({})
@@ -270,7 +271,8 @@ async def test_waiting_mount_is_answered_when_the_files_come_and_when_the_agent_
         )
         await asyncio.sleep(0.05)
         assert not again.done()
-    assert (await again)["Mountpoint"] == str(path)
+    assert "Mountpoint" not in await again
+    assert "volume shop_red is held" in (await again)["Err"]
 
 
 async def test_engine_is_told_what_is_wrong(config: AgentConfig, manager: ServedManager) -> None:

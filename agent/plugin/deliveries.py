@@ -1,0 +1,95 @@
+"""Knows whether a service has all its files on this node, and why not."""
+
+from collections.abc import Callable, Iterable
+
+from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.session.session import Session
+from strongroom.cluster.protocol.wire import (
+    CERTIFICATE_TARGETS,
+    FileSpec,
+    ServiceAssignment,
+    ServiceResult,
+)
+
+
+class Deliveries:
+    """What the managers have assigned to this node, compared with what is mounted."""
+
+    def __init__(
+        self,
+        table: MountTable,
+        session: Session,
+        may_serve: Callable[[FileSpec], bool],
+        get_connection_failure: Callable[[], str],
+    ) -> None:
+        """`get_connection_failure`: why the last attempt to reach a manager failed, or ""."""
+        self._table = table
+        self._session = session
+        self.may_serve = may_serve
+        self._get_connection_failure = get_connection_failure
+        self._errors: dict[str, str] = {}
+
+    @property
+    def is_in_session(self) -> bool:
+        """Whether a manager can deliver files now."""
+        return self._session.is_synced
+
+    @property
+    def is_connecting(self) -> bool:
+        """Whether there is no session, but no attempt to open one has failed either."""
+        return not self.is_in_session and not self._get_connection_failure()
+
+    def find_assignment(self, name: str) -> ServiceAssignment | None:
+        """Return the newest assignment of a service, which may not be mounted yet."""
+        return next((one for one in self._session.assigned.values() if one.name == name), None)
+
+    def record_results(self, results: Iterable[ServiceResult]) -> None:
+        """Remember why services failed when the assignments were last applied."""
+        self._errors = {result.service_id: result.error for result in results if result.error}
+
+    def explain_missing(self, name: str) -> str:
+        """Return why a service lacks files on this node, with the next step; "" if it has all."""
+        assigned = self.find_assignment(name)
+        if assigned is not None and self._has_all_files(assigned):
+            return ""
+        if not self.is_in_session:
+            is_mounted = assigned is not None and assigned.service_id in self._table.mounted
+            state = "has no files on this node"
+            if is_mounted and assigned is not None and self._has_lapsed(assigned):
+                state = "lost files at the end of their lease"
+            elif is_mounted:
+                state = "lacks files on this node"
+            return f"service {name} {state}, and {self._explain_no_session()}"
+        if assigned is None:
+            return (
+                f"service {name} does not exist or is not placed on this node; check the volume's"
+                f" option service, and `strongroom service ps {name}`"
+            )
+        reason = self._errors.get(assigned.service_id) or assigned.fault
+        if not reason and not all(map(self.may_serve, assigned.files)):
+            reason = "their lease has ended, and the managers have not renewed it"
+        reason = reason or "they have not arrived yet"
+        return f"service {name} lacks files: {reason}; see `strongroom service ps {name}`"
+
+    def _explain_no_session(self) -> str:
+        failure = self._get_connection_failure()
+        if "`strongroom unlock`" in failure:
+            return f"no manager is reachable ({failure})"
+        detail = f" ({failure})" if failure else ""
+        return f"no manager is reachable{detail}; start the managers, or run `strongroom unlock`"
+
+    def _has_all_files(self, assigned: ServiceAssignment) -> bool:
+        """Earlier versions count: after a failed update, a service runs on with them."""
+        mounted = self._table.mounted.get(assigned.service_id)
+        if mounted is None or self._has_lapsed(mounted):
+            return False
+        return _list_targets(assigned) <= _list_targets(mounted)
+
+    def _has_lapsed(self, service: ServiceAssignment) -> bool:
+        is_complete = self._table.mount_of(service.service_id).is_complete
+        return not (is_complete and all(map(self.may_serve, service.files)))
+
+
+def _list_targets(service: ServiceAssignment) -> set[str]:
+    certificate = CERTIFICATE_TARGETS if service.certificate else ()
+    return {*certificate, *(file.target for file in service.files)}
