@@ -24,6 +24,7 @@ from strongroom.cluster.api import (
     routes_metrics,
     routes_secrets,
     routes_services,
+    routes_signing,
     routes_teams,
 )
 from strongroom.cluster.backup import routes as routes_backup
@@ -42,6 +43,7 @@ _MODULES = (
     routes_services,
     routes_cluster,
     routes_teams,
+    routes_signing,
     routes_sign_on,
     routes_audit,
     routes_events,

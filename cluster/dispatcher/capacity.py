@@ -23,6 +23,7 @@ _SERVICE_MEMORY: Final = 2_048
 _FILE_MEMORY: Final = 600
 _INSERTED_MEMORY: Final = 350
 _POINTER_MEMORY: Final = 8
+_DIGEST_MEMORY: Final = 130
 _MOST_INSERTED: Final = 128
 """Distinct inserts of a service, which its templates share: each reference by two names."""
 
@@ -109,12 +110,14 @@ def value_bytes(view: View, key: VersionKey) -> int:
 def _memory_bytes(service: ServiceAssignment) -> int:
     inserts = sum(len(file.template or ()) for file in service.files)
     check = (*service.health.command, service.health.url) if service.health else ()
+    teams = service.signing.teams if service.signing is not None else ()
     return (
         _SERVICE_MEMORY
         + sum(map(len, (*service.on_change_command, *check)))
         + _FILE_MEMORY * len(service.files)
         + _POINTER_MEMORY * inserts
         + _INSERTED_MEMORY * min(inserts, _MOST_INSERTED)
+        + _DIGEST_MEMORY * sum(len(team.signed) + len(team.withdrawn) for team in teams)
     )
 
 

@@ -17,8 +17,15 @@ import structlog
 from strongroom.cluster.dispatcher.assignments import is_about
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE, ERROR_LENGTH
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
-from strongroom.cluster.protocol.wire import NOT_ASKED, HealthReport, OnChangeResult, VolumeReport
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.protocol.image_digests import is_digest
+from strongroom.cluster.protocol.wire import (
+    NOT_ASKED,
+    HealthReport,
+    OnChangeResult,
+    VolumeReport,
+    VolumeUse,
+)
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records import TaskStatusRecord, TaskVolume, task_id
 from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
 from strongroom.cluster.store.view import Stored, View
@@ -30,6 +37,8 @@ Report = HealthReport | OnChangeResult | VolumeReport
 
 MOST_VOLUMES: Final = 16
 """The most volumes of a task, and containers of a volume, that are stored."""
+MAX_IMAGE_DIGESTS: Final = 32
+"""Digests that are stored for the containers of a volume; further images count as unknown."""
 _NAME_LENGTH: Final = 128
 
 
@@ -109,7 +118,7 @@ class HealthNotes:
                 return before
             return msgspec.structs.replace(before, on_change_error=report.error)
         if isinstance(report, VolumeReport):
-            volumes = _stored_volumes(report) if store_format >= FORMAT_2 else ()
+            volumes = _stored_volumes(report, store_format) if store_format >= FORMAT_2 else ()
             if before.volumes == volumes:
                 return before
             return msgspec.structs.replace(before, volumes=volumes)
@@ -121,15 +130,27 @@ class HealthNotes:
         )
 
 
-def _stored_volumes(report: VolumeReport) -> tuple[TaskVolume, ...]:
+def _stored_volumes(report: VolumeReport, store_format: int) -> tuple[TaskVolume, ...]:
     return tuple(
         TaskVolume(
             one.volume[:_NAME_LENGTH],
             tuple(container[:_NAME_LENGTH] for container in one.containers[:MOST_VOLUMES]),
             one.error[:ERROR_LENGTH],
+            _stored_images(one) if store_format >= FORMAT_3 else {},
         )
         for one in report.volumes
     )
+
+
+def _stored_images(volume: VolumeUse) -> dict[str, tuple[str, ...]]:
+    """Return the digests by container: all of an image or none, or a preview would be wrong."""
+    images: dict[str, tuple[str, ...]] = {}
+    left = MAX_IMAGE_DIGESTS
+    for image in volume.images[:MOST_VOLUMES]:
+        if len(image.digests) <= left and all(map(is_digest, image.digests)):
+            images[image.container[:_NAME_LENGTH]] = image.digests
+            left -= len(image.digests)
+    return images
 
 
 def _status_of(view: View, node_id: NodeId, report: Report) -> Stored[TaskStatusRecord] | None:

@@ -2,10 +2,12 @@
 
 The rules are those of a session: only assigned versions, a receipt first, then a barrier and a
 second decision from the view at that revision. The value is sealed to the caller's key. "Not yours"
-and "not there" get the same answer.
+and "not there" get the same answer. A service under a signing policy gets nothing this way: the
+caller shows no image.
 """
 
 from dataclasses import dataclass, field
+from typing import Final
 
 import msgspec
 
@@ -13,6 +15,7 @@ from strongroom.cluster.dispatcher.assignments import Assigned, assignments_of
 from strongroom.cluster.dispatcher.manifests import sealed_values
 from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.dispatcher.sessions import DECISIONS
+from strongroom.cluster.dispatcher.signing import SigningAssignments
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, Unavailable
@@ -21,6 +24,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import ServiceAssignment
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import Entropy
+
+_ONLY_VOLUMES: Final = "the service has a signing policy; read the file in its volume"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +45,7 @@ class Issue:
     entropy: Entropy
     _assigned: Assigned = field(default_factory=Assigned)
     """Each request looks twice, and a service asks again and again."""
+    _signing: SigningAssignments = field(default_factory=SigningAssignments)
 
     async def issue(
         self, node_id: NodeId, service: str, secret: str, recipient: Recipient
@@ -72,6 +78,8 @@ class Issue:
             raise PermissionDenied
         for assignment in assignments_of(self.store.view, node_id, self._assigned).values():
             if assignment.name == service:
+                if self._signing.policy_of(self.store.view, node_id, assignment) is not None:
+                    raise PermissionDenied(_ONLY_VOLUMES)
                 # A secret comes before a config of the same name.
                 for file in sorted(assignment.files, key=lambda file: file.config):
                     if secret in {file.name, file.target}:

@@ -212,6 +212,7 @@ def placeholder(service: ServiceAssignment, reason: str) -> ServiceAssignment:
         health=service.health if is_replaced_check else None,  # for `AgentAbilities.reported`
         certificate=service.certificate,
         fault=reason,
+        signing=service.signing,
     )
 
 

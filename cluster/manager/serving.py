@@ -23,6 +23,7 @@ from strongroom.cluster.api import (
     routes_metrics,
     routes_secrets,
     routes_services,
+    routes_signing,
     routes_teams,
 )
 from strongroom.cluster.api.application import Router, application
@@ -41,7 +42,10 @@ from strongroom.cluster.backup.schedule import Schedule, ScheduledBackups
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.audit import AuditArchives, AuditStatements
+from strongroom.cluster.control.operations.image_signatures import ImageSignatures
 from strongroom.cluster.control.operations.keys import UnlockKeys
+from strongroom.cluster.control.operations.signing_keys import SigningKeys
+from strongroom.cluster.control.operations.signing_policies import SigningPolicies
 from strongroom.cluster.control.operations.teams import Projects, Teams
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.doctor.members import MemberChecks
@@ -309,6 +313,9 @@ class UnlockedManager:
             self._backups(cases.edge),
             routes_teams.team_routes(cases.edge, Teams(cases.requests)),
             routes_teams.project_routes(cases.edge, Projects(cases.requests)),
+            routes_signing.key_routes(cases.edge, SigningKeys(cases.requests)),
+            routes_signing.signature_routes(cases.edge, ImageSignatures(cases.requests)),
+            routes_signing.policy_routes(cases.edge, SigningPolicies(cases.requests)),
             routes_cluster.unlock_key_routes(cases.edge, UnlockKeys(cases.requests)),
             routes_cluster.manager_routes(cases.edge, self._membership(), self._member_removal()),
             *(docker.routes(prefix, cases.edge, docker_cases) for prefix in docker.PREFIXES),

@@ -42,7 +42,7 @@ from strongroom.cluster.dispatcher import unacknowledged
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.engine.etcd_member import UPGRADE_PAGE, may_read_stale
 from strongroom.cluster.engine.interface import EngineStatus
-from strongroom.cluster.manager import object_findings
+from strongroom.cluster.manager import object_findings, signing_findings
 from strongroom.cluster.manager.damage import damage_findings
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.unlocking import KeySource, key_source, protection
@@ -226,6 +226,8 @@ class ClusterStatus:
             self._short(principal),
             service_ids.findings(view, principal),
             map(_unhealthy, lost.findings(view, principal)),
+            map(_weak, signing_findings.signers_who_left(view, principal)),
+            map(_weak, signing_findings.policies_to_review(view, principal)),
         )
         for source in sources:
             # A damaged record is a finding of its own, and must not hide the other sources.

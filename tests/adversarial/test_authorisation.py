@@ -23,6 +23,7 @@ from strongroom.cluster.api import (
     routes_metrics,
     routes_secrets,
     routes_services,
+    routes_signing,
     routes_teams,
 )
 from strongroom.cluster.api.docker import routes as docker
@@ -67,6 +68,8 @@ OPERATORS = "red-member red-deployer admin"
 READERS = "auditor admin"
 VIEWERS = f"viewer red-member red-deployer {READERS}"
 ALL = f"newcomer viewer red-member blue-deployer red-deployer {READERS}"
+SIGNERS = ALL.replace("auditor ", "")
+DIGESTS = {"digests": [f"sha256:{0:064}"]}
 CSR = base64.b64encode(make_csr(new_key())).decode()
 UNLOCK_KEY = dict(UnlockKey.generate(Entropy()).for_cluster())
 RECOVERY_KEY = dict(RecoveryKey.generate(Entropy()).for_cluster())
@@ -217,6 +220,24 @@ TABLE = (
     Row("GET", "/v1/projects", ALL),
     Row("PATCH", "/v1/projects/{name}", "admin", "/v1/projects/no-such-project", {}),
     Row("DELETE", "/v1/projects/{name}", "admin", "/v1/projects/no-such-project"),
+    Row("POST", "/v1/signing-keys", SIGNERS, "", {"public_key": "no key"}),
+    Row("GET", "/v1/signing-keys", ALL),
+    # The owners of keys and signatures may too: test_signed_images.py.
+    Row("DELETE", "/v1/signing-keys/{key_id}", "admin", "/v1/signing-keys/none"),
+    Row("POST", "/v1/image-withdrawals", "admin", "", {"ids": ["none"]}),
+    Row("POST", "/v1/image-signatures", SIGNERS, "", {"document": "no signature"}),
+    Row("GET", "/v1/image-signatures", ALL),
+    Row("POST", "/v1/image-withdrawals/preview", SIGNERS, "", DIGESTS),
+    Row("POST", "/v1/image-checks", VIEWERS, "", {**DIGESTS, "service": "red"}),
+    Row("GET", "/v1/signing-policies", ALL),
+    Row(
+        "POST", "/v1/signing-policies/{kind}/{name}/preview", "admin",
+        "/v1/signing-policies/service/red/preview", {"remove": ["reds"]},
+    ),
+    Row(
+        "PATCH", "/v1/signing-policies/{kind}/{name}", "admin", "/v1/signing-policies/service/red",
+        {"remove": ["reds"]},
+    ),
     Row("POST", "/v1/renew", f"backup {ALL}", "", {"csr": CSR}),
     Row("POST", "/v1/nodes/{name}/admit", "admin", "/v1/nodes/no-such-node/admit"),
     Row("GET", "/v1/lost-versions", READERS),
@@ -281,6 +302,9 @@ ROUTERS: tuple[Callable[..., APIRouter], ...] = (
     routes_secrets.routes,
     routes_services.routes,
     routes_sign_on.routes,
+    routes_signing.key_routes,
+    routes_signing.policy_routes,
+    routes_signing.signature_routes,
     routes_secrets.version_routes,
     routes_teams.project_routes,
     routes_teams.team_routes,

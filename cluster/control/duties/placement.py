@@ -39,7 +39,7 @@ from strongroom.cluster.control.rules.damage import (
     check_sessions_possible,
     without_services,
 )
-from strongroom.cluster.control.rules.placement import Changes, place
+from strongroom.cluster.control.rules.placement import Changes, place, services_needing_image_check
 from strongroom.cluster.control.rules.rollouts import LiveRecords
 from strongroom.cluster.control.rules.task_history import Ending, history_steps, nodes_to_avoid
 from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion, Unavailable
@@ -236,7 +236,9 @@ OUTAGES_KEPT: Final = 32
 SWEEP_PERIOD: Final = timedelta(seconds=30)
 TASKS_PER_WRITE: Final = 30
 
-_PLACING: Final = frozenset({Kind.SERVICE, Kind.NODE, Kind.NODE_STATUS, Kind.TASK, Kind.MANAGER})
+_PLACING: Final = frozenset(
+    {Kind.SERVICE, Kind.NODE, Kind.NODE_STATUS, Kind.TASK, Kind.MANAGER, Kind.SIGNING_POLICY}
+)
 
 
 class PlacementDuty:
@@ -370,6 +372,8 @@ class PlacementDuty:
             held_uids=view.holds.held_uids(),
             unhealthy=unhealthy,
             avoided=nodes_to_avoid(view, now_s),
+            signed=services_needing_image_check(view),
+            checks_images={status.id: status.checks_images for status in statuses},
         )
 
     async def _commit_tasks(self, steps: Iterable[Step], word: str) -> None:

@@ -14,6 +14,7 @@ from strongroom.cluster.control.callers import LOCAL_ROOT, anonymous
 from strongroom.cluster.control.issuing import Issued, Issuer, Request, enrolment_reply, newest_two
 from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import pending_join, same_join
+from strongroom.cluster.control.operations.signing_keys import key_removal, keys_of
 from strongroom.cluster.control.operations.teams import without_member
 from strongroom.cluster.control.operations.tokens import find_token, new_token, spend
 from strongroom.cluster.control.operations.upgrade import require_format
@@ -122,6 +123,7 @@ class Operators:
             )
             steps: list[Step] = [Replace(stored, removed), *_unspent_tokens(view, name)]
             steps += without_member(view, name)
+            steps += [key_removal(view, key, now_s) for key in keys_of(view, name)]
             claim = view.names.get(name_id(Kind.OPERATOR, name))
             if claim is not None:
                 steps.append(Remove(claim))

@@ -43,6 +43,7 @@ from strongroom.cluster.control.rules.rollouts import (
 )
 from strongroom.cluster.control.rules.rotation import open_rotation, rotation_removals
 from strongroom.cluster.control.rules.shown import ListedSecrets, secret_shown, versions_shown
+from strongroom.cluster.control.rules.signatures import signed_by_shown
 from strongroom.cluster.control.rules.versions import (
     NO_TERMS,
     VersionTerms,
@@ -75,7 +76,9 @@ SECRETS: Final = ContentKind(
     Kind.SECRET,
     lambda view: view.secrets,
     View.secret_by_name,
-    lambda view, principal, stored: secret_shown(view, principal, stored.record),
+    lambda view, principal, stored: (
+        secret_shown(view, principal, stored.record) | signed_by_shown(view, stored.record)
+    ),
     SecretNotFound,
     SecretInUse,
     to_label=Action.SECRET_LABEL,

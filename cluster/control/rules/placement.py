@@ -9,6 +9,7 @@ Rules, in this order:
 - An unhealthy task moves if its service asks for that, but only to a node not tried before.
 - New tasks go to nodes with a session: first by the preferences, then to the least loaded node. The
   oldest service chooses first.
+- A service under a signing policy runs only on nodes whose agents check images.
 - Two services with the same uid never share a node, because the uid separates services there. The
   service that had the uid first keeps the node; the other waits, even if it is older.
 
@@ -22,7 +23,6 @@ from itertools import islice
 from typing import Final
 
 from strongroom.cluster.control.rules.constraints import (
-    Constraint,
     NodePool,
     best_first,
     parse_constraint,
@@ -30,6 +30,7 @@ from strongroom.cluster.control.rules.constraints import (
     worst_first,
 )
 from strongroom.cluster.control.rules.task_history import MAX_NODES_TRIED, Ending
+from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.store.records import (
     EndedState,
@@ -41,6 +42,7 @@ from strongroom.cluster.store.records import (
     TaskState,
     task_id,
 )
+from strongroom.cluster.store.signing import has_policies, required_teams
 from strongroom.cluster.store.view import View
 
 # Why a service has fewer tasks than requested, as text for operators.
@@ -51,6 +53,24 @@ from strongroom.cluster.store.view import View
 
 SHORT_NAMED: Final = 10
 """The most services that `status` names; finding each reason takes a look at all nodes."""
+_TO_CHECK_IMAGES: Final = "upgrade the agent, and run it as Docker's plugin with --engine-socket"
+NO_IMAGE_CHECK: Final = (
+    f"it has a signing policy, and this node's agent cannot check images; {_TO_CHECK_IMAGES}"
+)
+
+
+def needs_image_check(view: View, service: ServiceRecord) -> bool:
+    """Return whether a service has a signing policy; False if that is unknown, as after damage."""
+    try:
+        return bool(required_teams(view, service))
+    except IntegrityError:
+        return False  # the tasks of such a service are neither added nor moved
+
+
+def services_needing_image_check(view: View) -> set[str]:
+    """Return the ids of the services that have a signing policy."""
+    services = view.services.values() if has_policies(view) else ()
+    return {one.record.id for one in services if needs_image_check(view, one.record)}
 
 
 def uid_seniority(service: ServiceRecord) -> tuple[float, float, str]:
@@ -93,8 +113,15 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
     constraints = [parse_constraint(text) for text in service.spec.constraints]
     fitting = {n.record.id for n in view.nodes.values() if not unfit(n.record, constraints)}
     ready = {i for i in fitting - here if i in statuses and statuses[i].state is NodeState.READY}
+    unchecked = _without_image_check(view, service, statuses) & ready
+    ready -= unchecked
     in_conflict = len(ready & taken)
     if service.spec.replicas is None:
+        if unchecked:
+            return (
+                f"it is missing on {len(unchecked)} of the nodes that fit: it has a signing "
+                f"policy, and their agents cannot check images; {_TO_CHECK_IMAGES}"
+            )
         return left_out(in_conflict) if in_conflict else ""
     down = {i for i, status in statuses.items() if status.state is NodeState.DOWN}
     steady = (here & fitting) - down
@@ -103,14 +130,24 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
         return ""
     if in_conflict:
         return shortage(service.spec.replicas, missing, in_conflict)
-    obstacle = _obstacle(view, constraints, statuses)
+    obstacle = _obstacle(view, service, statuses)
     return f"{missing} of {service.spec.replicas} replicas wait for a node: {obstacle}"
 
 
-def _obstacle(
-    view: View, constraints: list[Constraint], statuses: dict[str, NodeStatusRecord]
+def _without_image_check(
+    view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord]
+) -> set[str]:
+    """Return the nodes that get no new task of a service because of its signing policy."""
+    if not needs_image_check(view, service):
+        return set()
+    return {node_id for node_id, status in statuses.items() if not status.checks_images}
+
+
+def _obstacle(  # one for each condition
+    view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord]
 ) -> str:
     """Return the first condition that no node satisfies, and the next command."""
+    constraints = [parse_constraint(text) for text in service.spec.constraints]
     nodes = [s.record for s in view.nodes.values() if s.record.revoked_at is None]
     if not nodes:
         return "the cluster has no node; add one with `strongroom-agent join`"
@@ -124,9 +161,12 @@ def _obstacle(
     nodes = [node for node in nodes if not unfit(node, ())]
     if not nodes:
         return f"every {which} is drained; see `strongroom node ls`"
-    if not any(n.id in statuses and statuses[n.id].state is NodeState.READY for n in nodes):
+    ready = {n.id for n in nodes if n.id in statuses and statuses[n.id].state is NodeState.READY}
+    if not ready:
         step = "it waits for admission" if all(node.waits for node in nodes) else "start its agent"
         return f"no active {which} is ready; {step}, see `strongroom node ls`"
+    if ready & _without_image_check(view, service, statuses):
+        return f"it has a signing policy, and no free {which} can check images; {_TO_CHECK_IMAGES}"
     return f"every ready {which} has a task of it already"
 
 
@@ -145,9 +185,8 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[str]:
     short = [service for service in services if short_of_tasks(view, service)]
     for service in short[:SHORT_NAMED]:
         if service.spec.replicas is None:
-            constraints = [parse_constraint(text) for text in service.spec.constraints]
             statuses = {stored.record.id: stored.record for stored in view.node_statuses.values()}
-            reason = f"it runs on no node: {_obstacle(view, constraints, statuses)}"
+            reason = f"it runs on no node: {_obstacle(view, service, statuses)}"
         else:
             reason = shortage_reason(view, service)
         if reason:  # else placement is about to place them
@@ -212,6 +251,8 @@ def place(
     held_uids: Mapping[str, Collection[int]] | None = None,
     unhealthy: Mapping[str, str] | None = None,
     avoided: Mapping[str, Collection[str]] | None = None,
+    signed: Collection[str] = (),
+    checks_images: Mapping[str, bool | None] | None = None,
 ) -> Changes:
     """Return the changes that put every task on a node that suits it.
 
@@ -220,9 +261,12 @@ def place(
     - `held_uids`: service id -> uids of previous specs that its tasks still run with.
     - `unhealthy`: task id -> why the task should move to another node.
     - `avoided`: service id -> nodes where its tasks were unhealthy.
+    - `signed`: ids of the services that have a signing policy.
+    - `checks_images`: node id -> whether its agent does; if unknown, its tasks stay.
     """
     plan = _Plan(nodes, states, tasks, now_s, shared_uids, held_uids or {})
     plan.set_health(unhealthy or {}, avoided or {})
+    plan.set_signing(signed, checks_images or {})
     by_age = sorted(services, key=lambda service: (service.created_at, service.id))
     plan.remove_orphans({service.id for service in by_age})
     for service in sorted(by_age, key=uid_seniority):
@@ -278,6 +322,8 @@ class _Plan:
         self._endings: list[Ending] = []
         self._unhealthy: Mapping[str, str] = {}
         self._avoided: Mapping[str, Collection[str]] = {}
+        self._signed: Collection[str] = ()
+        self._checks_images: Mapping[str, bool | None] = {}
         self._skipped: list[Skipped] = []
 
     def changes(self) -> Changes:
@@ -292,6 +338,12 @@ class _Plan:
     ) -> None:
         """Set what the health checks say; see `place`."""
         self._unhealthy, self._avoided = unhealthy, avoided
+
+    def set_signing(
+        self, signed: Collection[str], checks_images: Mapping[str, bool | None]
+    ) -> None:
+        """Set which services need a check of images, and which agents make it; see `place`."""
+        self._signed, self._checks_images = signed, checks_images
 
     def remove_orphans(self, service_ids: Collection[str]) -> None:
         """Remove the tasks of removed services."""
@@ -348,6 +400,8 @@ class _Plan:
         """Return why a task ends although its node is suitable, or ""."""
         if task.state is not TaskState.RUNNING:
             return "it was shut down"
+        if service.id in self._signed and self._checks_images.get(task.node_id) is False:
+            return NO_IMAGE_CHECK
         if not self._uid_free(service, task.node_id):
             return "another service has its uid on this node"
         return ""
@@ -438,6 +492,8 @@ class _Plan:
             self._pool = NodePool(ready)
         here = {task.node_id for task in self._tasks.get(service.id, [])}
         fitting = self._pool.fitting(service.spec.constraints) - here
+        if service.id in self._signed:
+            fitting = frozenset(filter(self._checks_images.get, fitting))
         free = fitting.difference(*(self._holders[uid] for uid in self._uids_of(service)))
         return [self._nodes[node_id] for node_id in sorted(free)], len(fitting) - len(free)
 

@@ -82,6 +82,9 @@ def test_auditor_changes_nothing_but_his_certificate() -> None:
         "team.list",
         "team.inspect",
         "project.list",
+        "signing-key.list",
+        "image.list",
+        "signing-policy.list",
         "manager.list",
         "status.read",
         "metrics.read",
@@ -106,9 +109,11 @@ def test_deployer_touches_neither_nodes_nor_operators_nor_the_audit() -> None:
     others = {"team.list", "team.inspect", "project.list", "operator.renew"}
     assert others <= allowed
     assert areas - {"team", "project", "operator"} == {
-        "secret", "config", "service", "rollout", "event", "status"
+        "secret", "config", "service", "rollout", "event", "status", "image", "signing-key",
+        "signing-policy",
     }  # fmt: skip
     assert {action for action in allowed if action.startswith(("team", "proj", "op"))} == others
+    assert "signing-policy.update" not in allowed
 
 
 def test_duties_belong_to_managers() -> None:

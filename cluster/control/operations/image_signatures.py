@@ -1,0 +1,333 @@
+"""Accepts, lists and withdraws signatures of images, and checks an image against a service.
+
+Only the owner of a key submits its signatures. A signature counts for the teams that they are in at
+that moment, until it is withdrawn: their leaving, or the removal of their key or team, stops no
+container. Source: docs/how-to/signed-images.md.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.operations.services import get_service, service_resource
+from strongroom.cluster.control.operations.signing_keys import keys_of
+from strongroom.cluster.control.operations.upgrade import require_format
+from strongroom.cluster.control.policy import Action, Principal, Resource, Role
+from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.signatures import (
+    derive_id,
+    operator_name,
+    own_teams,
+    select_visible,
+    signature_shown,
+    visible_teams,
+)
+from strongroom.cluster.control.rules.signing_impact import preview_withdrawal
+from strongroom.cluster.pki.image_signatures import (
+    MAX_DIGESTS,
+    VerifiedSignature,
+    verify_signature,
+)
+from strongroom.cluster.pki.signing_keys import parse_signing_key
+from strongroom.cluster.protocol.errors import (
+    Conflict,
+    ForeignSignature,
+    InvalidRequest,
+    MalformedSignature,
+    NotFound,
+    PermissionDenied,
+)
+from strongroom.cluster.protocol.image_digests import is_digest
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import ImageSignatureRecord, Kind
+from strongroom.cluster.store.signing import required_teams
+from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
+from strongroom.cluster.store.view import Stored, View
+
+MAX_TEAM_DIGESTS: Final = 1_000
+"""Digests in the signatures that count for one team: nodes get all of them for each service."""
+MAX_WITHDRAWN: Final = 256
+"""Withdrawn signatures of one signer that stay on record."""
+DELETIONS_PER_WRITE: Final = 8
+WITHDRAWALS_PER_WRITE: Final = 50
+_SIGNATURES: Final = Resource(Kind.IMAGE_SIGNATURE.value)
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """Selects the signatures that match every field that is not empty."""
+
+    digests: Sequence[str] = ()
+    ids: Sequence[str] = ()
+    signer: str = ""
+    key: str = ""
+    """A key's fingerprint or id."""
+
+    def matches(self, signature: ImageSignatureRecord) -> bool:
+        """Return whether a signature is selected."""
+        fingerprint = signature.fingerprint
+        return (
+            (not self.digests or any(digest in signature.digests for digest in self.digests))
+            and (not self.ids or signature.id in self.ids)
+            and self.signer in {"", signature.signer}
+            and (not self.key or self.key in {fingerprint, derive_id(fingerprint)})
+        )
+
+
+class ImageSignatures:
+    """Operations on signatures of images."""
+
+    def __init__(self, requests: Requests) -> None:
+        self._requests = requests
+
+    async def add(self, context: RequestContext, document: str) -> Answer:
+        """Verify a signature with the caller's keys, and let it count for their teams.
+
+        Raises MalformedSignature, ForeignSignature and PermissionDenied, which are audited.
+        """
+        principal, signer = context.principal, operator_name(context.principal)
+        unread = Resource(Kind.IMAGE_SIGNATURE.value, owner=signer)
+        self._requests.check(principal, Action.IMAGE_SIGN, unread)
+        if (answer := self._requests.answered(context)) is not None:
+            return answer
+        require_format(self._requests.store.view, FORMAT_3, "a signature")
+        verified = self._verify(principal, document)
+        signature_id = derive_id(verified.key.fingerprint, *verified.digests)
+
+        def decide(view: View) -> Decision:
+            key = view.signing_keys.get(derive_id(verified.key.fingerprint))
+            if key is None or key.record.operator != signer or key.record.removed_at is not None:
+                raise PermissionDenied("the key was removed; register it again, or use another")
+            before = view.image_signatures.get(signature_id)
+            after = self._accepted(view, principal, signature_id, verified)
+            return _acceptance(view, principal, before, after, Require(key))
+
+        resource = Resource(Kind.IMAGE_SIGNATURE.value, signature_id, owner=signer)
+        return await self._requests.run_once(context, Action.IMAGE_SIGN, resource, decide)
+
+    def _verify(self, principal: Principal, document: str) -> VerifiedSignature:
+        keys = keys_of(self._requests.store.view, operator_name(principal))
+        try:
+            return verify_signature(
+                document, [parse_signing_key(k.record.public_key) for k in keys]
+            )
+        except (MalformedSignature, ForeignSignature) as error:
+            detail = f"{error.code}: {error.message.partition(';')[0]}"
+            self._requests.note_refusal(principal, Action.IMAGE_SIGN, _SIGNATURES, detail)
+            raise
+
+    def _accepted(
+        self, view: View, principal: Principal, signature_id: str, verified: VerifiedSignature
+    ) -> ImageSignatureRecord:
+        teams = own_teams(view, principal)
+        if not teams:
+            raise PermissionDenied(_advice_without_team(principal))
+        return ImageSignatureRecord(
+            id=signature_id,
+            format=verified.format,
+            digests=verified.digests,
+            names=verified.names,
+            signer=operator_name(principal),
+            fingerprint=verified.key.fingerprint,
+            teams=tuple(sorted(teams)),
+            signed_at=self._requests.clock.now_s(),
+        )
+
+    async def withdraw(self, context: RequestContext, ids: Sequence[str]) -> Answer:
+        """Withdraw signatures, by the ids of a preview. Raises NotFound, PermissionDenied."""
+        wanted = sorted(set(ids))
+        if not 0 < len(wanted) <= WITHDRAWALS_PER_WRITE:
+            raise InvalidRequest(
+                f"a withdrawal takes 1 to {WITHDRAWALS_PER_WRITE} ids of a preview"
+            )
+
+        def resources(view: View) -> list[Resource]:
+            found = ((one[:64], view.image_signatures.get(one)) for one in wanted)
+            return [
+                Resource(_SIGNATURES.kind, name, owner=stored.record.signer if stored else "")
+                for name, stored in found
+            ]
+
+        def decide(view: View) -> Decision:
+            steps: list[Step] = []
+            signatures: list[ImageSignatureRecord] = []
+            for stored in map(view.image_signatures.get, wanted):
+                if stored is None:
+                    raise NotFound("there is no such signature; see `strongroom image ls`")
+                after = stored.record
+                if after.withdrawn_at is None:
+                    now_s, by = self._requests.clock.now_s(), operator_name(context.principal)
+                    after = msgspec.structs.replace(after, withdrawn_at=now_s, withdrawn_by=by)
+                    steps.append(Replace(stored, after))
+                signatures.append(after)
+            shown = [signature_shown(view, context.principal, one, None) for one in signatures]
+            # The audit has all digests of each id where the signature was accepted.
+            detail = "; ".join(f"{one.id} of {one.signer}: {one.digests[0]}" for one in signatures)
+            return Decision(steps, {"signatures": shown}, detail=detail)
+
+        return await self._requests.run_once(context, Action.IMAGE_WITHDRAW, resources, decide)
+
+    def preview(self, principal: Principal, selection: Selection) -> dict[str, JSON]:
+        """Return the selected signatures that the caller may withdraw, and what that would take
+        from services. Raises NotFound if there are none."""
+        own = operator_name(principal)
+        self._requests.check(
+            principal, Action.IMAGE_WITHDRAW, Resource(_SIGNATURES.kind, owner=own)
+        )
+        _check_selection(selection)
+        if selection == Selection():
+            raise InvalidRequest("name the signatures by digest, id, signer or key")
+        view = self._requests.store.view
+        counting = [one for one in _all_signatures(view) if one.withdrawn_at is None]
+        chosen = {
+            one.id: one
+            for one in counting
+            if selection.matches(one) and (principal.role is Role.ADMIN or one.signer == own)
+        }
+        if not chosen:
+            whose = "" if principal.role is Role.ADMIN else " of yours"
+            raise NotFound(f"no such signature{whose} counts; see `strongroom image ls`")
+        digests = {digest for one in chosen.values() for digest in one.digests}
+        others = [s for s in counting if s.id not in chosen and not digests.isdisjoint(s.digests)]
+        teams = visible_teams(view, principal, with_designated=True)
+        return {
+            "signatures": _shown(view, principal, list(chosen.values()), teams),
+            "remaining": _shown(view, principal, others, teams),
+            **preview_withdrawal(view, principal, chosen.keys()),
+        }
+
+    def check(
+        self, principal: Principal, digests: Sequence[str], service_name: str
+    ) -> dict[str, JSON]:
+        """Return who signed one of an image's digests, and whether a service would admit it.
+
+        `service_name`: "" for no service. Raises ServiceNotFound.
+        """
+        self._requests.check(principal, Action.IMAGE_LIST, _SIGNATURES)
+        selection = Selection(digests)
+        _check_selection(selection)
+        if not digests:
+            raise InvalidRequest("name at least one digest of the image")
+        view = self._requests.store.view
+        found = [
+            s for s in _all_signatures(view) if s.withdrawn_at is None and selection.matches(s)
+        ]
+        signed = {team for signature in found for team in signature.teams}
+        verdict: JSON = None
+        if service_name:
+            resource = service_resource(view, service_name)
+            self._requests.check(principal, Action.SERVICE_INSPECT, resource)
+            required = required_teams(view, get_service(view, service_name).record)
+            missing = [team for team in required if team not in signed]
+            verdict = {
+                "name": service_name,
+                "required": required,
+                "missing": missing,
+                "admitted": not missing,
+            }
+        teams = visible_teams(view, principal, with_designated=True)
+        return {
+            "digests": list(digests),
+            "signatures": _shown(view, principal, found, teams),
+            "teams": sorted(signed if teams is None else signed & teams),
+            "service": verdict,
+        }
+
+    def list(
+        self, principal: Principal, selection: Selection, *, with_withdrawn: bool = False
+    ) -> Sequence[JSON]:
+        """Return the selected signatures that the caller may see, newest first."""
+        self._requests.check(principal, Action.IMAGE_LIST, _SIGNATURES)
+        _check_selection(selection)
+        view = self._requests.store.view
+        found = [
+            one
+            for one in _all_signatures(view)
+            if (with_withdrawn or one.withdrawn_at is None) and selection.matches(one)
+        ]
+        teams = visible_teams(view, principal, with_designated=bool(selection.digests))
+        return _shown(view, principal, found, teams)
+
+
+def _acceptance(
+    view: View,
+    principal: Principal,
+    before: Stored[ImageSignatureRecord] | None,
+    after: ImageSignatureRecord,
+    key: Require,
+) -> Decision:
+    """Return the decision that stores a signature; one that counts already may gain teams."""
+    counted: tuple[str, ...] = ()
+    if before is not None and before.record.withdrawn_at is None:
+        counted = before.record.teams
+        teams = tuple(sorted({*counted, *after.teams}))
+        after = msgspec.structs.replace(before.record, teams=teams)
+    shown = signature_shown(view, principal, after, None)
+    detail = f"for {', '.join(after.teams)} with {after.fingerprint}: {' '.join(after.digests)}"
+    if after.teams == counted:
+        return Decision((), shown, detail=detail)
+    for team in sorted(set(after.teams).difference(counted)):
+        _check_room(view, team, len(after.digests))
+    write = Create(after) if before is None else Replace(before, after)
+    return Decision([write, key, *_oldest_withdrawn(view, after)], shown, status=201, detail=detail)
+
+
+def _check_room(view: View, team: str, more: int) -> None:
+    signatures = view.signatures_of_team(team)
+    used = sum(len(one.digests) for one in signatures if one.withdrawn_at is None)
+    if used + more > MAX_TEAM_DIGESTS:
+        raise Conflict(
+            f"team {team} has signed {used:,} of at most {MAX_TEAM_DIGESTS:,} digests; withdraw "
+            "those of old images with `strongroom image withdraw`"
+        )
+
+
+def _oldest_withdrawn(view: View, new: ImageSignatureRecord) -> list[Remove]:
+    """Return the steps that delete some withdrawn signatures beyond the signer's limit."""
+    withdrawn = [
+        stored
+        for stored in view.image_signatures.intact()
+        if stored.record.signer == new.signer
+        and stored.record.withdrawn_at is not None
+        and stored.record.id != new.id
+    ]
+    withdrawn.sort(key=lambda stored: stored.record.withdrawn_at or 0.0)
+    return [Remove(stored) for stored in withdrawn[:-MAX_WITHDRAWN][:DELETIONS_PER_WRITE]]
+
+
+def _advice_without_team(principal: Principal) -> str:
+    if principal.role is Role.ADMIN:
+        return (
+            "a signature counts for its signer's teams, and admins are in none; add a signer with "
+            "`strongroom operator add NAME --role member` and `strongroom team update TEAM "
+            "--member NAME`, and sign as them"
+        )
+    return (
+        "a signature counts for its signer's teams, and you are in none; ask an admin for "
+        f"`strongroom team update TEAM --member {operator_name(principal)}`"
+    )
+
+
+def _check_selection(selection: Selection) -> None:
+    if len(selection.digests) > MAX_DIGESTS or not all(map(is_digest, selection.digests)):
+        raise InvalidRequest(
+            f"name at most {MAX_DIGESTS} digests, each as `sha256:` and 64 lower-case hex digits"
+        )
+    if len(selection.ids) > WITHDRAWALS_PER_WRITE:
+        raise InvalidRequest(f"name at most {WITHDRAWALS_PER_WRITE} ids")
+
+
+def _all_signatures(view: View) -> list[ImageSignatureRecord]:
+    return [stored.record for stored in view.image_signatures.intact()]
+
+
+def _shown(
+    view: View,
+    principal: Principal,
+    signatures: Sequence[ImageSignatureRecord],
+    teams: set[str] | None,
+) -> list[JSON]:
+    visible = select_visible(principal, signatures, teams)
+    return [signature_shown(view, principal, one, teams) for one in visible]

@@ -1,0 +1,155 @@
+"""Registers, lists and removes the public keys with which operators sign images.
+
+Registering needs no proof of the private key. A signature counts only for the teams of the operator
+who submits it, and they could sign the same image with a key of their own: claiming another's key
+gains nothing. A key still has only one owner, so that each signature has one signer.
+"""
+
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.operations.upgrade import require_format
+from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
+from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.signatures import derive_id, operator_name
+from strongroom.cluster.pki.signing_keys import parse_signing_key
+from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, NotFound
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import ImageSignatureRecord, Kind, SigningKeyRecord
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step
+from strongroom.cluster.store.view import Stored, View
+from strongroom.cluster.system import iso_time
+
+MAX_KEYS: Final = 8
+"""Registered keys of one operator."""
+
+
+class SigningKeys:
+    """Operations on signing keys."""
+
+    def __init__(self, requests: Requests) -> None:
+        self._requests = requests
+
+    async def add(self, context: RequestContext, public_key: str) -> Answer:
+        """Register a key for the caller. Raises MalformedSigningKey, AlreadyExists, Conflict."""
+        name = operator_name(context.principal)
+        unread = Resource(Kind.SIGNING_KEY.value, owner=name)
+        self._requests.check(context.principal, Action.SIGNING_KEY_ADD, unread)
+        key = parse_signing_key(public_key)
+        key_id = derive_id(key.fingerprint)
+
+        def decide(view: View) -> Decision:
+            require_format(view, FORMAT_3, "a signing key")
+            before = view.signing_keys.get(key_id)
+            if before is not None and before.record.operator != name:
+                raise AlreadyExists(
+                    "another operator has registered this key; make one of your own"
+                )
+            if before is not None and before.record.removed_at is None:
+                return Decision((), _shown(before.record), detail=key.fingerprint)
+            if len(keys_of(view, name)) >= MAX_KEYS:
+                raise Conflict(
+                    f"you have {MAX_KEYS} signing keys, the most for one operator; remove one with "
+                    "`strongroom operator signing-key rm`"
+                )
+            record = SigningKeyRecord(
+                id=key_id,
+                operator=name,
+                public_key=key.text,
+                fingerprint=key.fingerprint,
+                algorithm=key.algorithm,
+                created_at=self._requests.clock.now_s(),
+            )
+            step = Create(record) if before is None else Replace(before, record)
+            steps = [step, *_unused_keys(view, name, except_id=key_id)]
+            return Decision(steps, _shown(record), status=201, detail=key.fingerprint)
+
+        resource = Resource(Kind.SIGNING_KEY.value, key_id, owner=name)
+        return await self._requests.run_once(context, Action.SIGNING_KEY_ADD, resource, decide)
+
+    async def remove(self, context: RequestContext, key_id: str) -> Answer:
+        """Accept no further signature of a key; earlier ones still count. Raises NotFound."""
+
+        def resources(view: View) -> list[Resource]:
+            stored = view.signing_keys.get(key_id)
+            owner = "" if stored is None else stored.record.operator
+            return [Resource(Kind.SIGNING_KEY.value, key_id[:64], owner=owner)]
+
+        def decide(view: View) -> Decision:
+            stored = view.signing_keys.get(key_id)
+            if stored is None or stored.record.removed_at is not None:
+                raise NotFound(
+                    "there is no such signing key; see `strongroom operator signing-key ls`"
+                )
+            now_s = self._requests.clock.now_s()
+            counting = sum(one.withdrawn_at is None for one in _signatures_of(view, stored.record))
+            answer = {
+                **_shown(stored.record),
+                "removed_at": iso_time(now_s),
+                "signatures": counting,
+            }
+            detail = f"{stored.record.fingerprint} of {stored.record.operator}"
+            return Decision([key_removal(view, stored, now_s)], answer, detail=detail)
+
+        return await self._requests.run_once(context, Action.SIGNING_KEY_REMOVE, resources, decide)
+
+    def list(self, principal: Principal) -> list[dict[str, JSON]]:
+        """Return the caller's registered keys; for admins and auditors, those of all operators."""
+        self._requests.check(principal, Action.SIGNING_KEY_LIST, Resource(Kind.SIGNING_KEY.value))
+        keys = (stored.record for stored in self._requests.store.view.signing_keys.intact())
+        return [
+            _shown(key)
+            for key in sorted(keys, key=lambda key: (key.operator, key.created_at))
+            if key.removed_at is None
+            and (sees_all(principal) or key.operator == operator_name(principal))
+        ]
+
+
+def keys_of(view: View, operator: str) -> list[Stored[SigningKeyRecord]]:
+    """Return the intact registered keys of an operator."""
+    return [
+        stored
+        for stored in view.signing_keys.intact()
+        if stored.record.operator == operator and stored.record.removed_at is None
+    ]
+
+
+def key_removal(view: View, stored: Stored[SigningKeyRecord], now_s: float) -> Step:
+    """Return the step that removes a key; its owner stays on record while its signatures do."""
+    if _is_unused(view, stored.record):
+        return Remove(stored)
+    return Replace(stored, msgspec.structs.replace(stored.record, removed_at=now_s))
+
+
+def _unused_keys(view: View, operator: str, except_id: str) -> list[Remove]:
+    """Return the steps that delete some removed keys whose last signature has left the store."""
+    removed = (
+        stored
+        for stored in view.signing_keys.intact()
+        if stored.record.operator == operator
+        and stored.record.removed_at is not None
+        and stored.record.id != except_id
+    )
+    return [Remove(stored) for stored in removed if _is_unused(view, stored.record)][:MAX_KEYS]
+
+
+def _is_unused(view: View, key: SigningKeyRecord) -> bool:
+    return not view.image_signatures.has_damage and not _signatures_of(view, key)
+
+
+def _signatures_of(view: View, key: SigningKeyRecord) -> list[ImageSignatureRecord]:
+    signatures = (stored.record for stored in view.image_signatures.intact())
+    return [one for one in signatures if one.fingerprint == key.fingerprint]
+
+
+def _shown(key: SigningKeyRecord) -> dict[str, JSON]:
+    return {
+        "id": key.id,
+        "fingerprint": key.fingerprint,
+        "algorithm": key.algorithm,
+        "public_key": key.public_key,
+        "operator": key.operator,
+        "created_at": iso_time(key.created_at),
+        "removed_at": iso_time(key.removed_at),
+    }

@@ -1,0 +1,134 @@
+"""Changes, previews and lists the teams that must sign for a service or a secret.
+
+A policy is on a name. It can be set before the object exists, so that the object is never without
+it. It stays when the object is removed, so that creating the object again is no way around it.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from strongroom.cluster.control.operations.upgrade import require_format
+from strongroom.cluster.control.policy import Action, Principal, Resource
+from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.signatures import sees_policy, subject_labels
+from strongroom.cluster.control.rules.signing_impact import preview_policy
+from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
+from strongroom.cluster.protocol.ids import check_name, check_service_name
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import CLUSTER_ID, Kind, SigningPolicyRecord, name_id
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step
+from strongroom.cluster.store.view import View
+
+MAX_POLICY_TEAMS: Final = 8
+
+
+@dataclass(frozen=True, slots=True)
+class PolicyChange:
+    """Teams to designate for a service or secret, and teams to take off its policy."""
+
+    kind: str
+    name: str
+    add: Sequence[str] = ()
+    remove: Sequence[str] = ()
+
+    @property
+    def resource(self) -> Resource:
+        """The service or secret, for the audit."""
+        return Resource(self.kind[:16], self.name[:64])
+
+
+class SigningPolicies:
+    """Operations on signing policies."""
+
+    def __init__(self, requests: Requests) -> None:
+        self._requests = requests
+
+    async def update(self, context: RequestContext, change: PolicyChange) -> Answer:
+        """Change a policy; one without teams is removed. Raises NotFound, InvalidRequest."""
+
+        def decide(view: View) -> Decision:
+            after, answer = _changed(view, change)
+            before = view.signing_policies.get(after.id)
+            steps: list[Step] = []
+            if before is None:
+                steps += [Create(after)] if after.teams else []
+            elif after != before.record:
+                steps.append(Replace(before, after) if after.teams else Remove(before))
+            return Decision(
+                steps, answer, detail=f"signed by: {', '.join(after.teams) or 'anybody'}"
+            )
+
+        action = Action.SIGNING_POLICY_UPDATE
+        return await self._requests.run_once(context, action, change.resource, decide)
+
+    def preview(self, principal: Principal, change: PolicyChange) -> dict[str, JSON]:
+        """Return the policy after a change, and what the change would take from services."""
+        self._requests.check(principal, Action.SIGNING_POLICY_UPDATE, change.resource)
+        view = self._requests.store.view
+        after, answer = _changed(view, change)
+        return answer | preview_policy(view, after, set(_newly_designated(view, after)))
+
+    def list(self, principal: Principal) -> list[dict[str, JSON]]:
+        """Return the policies of what the caller may view, by kind and name."""
+        resource = Resource(Kind.SIGNING_POLICY.value)
+        self._requests.check(principal, Action.SIGNING_POLICY_LIST, resource)
+        view = self._requests.store.view
+        # Not `intact`: a list without a damaged policy would say that there is none.
+        policies = sorted(
+            (one.record for one in view.signing_policies.values()), key=lambda p: p.id
+        )
+        return [_shown(view, one) for one in policies if sees_policy(view, principal, one)]
+
+
+def _changed(view: View, change: PolicyChange) -> tuple[SigningPolicyRecord, dict[str, JSON]]:
+    """Return the policy after a change, and the response."""
+    policy_id = _check_change(change)
+    stored = view.signing_policies.get(policy_id)
+    before = {} if stored is None else stored.record.teams
+    for team in change.add:
+        require_format(view, FORMAT_3, "a signing policy")
+        if team not in before and view.teams.get(team) is None:
+            raise NotFound(f"there is no team {team!r}; see `strongroom team ls`")
+    # Adding a designated team again confirms its signatures after a restore.
+    added = dict.fromkeys(change.add, view.cluster[CLUSTER_ID].record.first_version)
+    teams = {
+        team: since for team, since in sorted((before | added).items()) if team not in change.remove
+    }
+    if len(teams) > MAX_POLICY_TEAMS:
+        raise InvalidRequest(f"a policy takes at most {MAX_POLICY_TEAMS} teams")
+    after = SigningPolicyRecord(id=policy_id, name=change.name, teams=teams)
+    difference: dict[str, JSON] = {
+        "added": _newly_designated(view, after),
+        "removed": sorted(before.keys() - teams.keys()),
+    }
+    return after, _shown(view, after) | difference
+
+
+def _newly_designated(view: View, after: SigningPolicyRecord) -> list[str]:
+    stored = view.signing_policies.get(after.id)
+    before = {} if stored is None else stored.record.teams
+    return [team for team, since in after.teams.items() if before.get(team) != since]
+
+
+def _check_change(change: PolicyChange) -> str:
+    """Return the policy's id. Raises InvalidRequest, InvalidName."""
+    if change.kind not in {Kind.SERVICE, Kind.SECRET}:
+        raise InvalidRequest("a signing policy is for a `service` or a `secret`")
+    (check_service_name if change.kind == Kind.SERVICE else check_name)(change.name)
+    if max(len(change.add), len(change.remove)) > MAX_POLICY_TEAMS:
+        raise InvalidRequest(f"a policy takes at most {MAX_POLICY_TEAMS} teams")
+    for team in (*change.add, *change.remove):
+        check_name(team)
+    if not set(change.add).isdisjoint(change.remove):
+        raise InvalidRequest("a team is both added and removed; name it once")
+    return name_id(Kind(change.kind), change.name)
+
+
+def _shown(view: View, policy: SigningPolicyRecord) -> dict[str, JSON]:
+    return {
+        "kind": policy.subject_kind.value,
+        "name": policy.name,
+        "teams": list(policy.teams),
+        "exists": subject_labels(view, policy) is not None,
+    }

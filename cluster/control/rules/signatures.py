@@ -1,0 +1,147 @@
+"""Decides who may see a signature, and shows it. Pure.
+
+A team may sign for several others, which must not learn each other's repositories. So an operator
+lists only the signatures of their own teams, and finds those of a team that is designated for their
+services only by a digest that they know.
+"""
+
+from collections.abc import Collection, Iterable
+from hashlib import sha256
+
+from strongroom.cluster.control.callers import TEAM_ROLES, teams_of
+from strongroom.cluster.control.policy import Principal, in_reach, sees_all
+from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.protocol.errors import IntegrityError
+from strongroom.cluster.protocol.ids import ID_SIZE, format_id
+from strongroom.cluster.store.records import (
+    ImageSignatureRecord,
+    Kind,
+    SecretRecord,
+    ServiceRecord,
+    SigningPolicyRecord,
+    name_id,
+)
+from strongroom.cluster.store.signing import required_teams, services_under
+from strongroom.cluster.store.view import View
+from strongroom.cluster.system import iso_time
+
+
+def derive_id(*parts: str) -> str:
+    """Return the id of a key from its fingerprint, or of a signature from that and its digests."""
+    return format_id(sha256(" ".join(parts).encode()).digest()[:ID_SIZE])
+
+
+def operator_name(principal: Principal) -> str:
+    """Return the name of the calling operator; "" for a caller without a certificate."""
+    return "" if principal.identity is None else principal.identity.subject
+
+
+def own_teams(view: View, principal: Principal) -> list[str]:
+    """Return the teams that the caller is in."""
+    stored = view.operators.get(operator_name(principal))
+    return [] if stored is None else [team.record.id for team in teams_of(view, stored.record)]
+
+
+def subject_labels(view: View, policy: SigningPolicyRecord) -> dict[str, str] | None:
+    """Return the labels of a policy's service or secret; None if no intact one has its name."""
+    claim = view.names.get_intact(policy.id)
+    owner = "" if claim is None else claim.record.owner
+    if policy.subject_kind is Kind.SERVICE:
+        service = view.services.get_intact(owner)
+        return None if service is None else service.record.spec.labels
+    secret = view.secrets.get_intact(owner)
+    return None if secret is None else secret.record.labels
+
+
+def sees_policy(view: View, principal: Principal, policy: SigningPolicyRecord) -> bool:
+    """Return whether the caller may view the service or secret that a policy is on."""
+    labels = subject_labels(view, policy)
+    return sees_all(principal) or (labels is not None and in_reach(principal, labels))
+
+
+def visible_teams(view: View, principal: Principal, *, with_designated: bool) -> set[str] | None:
+    """Return the caller's teams; None: they see all teams.
+
+    `with_designated`: also those that must sign for what the caller may view.
+    """
+    if sees_all(principal):
+        return None
+    teams = set(own_teams(view, principal))
+    for stored in view.signing_policies.intact() if with_designated else ():
+        policy = stored.record
+        if teams.issuperset(policy.teams):
+            continue
+        if sees_policy(view, principal, policy):
+            teams.update(policy.teams)
+            continue
+        services = services_under(view, policy)
+        damaged = view.services_with_damage(service.id for service in services)
+        for service in services:
+            if service.id not in damaged and in_reach(principal, service.spec.labels):
+                teams.update(required_teams(view, service))
+    return teams
+
+
+def teams_left(view: View, signature: ImageSignatureRecord) -> list[str]:
+    """Return the teams that a signature counts for and that its signer is no longer in."""
+    return [team for team in signature.teams if _has_left(view, signature.signer, team)]
+
+
+def _has_left(view: View, signer: str, team_name: str) -> bool:
+    if view.operators.is_damaged(signer) or view.teams.is_damaged(team_name):
+        return False  # not known
+    stored, team = view.operators.get(signer), view.teams.get(team_name)
+    if stored is None or team is None:
+        return True
+    operator = stored.record
+    is_named = signer in team.record.members or any(
+        group in team.record.groups for group in operator.groups
+    )
+    return not is_named or operator.removed_at is not None or operator.role not in TEAM_ROLES
+
+
+def select_visible(
+    principal: Principal, signatures: Iterable[ImageSignatureRecord], teams: set[str] | None
+) -> list[ImageSignatureRecord]:
+    """Return the caller's own signatures and those for one of `teams`, newest first."""
+    own = operator_name(principal)
+    found = (
+        one
+        for one in signatures
+        if teams is None or one.signer == own or not teams.isdisjoint(one.teams)
+    )
+    return sorted(found, key=lambda one: (-one.signed_at, one.id))
+
+
+def signature_shown(
+    view: View, principal: Principal, signature: ImageSignatureRecord, teams: Collection[str] | None
+) -> dict[str, JSON]:
+    """Return a signature for a response; of another signer's teams, only those in `teams`."""
+    if teams is None or signature.signer == operator_name(principal):
+        teams = signature.teams
+    return {
+        "id": signature.id,
+        "format": signature.format,
+        "digests": signature.digests,
+        "names": signature.names,
+        "signer": signature.signer,
+        "key": signature.fingerprint,
+        "teams": [team for team in signature.teams if team in teams],
+        "teams_left": [team for team in teams_left(view, signature) if team in teams],
+        "signed_at": iso_time(signature.signed_at),
+        "withdrawn_at": iso_time(signature.withdrawn_at),
+        "withdrawn_by": signature.withdrawn_by,
+    }
+
+
+def signed_by_shown(view: View, subject: ServiceRecord | SecretRecord) -> dict[str, JSON]:
+    """Return the field `signed_by`: absent without a policy, None if a policy is damaged."""
+    try:
+        if isinstance(subject, ServiceRecord):
+            teams = required_teams(view, subject)
+        else:
+            stored = view.signing_policies.get(name_id(Kind.SECRET, subject.name))
+            teams = [] if stored is None else list(stored.record.teams)
+    except IntegrityError:
+        return {"signed_by": None}
+    return {"signed_by": teams} if teams else {}

@@ -1,0 +1,103 @@
+"""Adds signing policies to a node's assignments, and withholds them from agents that cannot check.
+
+A service's policy comes from the secrets that the node is assigned, and from those that it may
+still have. Otherwise an update that drops a secret and fails on the node would leave the old file
+there without its policy.
+
+A service is left out for an agent that cannot check, because a placeholder would leave its files in
+place. A damaged policy is unknown: the service then gets no new files, and loses none.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.dispatcher.manifests import placeholder
+from strongroom.cluster.protocol.errors import IntegrityError
+from strongroom.cluster.protocol.ids import NodeId
+from strongroom.cluster.protocol.wire import ServiceAssignment, SigningPolicy, TeamSignatures
+from strongroom.cluster.store.records import SigningPolicyRecord
+from strongroom.cluster.store.signing import (
+    has_policies,
+    policies_for,
+    secrets_held,
+    team_signatures,
+    teams_designated_since_restore,
+)
+from strongroom.cluster.store.view import View
+
+MAX_SERVICE_TEAMS: Final = 16
+"""Teams of all policies of one service, so that its assignment fits into a message."""
+_DAMAGED: Final = (
+    "its signing policy is damaged, so its files stay as they are; see "
+    "docs/how-to/audit.md#integrity"
+)
+_TOO_MANY_TEAMS: Final = (
+    f"its signing policies designate more than {MAX_SERVICE_TEAMS} teams; an admin must remove some"
+)
+
+
+@dataclass(slots=True)
+class SigningAssignments:
+    """Caches the digests of each team for all sessions, until a signature changes."""
+
+    _state: tuple[int, int] = (0, 0)
+    _teams: dict[str, TeamSignatures] = field(default_factory=dict)
+
+    def enforce(
+        self,
+        view: View,
+        node_id: NodeId,
+        assignments: dict[str, ServiceAssignment],
+        *,
+        checks_images: bool,
+    ) -> dict[str, ServiceAssignment]:
+        """Return the assignments that the agent may have, each with its present policy."""
+        enforced: dict[str, ServiceAssignment] = {}
+        for service_id, service in assignments.items():
+            policy = self.policy_of(view, node_id, service)
+            if policy is not None and not checks_images and policy.fault != _DAMAGED:
+                continue
+            is_unchanged = policy is None and service.signing is None
+            after = service if is_unchanged else msgspec.structs.replace(service, signing=policy)
+            fault = "" if policy is None else policy.fault
+            enforced[service_id] = placeholder(after, fault) if fault else after
+        return enforced
+
+    def policy_of(
+        self, view: View, node_id: NodeId, service: ServiceAssignment
+    ) -> SigningPolicy | None:
+        """Return the policy of a service on a node, or None if it has none."""
+        if not has_policies(view):
+            return None
+        secrets = {file.name for file in service.files if not file.config}
+        secrets.update(secrets_held(view, service.service_id, node_id))
+        try:
+            policies = policies_for(view, service.name, secrets)
+        except IntegrityError:
+            return SigningPolicy((), _DAMAGED)
+        return self._combine(view, policies) if policies else None
+
+    def _combine(self, view: View, policies: Sequence[SigningPolicyRecord]) -> SigningPolicy:
+        teams = sorted({team for policy in policies for team in policy.teams})
+        if len(teams) > MAX_SERVICE_TEAMS:
+            return SigningPolicy((), _TOO_MANY_TEAMS)
+        complete: set[str] = set()
+        if not view.image_signatures.has_damage:
+            complete.update(*(teams_designated_since_restore(view, one) for one in policies))
+        return SigningPolicy(
+            tuple(
+                msgspec.structs.replace(self._get_digests(view, team), is_complete=team in complete)
+                for team in teams
+            )
+        )
+
+    def _get_digests(self, view: View, team: str) -> TeamSignatures:
+        state = (view.image_signatures.changes, len(view.faults))
+        if state != self._state:
+            self._state, self._teams = state, {}
+        if team not in self._teams:
+            self._teams[team] = team_signatures(team, view.signatures_of_team(team))
+        return self._teams[team]

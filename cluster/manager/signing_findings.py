@@ -1,0 +1,86 @@
+"""The findings of `strongroom status` about signed images. Pure.
+
+Each names only what the caller may see: their own teams, and the policies of their objects.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from strongroom.cluster.control.policy import Principal, Role, sees_all
+from strongroom.cluster.control.rules.signatures import (
+    sees_policy,
+    subject_labels,
+    teams_left,
+    visible_teams,
+)
+from strongroom.cluster.manager.object_findings import MAX_NAMED
+from strongroom.cluster.store.records import SigningPolicyRecord
+from strongroom.cluster.store.signing import teams_designated_since_restore
+from strongroom.cluster.store.view import View
+
+
+def signers_who_left(view: View, principal: Principal) -> Iterator[str]:
+    """Yield the signers whose signatures count for a team that they are no longer in."""
+    if not view.image_signatures.rows:
+        return
+    is_root = principal.role is Role.LOCAL_ROOT
+    visible = None if is_root else visible_teams(view, principal, with_designated=False)
+    counts = Counter[str]()
+    left: dict[str, set[str]] = {}
+    for signature in (stored.record for stored in view.image_signatures.intact()):
+        teams = teams_left(view, signature) if signature.withdrawn_at is None else []
+        if shown := [team for team in teams if visible is None or team in visible]:
+            counts[signature.signer] += 1
+            left.setdefault(signature.signer, set()).update(shown)
+    findings = [
+        f"signer {signer} has left team {', '.join(sorted(left[signer]))}, and signatures of "
+        f"theirs count until they are withdrawn: {count}; see "
+        f"`strongroom image ls --signer {signer}`"
+        for signer, count in sorted(counts.items())
+    ]
+    yield from _limit(findings, "signers who have left")
+
+
+def policies_to_review(view: View, principal: Principal) -> Iterator[str]:
+    """Yield the policies that admit no image or no new one, or that are older than a restore."""
+    policies = sorted((one.record for one in view.signing_policies.intact()), key=lambda p: p.id)
+    in_use = [
+        policy
+        for policy in policies
+        if subject_labels(view, policy) is not None and sees_policy(view, principal, policy)
+    ]
+    teams = {team for policy in in_use for team in policy.teams}
+    signing = {t for t in teams if any(s.withdrawn_at is None for s in view.signatures_of_team(t))}
+    findings = [text for policy in in_use for text in _problems(view, policy, signing)]
+    yield from _limit(findings, "signing policies that admit no image, or no new one")
+    if sees_all(principal):
+        restored = [text for policy in in_use for text in _unconfirmed(view, policy)]
+        yield from _limit(restored, "signing policies that are older than the restore")
+
+
+def _problems(view: View, policy: SigningPolicyRecord, signing: set[str]) -> Iterator[str]:
+    needs = f"{policy.subject_kind} {policy.name} needs images signed by team"
+    for team in policy.teams:
+        if view.teams.get(team) is None:
+            yield (
+                f"{needs} {team}, which was removed; an admin creates it again, or runs "
+                f"`strongroom {policy.subject_kind} update {policy.name} --signed-by-rm {team}`"
+            )
+        elif team not in signing:
+            yield f"{needs} {team}, which has signed none; a member runs `strongroom image sign`"
+
+
+def _unconfirmed(view: View, policy: SigningPolicyRecord) -> Iterator[str]:
+    if teams := sorted(policy.teams.keys() - teams_designated_since_restore(view, policy)):
+        flags = " ".join(f"--signed-by {team}" for team in teams)
+        yield (
+            f"the signing policy of {policy.subject_kind} {policy.name} is older than the restore, "
+            "which lost later signatures and withdrawals; repeat those, then confirm it with "
+            f"`strongroom {policy.subject_kind} update {policy.name} {flags}`"
+        )
+
+
+def _limit(findings: Sequence[str], what: str) -> Iterator[str]:
+    yield from findings[:MAX_NAMED]
+    if len(findings) > MAX_NAMED:
+        yield f"{what}: {len(findings) - MAX_NAMED} more"
