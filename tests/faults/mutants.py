@@ -240,8 +240,8 @@ MUTANTS: Final = (
         (
             (
                 "agent/mounts/generations.py",
-                "        try:\n            os.mkdir(name",
-                "        self.clear()\n        try:\n            os.mkdir(name",
+                "        before = set(self._links())\n",
+                "        self._remove_links(keep=())\n        before = set(self._links())\n",
             ),
         ),
         "kill-one,pause-agent",
