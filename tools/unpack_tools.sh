@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Unpack Debian's etcd (two suites) and libfaketime into .tools, without installing anything.
+# Also OpenSSH's client, if the host has no ssh-keygen: tests sign images with it.
 # With --compose, also docker compose 2, which slow tests compare .env files with; it needs no engine for that.
+# With --registry, also a container registry, which cosign needs in the slow tests.
 #
 # Installing etcd-server would start an open etcd under systemd; unpacking needs no root and enables nothing.
 # apt gets a root of its own, so the host's package lists are neither needed nor touched. Signatures are
@@ -10,7 +12,9 @@ set -euo pipefail
 tools=.tools
 etcd_suites=(bookworm trixie)
 with_compose=false
-[[ ${1:-} != --compose ]] || with_compose=true
+with_registry=false
+[[ " $* " != *" --compose "* ]] || with_compose=true
+[[ " $* " != *" --registry "* ]] || with_registry=true
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 
 say() { printf '%s\n' "$*" >&2; }
@@ -26,6 +30,8 @@ runs_etcd() { "$1/usr/bin/etcd" --version >/dev/null 2>&1; }
 have_all() {
     local suite
     for suite in "${etcd_suites[@]}"; do runs_etcd "$tools/etcd-$suite" || return 1; done
+    command -v ssh-keygen >/dev/null || [[ -d $tools/openssh ]] || return 1
+    ! $with_registry || [[ -d $tools/registry ]] || return 1
     [[ -d $tools/faketime ]] && { ! $with_compose || [[ -d $tools/compose ]]; }
 }
 
@@ -91,4 +97,6 @@ for suite in "${etcd_suites[@]}"; do
 done
 # libfaketime is loaded into our own processes, so it must match the host's C library.
 unpack "$(host_suite)" libfaketime faketime
+command -v ssh-keygen >/dev/null || unpack "$(host_suite)" openssh-client openssh
+if $with_registry; then unpack bookworm docker-registry registry; fi
 if $with_compose; then unpack trixie docker-compose compose; fi

@@ -296,6 +296,36 @@ def add_waiting(parser: Parser) -> None:
     parser.add_argument("--detach", action="store_true", help="do not wait for the nodes")
 
 
+def add_consent(parser: Parser, change: str) -> None:
+    """Add the flags of a change that shows a preview and asks; `change` names it in the help."""
+    consent = parser.add_mutually_exclusive_group()
+    consent.add_argument(
+        "--dry-run", action="store_true", help=f"only show which containers {change} affects"
+    )
+    consent.add_argument("--yes", action="store_true", help=f"agree to {change}; do not ask")
+
+
+def add_signing_policy(parser: Parser, *, change: bool) -> None:
+    """Add the flags that set the signing policy of a service or secret, or that `change` it."""
+    parser.add_argument(
+        "--signed-by",
+        action="append",
+        default=[],
+        metavar="TEAM",
+        help="mount only for images that a member of this team signed, in addition to the teams "
+        "that are required already; repeatable; admins only",
+    )
+    if change:
+        parser.add_argument(
+            "--signed-by-rm",
+            action="append",
+            default=[],
+            metavar="TEAM",
+            help="stop requiring this team's signature; repeatable; admins only",
+        )
+        add_consent(parser, "the new signing policy")
+
+
 class _EachKeyOnce(argparse.Action):
     """Collects KEY=VALUE pairs; a second value of a key is an error, not silently the only one."""
 

@@ -28,6 +28,7 @@ COMMANDS: Final = {
     "service": "define which services get which secrets, and on which nodes",
     "rollout": "list, pause, resume and roll back rollouts of changes",
     "node": "list, label, drain and remove nodes",
+    "image": "sign container images; list, check and withdraw their signatures",
     "events": "show who created, changed or removed which objects",
     "token": "create, list and remove join tokens for nodes and managers",
     "operator": "add and remove operators; enrol yourself on this machine, or sign on",

@@ -17,6 +17,7 @@ from strongroom.cluster.cli.arguments import (
 from strongroom.cluster.cli.connection import connect, path_of
 from strongroom.cluster.cli.output import ExitCode, print_result, print_rows, say, warn
 from strongroom.cluster.cli.several import for_each
+from strongroom.cluster.cli.signing_key import add_signing_key_verbs
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.typed import flag
 
@@ -121,6 +122,8 @@ def add_commands(parser: Parser) -> None:
     add_admin_socket(renew)
     _add_context_name(renew)
     renew.set_defaults(run=_renew)
+
+    add_signing_key_verbs(verbs)
 
 
 def _add_context_name(parser: Parser) -> None:

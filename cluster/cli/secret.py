@@ -10,6 +10,7 @@ from strongroom.cluster.cli.arguments import (
     add_connection,
     add_label_change,
     add_labels,
+    add_signing_policy,
     add_waiting,
     refuse_flag,
     verbs_of,
@@ -60,6 +61,7 @@ def add_commands(parser: Parser) -> None:
     add_terms(create, keep=True)
     add_generation(create, "password")
     add_schedule(create)
+    add_signing_policy(create, change=False)
     refuse_flag(
         create,
         "--template-driver",
@@ -175,14 +177,17 @@ _VALUE_HELP = "The value is read from FILE or from standard input, never from an
 
 
 def _create(args: Namespace) -> int:
+    from strongroom.cluster.cli.signing_policy import policy_for_new
+
     wrong = secret_versions.contradiction(args)
     if wrong:
         return complain(wrong, ExitCode.USAGE)
-    if args.generate is not None and args.file is None:
-        answer = secret_versions.generate(args)
-    else:
-        answer = _create_given(args)
-        secret_versions.warn_if_exposed(answer)
+    with policy_for_new(args, "secret"):
+        if args.generate is not None and args.file is None:
+            answer = secret_versions.generate(args)
+        else:
+            answer = _create_given(args)
+            secret_versions.warn_if_exposed(answer)
     if secret_versions.has_schedule(args):
         return secret_versions.schedule_new(args, connect(args), answer)
     print_result(args, answer, f"secret {args.name} created, version 1", "name")

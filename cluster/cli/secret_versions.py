@@ -14,6 +14,7 @@ from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
     add_connection,
+    add_signing_policy,
     add_waiting,
     count,
     duration,
@@ -337,13 +338,14 @@ def add_version_verbs(verbs: Verbs) -> None:
     add_waiting(rollback)
     update = verbs.add_parser(
         "update",
-        help="change a secret's schedule, overlap, expiry and kept versions",
+        help="change a secret's schedule, overlap, expiry, kept versions and signing policy",
         description="Settings without a flag stay as they are. --overlap is the default for later "
         "rotations; 0s is none. --expires is for the primary version.",
     )
     update.set_defaults(run=_update)
     add_terms(update, keep=True, never=True)
     add_schedule_change(update)
+    add_signing_policy(update, change=True)
     update.add_argument(
         "--abandon-revocation",
         type=positive,
@@ -409,6 +411,13 @@ def _update(args: Namespace) -> int:
     terms, path = terms_of(args), path_of("secrets", args.name)
     if args.rotate_every and terms.get("overlap_s", 0) >= args.rotate_every:
         return complain("the overlap must be shorter than --rotate-every", ExitCode.USAGE)
+    if args.signed_by or args.signed_by_rm or args.dry_run:
+        from strongroom.cluster.cli.signing_policy import update_policy
+
+        values = (args.rotate_every, args.hook, args.generate, args.length, args.abandon_revocation)
+        flags = (terms, args.no_rotate_every, args.no_hook, *(one is not None for one in values))
+        if (code := update_policy(args, "secret", has_other_changes=any(flags))) is not None:
+            return code
     connection = connect(args)
     answer: answers.Answer = {"name": args.name}
     is_late = False

@@ -17,6 +17,7 @@ from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
     add_connection,
+    add_signing_policy,
     add_waiting,
     count,
     verbs_of,
@@ -37,11 +38,13 @@ from strongroom.cluster.cli.service_spec import (
     add_change_flags,
     add_spec_flags,
     changed_spec,
+    changes_spec,
     contradiction,
     draft_of,
     refuse_changes,
 )
 from strongroom.cluster.cli.several import add_filter, for_each, inspect, matching
+from strongroom.cluster.cli.signing_policy import policy_for_new, update_policy
 from strongroom.cluster.cli.update_flags import add_health_flags
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer, nested, rows
@@ -109,6 +112,8 @@ def add_commands(parser: Parser) -> None:
         help="for containers: name all missing secrets, and print the lines for the compose file",
     )
     add_change_flags(update)
+    add_signing_policy(create, change=False)
+    add_signing_policy(update, change=True)
     update.add_argument(
         "--rollback",
         action="store_true",
@@ -179,7 +184,8 @@ def _create(args: Namespace) -> int:
         from strongroom.cluster.cli.compose import explain_volume, require_sources
 
         require_sources(connection, answers.rows(draft, "references") if args.secret else ())
-    answer = connection.write("POST", "/v1/services", draft)
+    with policy_for_new(args, "service"):
+        answer = connection.write("POST", "/v1/services", draft)
     code = follow(args, connection, answer, f"service {args.name}", service=args.name)
     if args.volume and args.format == "table" and not args.quiet:
         explain_volume(connection, args.name)
@@ -192,6 +198,10 @@ def _update(args: Namespace) -> int:
         return _roll_back(args)
     if wrong := contradiction(args):
         return complain(wrong, ExitCode.USAGE)
+    if args.signed_by or args.signed_by_rm or args.dry_run:
+        code = update_policy(args, "service", has_other_changes=changes_spec(args))
+        if code is not None:
+            return code
     connection = connect(args)
     for _attempt in range(_UPDATE_ATTEMPTS - 1):
         try:

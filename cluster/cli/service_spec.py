@@ -194,16 +194,20 @@ def _without(present: Sequence[str], removed: Sequence[str], missing: str) -> li
     return [text for text in present if text not in wanted]
 
 
-def refuse_changes(args: Namespace) -> None:
-    """Raise InvalidRequest if a flag changes the spec: `--rollback` restores a whole spec."""
+def changes_spec(args: Namespace) -> bool:
+    """Return whether a flag of `service update` concerns the spec."""
     empty: Answer = {"references": [], "constraints": [], "labels": {}}
     removed = (args.constraint_rm, args.placement_pref_rm, args.label_rm, args.account_rm)
     changed = args.on_change_rm or args.health_none or any(removed)
     try:
-        changed = changed or changed_spec(args.name, empty, args) != {"name": args.name, **empty}
+        return changed or changed_spec(args.name, empty, args) != {"name": args.name, **empty}
     except InvalidRequest:
-        changed = True
-    if changed:
+        return True
+
+
+def refuse_changes(args: Namespace) -> None:
+    """Raise InvalidRequest if a flag changes the spec: `--rollback` restores a whole spec."""
+    if changes_spec(args) or args.signed_by or args.signed_by_rm or args.dry_run:
         raise InvalidRequest(
             "--rollback takes no other changes; run `strongroom service update` again for them"
         )

@@ -32,6 +32,14 @@ class VerifiedSignature:
     """The repositories that the signer wrote beside the digests. For display only."""
 
 
+def check_document(content: bytes) -> None:
+    """Raise MalformedSignature for a private key and for a file that is too large."""
+    if contains_private_key(content):
+        raise MalformedSignature("this is a private key; give the file with the signature instead")
+    if len(content) > MAX_SIGNATURE_BYTES:
+        raise MalformedSignature("a signature has at most 65,536 bytes; check the file's name")
+
+
 def verify_signature(document: str | bytes, keys: Iterable[SigningKey]) -> VerifiedSignature:
     """Return what one of `keys` signed in a cosign bundle, or in a list with its SSH signature.
 
@@ -39,10 +47,7 @@ def verify_signature(document: str | bytes, keys: Iterable[SigningKey]) -> Verif
     ForeignSignature if it is well formed but names none of the keys.
     """
     content = document.encode(errors="replace") if isinstance(document, str) else document
-    if contains_private_key(content):
-        raise MalformedSignature("this is a private key; give the file with the signature instead")
-    if len(content) > MAX_SIGNATURE_BYTES:
-        raise MalformedSignature("a signature has at most 65,536 bytes; check the file's name")
+    check_document(content)
     text = content.removeprefix(b"\xef\xbb\xbf")
     if text.lstrip().startswith(b"{"):
         kind, (key, references) = "cosign", cosign_bundle.verify_cosign_bundle(text, keys)

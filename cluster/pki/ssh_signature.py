@@ -25,11 +25,16 @@ BEGIN: Final = b"-----BEGIN SSH SIGNATURE-----"
 _END: Final = b"-----END SSH SIGNATURE-----"
 _MAGIC: Final = b"SSHSIG"
 _HEADER: Final = _MAGIC + (1).to_bytes(4)
-_REFERENCE: Final = re.compile(rb"([A-Za-z0-9\[][A-Za-z0-9._:/\[\]-]{0,254}@)?sha256:[0-9a-f]{64}")
+_REFERENCE: Final = re.compile(r"([A-Za-z0-9\[][A-Za-z0-9._:/\[\]-]{0,254}@)?sha256:[0-9a-f]{64}")
 _CURVE_HASHES: Final = {256: hashes.SHA256(), 384: hashes.SHA384(), 521: hashes.SHA512()}
 _RSA_HASHES: Final = {b"rsa-sha2-256": hashes.SHA256(), b"rsa-sha2-512": hashes.SHA512()}
 """Without `ssh-rsa`, which means SHA-1."""
 _UNREADABLE: Final = "the SSH signature is damaged or incomplete; sign the image again"
+
+
+def is_reference(text: str) -> bool:
+    """Return whether the text may be a line of the signed list."""
+    return _REFERENCE.fullmatch(text) is not None
 
 
 def verify_ssh_signature(
@@ -66,18 +71,18 @@ def verify_ssh_signature(
 
 
 def _read_statement(statement: bytes) -> list[str]:
-    lines = statement.split()
+    lines = [line.decode(errors="replace") for line in statement.split()]
     if not lines:
         raise MalformedSignature(
             "the signed list of digests is missing; put it before the signature: "
             "`cat FILE FILE.sig | strongroom image add -`"
         )
-    if not all(_REFERENCE.fullmatch(line) for line in lines):
+    if not all(map(is_reference, lines)):
         raise MalformedSignature(
             "the signed text is not a list of digests; write sha256:HEX or NAME@sha256:HEX on "
             "each line, and sign it again"
         )
-    return [line.decode() for line in lines]
+    return lines
 
 
 def _decode_armour(armoured: bytes) -> bytes:

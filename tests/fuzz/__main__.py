@@ -55,11 +55,17 @@ def main() -> int:
 def load_targets() -> dict[str, Any]:
     """Return every target by its name."""
     # Not at the top: a module that is imported already stays without instrumentation.
-    from tests.fuzz import asked, imported, networked, stored
+    from tests.fuzz import asked, imported, networked, signed, stored
 
     return {
         target.name: target
-        for target in (*networked.TARGETS, *stored.TARGETS, *asked.TARGETS, *imported.TARGETS)
+        for target in (
+            *networked.TARGETS,
+            *stored.TARGETS,
+            *asked.TARGETS,
+            *imported.TARGETS,
+            *signed.TARGETS,
+        )
     }
 
 

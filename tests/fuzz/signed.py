@@ -18,6 +18,7 @@ VECTORS: Final = json.loads(
 )
 _PEM: Final = VECTORS["cosign"]["public_key"].encode()
 _LINES: Final = tuple(one["public_key"].encode() for one in VECTORS["ssh"].values())
+_KEY_BLOBS: Final = tuple(base64.b64decode(line.split()[1]) for line in _LINES)
 _KEYS: Final = tuple(parse_signing_key(text) for text in (_PEM, *_LINES))
 _BUNDLE: Final = VECTORS["cosign"]["bundle"].encode()
 _PAYLOAD: Final = json.loads(_BUNDLE)["dsseEnvelope"]["payload"].encode()
@@ -52,7 +53,7 @@ def _cosign_statement(data: bytes) -> None:
 
 TARGETS: Final = (
     Target("signing-key", parse_signing_key, (_PEM, *(line.strip() + CANARY for line in _LINES))),
-    Target("signing-key-blob", _ssh_key_blob, tuple(base64.b64decode(x.split()[1]) for x in _LINES)),
+    Target("signing-key-blob", _ssh_key_blob, _KEY_BLOBS),
     Target("signing-key-der", _key_der, (_unarmoured(_PEM),)),
     Target(
         "image-signature", lambda data: verify_signature(data, _KEYS), (_BUNDLE, *_DOCUMENTS),

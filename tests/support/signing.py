@@ -1,8 +1,14 @@
 """Keys and signatures of images, made by the real `ssh-keygen`."""
 
 import hashlib
+import os
+import shutil
 import subprocess
 from pathlib import Path
+
+if shutil.which("ssh-keygen") is None:
+    # `make tools` unpacked it. On PATH, so that `strongroom image sign` finds it too.
+    os.environ["PATH"] += f":{Path(__file__).parents[2] / '.tools/openssh/usr/bin'}"
 
 
 def digest(text: str) -> str:

@@ -1,0 +1,242 @@
+"""`strongroom image`: signs container images, and lists, checks and withdraws their signatures."""
+
+from argparse import Namespace
+from collections.abc import Sequence
+from typing import Final
+
+from strongroom.cluster.cli.arguments import Parser, add_connection, add_consent, verbs_of
+from strongroom.cluster.cli.connection import Connection, connect
+from strongroom.cluster.cli.output import (
+    ExitCode,
+    cell,
+    complain,
+    print_json,
+    print_result,
+    print_rows,
+    say,
+    warn,
+)
+from strongroom.cluster.cli.signing_preview import confirm, describe_impact, print_preview
+from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.image_digests import digest_of
+
+WITHDRAWALS_PER_REQUEST: Final = 50
+_IMAGE_HELP: Final = "the name of an image in this machine's engine, or [NAME@]sha256:HEX"
+_COLUMNS: Final = (
+    ("ID", "id"),
+    ("NAMES", "names"),
+    ("SIGNER", "signer"),
+    ("TEAMS", "teams"),
+    ("SIGNED", "signed_at"),
+    ("DIGESTS", "digests"),
+)
+_POLICY_COLUMNS: Final = (
+    ("KIND", "kind"),
+    ("NAME", "name"),
+    ("SIGNED BY", "teams"),
+    ("EXISTS", "exists"),
+)
+
+
+def add_commands(parser: Parser) -> None:
+    """Add the verbs of `strongroom image`."""
+    verbs = verbs_of(parser)
+    sign = verbs.add_parser(
+        "sign",
+        help="sign an image with an SSH key, for the teams that you are in",
+        description="For a name, `docker` finds the local image's id and repository digests, and "
+        "all are signed. A digest is signed as it is, without an engine. `ssh-keygen` signs, and "
+        "asks for the key's passphrase. Register the key first: `strongroom operator signing-key "
+        "add`.",
+    )
+    sign.add_argument("image", metavar="IMAGE", help=_IMAGE_HELP)
+    sign.add_argument(
+        "--ssh-key",
+        required=True,
+        metavar="FILE",
+        help="your private key, or the .pub file of a key in ssh-agent",
+    )
+
+    add = verbs.add_parser(
+        "add",
+        help="submit a signature that you made with cosign or ssh-keygen",
+        description="Takes the bundle of cosign 3's `cosign sign --key KEY --bundle FILE`, or the "
+        "FILE.sig of `ssh-keygen -Y sign -n strongroom-image` beside its FILE of digests. "
+        "Attestations, keyless bundles and the output of cosign 2 are refused.",
+    )
+    add.add_argument("file", metavar="FILE", help="the signature; -: standard input")
+
+    ls = verbs.add_parser("ls", help="list the signatures that count")
+    ls.add_argument("image", metavar="IMAGE", nargs="?", help=f"only of this image: {_IMAGE_HELP}")
+    ls.add_argument("--signer", metavar="NAME", help="only the signatures of this operator")
+    ls.add_argument("--withdrawn", action="store_true", help="also list withdrawn signatures")
+
+    check = verbs.add_parser(
+        "check",
+        help="check whether a service's volumes would be mounted for an image",
+        description="Exits with 0 if the image is admitted, and with 1 if a team's signature is "
+        "missing. Run it after the pull and before `docker compose up`, which stops the old "
+        "container before the new one is refused.",
+    )
+    check.add_argument(
+        "images", metavar="IMAGE", nargs="+", help=f"{_IMAGE_HELP}; or all digests of one image"
+    )
+    check.add_argument("--service", required=True, metavar="NAME", help="the service")
+
+    withdraw = verbs.add_parser(
+        "withdraw",
+        help="withdraw signatures; containers that relied on them lose their files",
+        description="Shows the signatures and the affected containers, then asks. Signers withdraw "
+        "their own signatures, admins anybody's. A signature must match everything that you give.",
+    )
+    withdraw.add_argument("image", metavar="IMAGE", nargs="?", help=_IMAGE_HELP)
+    withdraw.add_argument(
+        "--id", action="append", default=[], help="a signature's id from `image ls`; repeatable"
+    )
+    withdraw.add_argument("--signer", metavar="NAME", help="the signatures of this operator")
+    withdraw.add_argument("--key", metavar="FINGERPRINT", help="the signatures of this key")
+    add_consent(withdraw, "the withdrawal")
+
+    policies = verbs.add_parser(
+        "policies",
+        help="list the services and secrets that require signed images",
+        description="Admins change a policy with --signed-by and --signed-by-rm of `service "
+        "update` and `secret update`. It stays for the name when its service or secret is removed.",
+    )
+    for verb, run in (
+        (sign, _sign),
+        (add, _add),
+        (ls, _list),
+        (check, _check),
+        (withdraw, _withdraw),
+        (policies, _list_policies),
+    ):
+        add_connection(verb)
+        verb.set_defaults(run=run)
+
+
+def _sign(args: Namespace) -> int:
+    from strongroom.cluster.cli.image_programs import resolve_image, sign_with_ssh_key
+
+    connection = connect(args)
+    references = list(resolve_image(args.image).values())
+    return _submit(args, connection, sign_with_ssh_key(references, args.ssh_key))
+
+
+def _add(args: Namespace) -> int:
+    from strongroom.cluster.cli.signing_files import read_signature
+
+    document = read_signature(args.file)
+    return _submit(args, connect(args), document)
+
+
+def _submit(args: Namespace, connection: Connection, document: str) -> int:
+    signature = connection.write("POST", "/v1/image-signatures", {"document": document})
+    line = (
+        f"signed by {answers.text(signature, 'signer')} for "
+        f"{' and '.join(answers.texts(signature, 'teams'))}: "
+        f"{' '.join(answers.texts(signature, 'digests'))}"
+    )
+    print_result(args, signature, line, "id")
+    return ExitCode.DONE
+
+
+def _find_digests(images: Sequence[str]) -> list[str]:
+    """Return the digests of one image, given by its name or by its digests."""
+    digests = [digest for digest in map(digest_of, images) if digest]
+    if len(digests) == len(images):
+        return list(dict.fromkeys(digests))
+    if len(images) > 1:
+        raise InvalidRequest("give one image: its name, or all its digests")
+    from strongroom.cluster.cli.image_programs import resolve_image
+
+    return list(resolve_image(images[0]))
+
+
+def _list(args: Namespace) -> int:
+    query = [("signer", args.signer)] if args.signer is not None else []
+    query += [("withdrawn", "true")] if args.withdrawn else []
+    signatures = answers.rows(connect(args).get("/v1/image-signatures", query), "signatures")
+    if args.image is not None:
+        digests = set(_find_digests([args.image]))
+        signatures = [one for one in signatures if digests & set(answers.texts(one, "digests"))]
+    columns = (*_COLUMNS, ("WITHDRAWN", "withdrawn_at")) if args.withdrawn else _COLUMNS
+    print_rows(args, signatures, columns, "id")
+    left = (one for one in signatures if one.get("teams_left") and not one.get("withdrawn_at"))
+    for signer in sorted({answers.text(one, "signer") for one in left}):
+        warn(
+            f"{signer} has left a team that they signed for; their signatures count until you run "
+            f"`strongroom image withdraw --signer {signer}`"
+        )
+    return ExitCode.DONE
+
+
+def _check(args: Namespace) -> int:
+    digests = _find_digests(args.images)
+    request = {"digests": digests, "service": args.service}
+    result = connect(args).write("POST", "/v1/image-checks", request)
+    service = answers.nested(result, "service")
+    if args.format == "json":
+        print_json(result)
+    if service.get("admitted") is not True:
+        missing = " and ".join(answers.texts(service, "missing"))
+        return complain(
+            f"service {args.service} would refuse {digests[0]}: it lacks a signature of {missing}; "
+            "ask a member to run `strongroom image sign`"
+        )
+    if args.format != "json" and not args.quiet:
+        teams = " and ".join(answers.texts(service, "required"))
+        reason = f"it is signed by {teams}" if teams else "the service has no signing policy"
+        say(f"service {args.service} admits {digests[0]}: {reason}")
+    return ExitCode.DONE
+
+
+def _withdraw(args: Namespace) -> int:
+    if "" in {args.signer, args.key, *args.id}:
+        # An empty filter would select more signatures than were meant.
+        return complain("a flag's value is empty; is a variable not set?", ExitCode.USAGE)
+    digests = _find_digests([args.image]) if args.image else []
+    given = {"digests": digests, "ids": args.id, "signer": args.signer, "key": args.key}
+    selection = {name: value for name, value in given.items() if value}
+    if not selection:
+        return complain("give an image, --id, --signer or --key", ExitCode.USAGE)
+    connection = connect(args)
+    preview = connection.write("POST", "/v1/image-withdrawals/preview", selection)
+    selected = answers.rows(preview, "signatures")
+    lines = [
+        *(f"to withdraw: {_describe(one)}" for one in selected),
+        *(f"still counts: {_describe(one)}" for one in answers.rows(preview, "remaining")),
+        *(describe_impact(preview) or ["no running container loses its files"]),
+    ]
+    if args.dry_run:
+        print_preview(args, preview, lines)
+        return ExitCode.DONE
+    confirm(args, lines, "Withdraw?")
+    # By id: a signature that was made after the preview stays.
+    ids = [answers.text(one, "id") for one in selected]
+    withdrawn: list[Answer] = []
+    for start in range(0, len(ids), WITHDRAWALS_PER_REQUEST):
+        part = {"ids": ids[start : start + WITHDRAWALS_PER_REQUEST]}
+        done = answers.rows(connection.write("POST", "/v1/image-withdrawals", part), "signatures")
+        withdrawn += done
+        for one in done if args.format != "json" else ():
+            print_result(args, one, f"signature {cell(one.get('id'))} withdrawn", "id")
+    if args.format == "json":
+        print_json({**preview, "signatures": withdrawn})
+    return ExitCode.DONE
+
+
+def _describe(signature: Answer) -> str:
+    names = f" ({cell(signature['names'])})" if signature.get("names") else ""
+    return (
+        f"{cell(signature.get('id'))} by {cell(signature.get('signer'))} for "
+        f"{cell(signature.get('teams'))}: {cell(signature.get('digests'))}{names}"
+    )
+
+
+def _list_policies(args: Namespace) -> int:
+    policies = answers.rows(connect(args).get("/v1/signing-policies"), "policies")
+    print_rows(args, policies, _POLICY_COLUMNS)
+    return ExitCode.DONE

@@ -1,0 +1,97 @@
+"""The programs that `strongroom image` runs: `docker` finds digests, and `ssh-keygen` signs them.
+
+The private key is read by `ssh-keygen` alone, so passphrases and ssh-agent work as they do for SSH.
+"""
+
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster.pki.ssh_signature import NAMESPACE, is_reference
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.image_digests import digest_of
+
+DOCKER_TIMEOUT_S: Final = 60.0
+SIGNING_TIMEOUT_S: Final = 300.0
+"""Includes the time to type a passphrase."""
+_DIGESTS_TEMPLATE: Final = "{{.Id}}{{range .RepoDigests}} {{.}}{{end}}"
+_WITHOUT_PROGRAMS: Final = "docs/how-to/signed-images.md#without-docker-or-ssh-keygen"
+
+
+def resolve_image(image: str) -> dict[str, str]:
+    """Return the digests of an image, each with its `[NAME@]DIGEST` for a signature.
+
+    A digest stands for itself. Any other name is looked up in the local engine, and gives the
+    image's id and repository digests: engines differ in which of them they know after a pull.
+    """
+    if digest := digest_of(image):
+        return {digest: image if is_reference(image) else digest}
+    if "@" in image:
+        raise InvalidRequest("a digest is sha256: and 64 lower-case hex digits; copy it whole")
+    done = _run_program(
+        ["docker", "image", "inspect", "--format", _DIGESTS_TEMPLATE, "--", image],
+        DOCKER_TIMEOUT_S,
+        if_missing=f"give the image's whole digest instead of its name; see {_WITHOUT_PROGRAMS}",
+    )
+    if done.returncode != 0:
+        raise InvalidRequest(
+            f"docker cannot inspect the image ({_last_line(done.stderr)}); pull or build it on "
+            "this machine, or give its whole digest"
+        )
+    references: dict[str, str] = {}
+    for word in done.stdout.split() or [""]:
+        digest = digest_of(word)
+        if digest is None:
+            raise InvalidRequest("docker printed no SHA-256 digest; give the image's digest")
+        named = word if "@" in word else f"{image}@{word}"
+        references.setdefault(digest, named if is_reference(named) else digest)
+    return references
+
+
+def sign_with_ssh_key(references: Sequence[str], key_file: str) -> str:
+    """Return the list of references, followed by its SSH signature."""
+    try:
+        Path(key_file).stat()
+    except (OSError, ValueError):
+        # Not quoted: it may be the key itself, given in place of a file name.
+        raise InvalidRequest(
+            "the file of --ssh-key is not found; name your private key, or the .pub file of a key "
+            "in ssh-agent"
+        ) from None
+    statement = "".join(f"{reference}\n" for reference in references)
+    with tempfile.TemporaryDirectory(prefix="strongroom-") as directory:
+        # A file, because ssh-keygen may need standard input for the passphrase.
+        file = Path(directory, "digests")
+        file.write_text(statement)
+        done = _run_program(
+            ["ssh-keygen", "-q", "-Y", "sign", "-n", NAMESPACE, "-f", key_file, str(file)],
+            SIGNING_TIMEOUT_S,
+            if_missing=f"install OpenSSH's client, or see {_WITHOUT_PROGRAMS}",
+        )
+        if done.returncode != 0:
+            raise InvalidRequest(
+                f"ssh-keygen did not sign ({_last_line(done.stderr)}); --ssh-key takes an SSH "
+                "private key of mode 0600, or the .pub file of a key in ssh-agent"
+            )
+        return statement + file.with_suffix(".sig").read_text()
+
+
+def _run_program(
+    command: Sequence[str], timeout_s: float, *, if_missing: str
+) -> subprocess.CompletedProcess[str]:
+    try:
+        return subprocess.run(  # noqa: S603  # the operator's own programs, without a shell
+            command, capture_output=True, errors="replace", timeout=timeout_s, check=False
+        )
+    except FileNotFoundError:
+        raise InvalidRequest(f"the program {command[0]} is not found; {if_missing}") from None
+    except subprocess.TimeoutExpired:
+        raise InvalidRequest(
+            f"{command[0]} did not finish in {timeout_s:g} s; check that it works, and try again"
+        ) from None
+
+
+def _last_line(text: str) -> str:
+    return text.strip().rpartition("\n")[2][:300] or "no message"

@@ -1,0 +1,48 @@
+"""Reads public keys and signatures for requests. A private key is refused before it is sent."""
+
+import sys
+from pathlib import Path
+
+from strongroom.cluster.pki.image_signatures import MAX_SIGNATURE_BYTES, check_document
+from strongroom.cluster.pki.signing_keys import SigningKey, parse_signing_key
+from strongroom.cluster.pki.ssh_signature import BEGIN
+from strongroom.cluster.protocol.errors import InvalidRequest, MalformedSignature
+from strongroom.cluster.protocol.written_files import decoded
+
+
+def read_public_key(file: str) -> SigningKey:
+    """Return the public key in a file; `-` is standard input."""
+    return parse_signing_key(decoded(_read_file(file, "public key")))
+
+
+def read_signature(file: str) -> str:
+    """Return the document in a file. ssh-keygen's FILE.sig is joined with the FILE that it signs.
+
+    The managers verify it, so that a malformed or foreign signature reaches the audit log.
+    """
+    content = _read_file(file, "signature")
+    signed = file.removesuffix(".sig")
+    if content.startswith(BEGIN) and signed != file and Path(signed).is_file():
+        content = _read_file(signed, "digests") + content
+    check_document(content)
+    try:
+        return content.decode()
+    except UnicodeDecodeError:
+        raise MalformedSignature(
+            "the file is not UTF-8 text; give it as cosign or ssh-keygen wrote it"
+        ) from None
+
+
+def _read_file(file: str, what: str) -> bytes:
+    """Return one byte more than the limit at most. Errors do not quote `file`: it may be a key."""
+    if file == "-":
+        return sys.stdin.buffer.read(MAX_SIGNATURE_BYTES + 1)
+    try:
+        with Path(file).open("rb") as opened:
+            return opened.read(MAX_SIGNATURE_BYTES + 1)
+    except (OSError, ValueError) as error:
+        reason = (error.strerror if isinstance(error, OSError) else None) or "not a path"
+        raise InvalidRequest(
+            f"the file with the {what} cannot be read ({reason.lower()}); name a file, or - for "
+            "standard input"
+        ) from None

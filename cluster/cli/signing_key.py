@@ -1,0 +1,75 @@
+"""`strongroom operator signing-key`: the public keys with which operators sign images."""
+
+from argparse import Namespace
+from typing import Final
+
+from strongroom.cluster.cli.arguments import Verbs, add_connection, verbs_of
+from strongroom.cluster.cli.connection import connect, path_of
+from strongroom.cluster.cli.output import ExitCode, print_result, print_rows, warn
+from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.errors import NotFound
+
+_COLUMNS: Final = (
+    ("FINGERPRINT", "fingerprint"),
+    ("ALGORITHM", "algorithm"),
+    ("OPERATOR", "operator"),
+    ("ADDED", "created_at"),
+    ("REMOVED", "removed_at"),
+)
+
+
+def add_signing_key_verbs(operator_verbs: Verbs) -> None:
+    """Add `operator signing-key` and its verbs."""
+    parser = operator_verbs.add_parser("signing-key", help="manage the keys that sign images")
+    verbs = verbs_of(parser, "key_verb")
+    add = verbs.add_parser(
+        "add",
+        help="register a public key of yours for signing images",
+        description="Takes cosign.pub, or the .pub file of an SSH key: Ed25519, ECDSA, or RSA with "
+        "at least 2,048 bits. Your signatures count for the teams that you are in.",
+    )
+    add.add_argument("file", metavar="FILE", help="the public key; -: standard input")
+    ls = verbs.add_parser("ls", help="list signing keys; without admin or auditor rights, your own")
+    rm = verbs.add_parser(
+        "rm",
+        help="remove a signing key; its signatures still count",
+        description="No new signature of this key is accepted. If the key was stolen, also run "
+        "`strongroom image withdraw --key FINGERPRINT`.",
+    )
+    rm.add_argument("key", metavar="FINGERPRINT", help="as `operator signing-key ls` prints it")
+    for verb, run in ((add, _add), (ls, _list), (rm, _remove)):
+        add_connection(verb)
+        verb.set_defaults(run=run)
+
+
+def _add(args: Namespace) -> int:
+    from strongroom.cluster.cli.signing_files import read_public_key
+
+    key = read_public_key(args.file)
+    answer = connect(args).write("POST", "/v1/signing-keys", {"public_key": key.text})
+    line = f"signing key {key.fingerprint} is registered for {answers.text(answer, 'operator')}"
+    print_result(args, answer, line, "fingerprint")
+    return ExitCode.DONE
+
+
+def _list(args: Namespace) -> int:
+    keys = answers.rows(connect(args).get("/v1/signing-keys"), "keys")
+    print_rows(args, keys, _COLUMNS, "fingerprint")
+    return ExitCode.DONE
+
+
+def _remove(args: Namespace) -> int:
+    connection = connect(args)
+    keys = answers.rows(connection.get("/v1/signing-keys"), "keys")
+    key = next((one for one in keys if args.key in {one.get("fingerprint"), one.get("id")}), None)
+    if key is None:
+        raise NotFound("there is no such signing key; see `strongroom operator signing-key ls`")
+    answer = connection.write("DELETE", path_of("signing-keys", answers.text(key, "id")))
+    fingerprint = answers.text(key, "fingerprint")
+    print_result(args, answer, f"signing key {fingerprint} removed", "fingerprint")
+    if count := answers.number(answer, "signatures", 0):
+        warn(
+            f"signatures of this key still count ({count}); to end that, run `strongroom image "
+            f"withdraw --key {fingerprint}`"
+        )
+    return ExitCode.DONE

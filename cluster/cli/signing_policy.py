@@ -1,0 +1,88 @@
+"""`--signed-by` and `--signed-by-rm`: the signing policy of a service or a secret.
+
+The managers store a policy by the object's name, apart from its spec. So it can be set before the
+object is created, and a rollback does not change it.
+"""
+
+from argparse import Namespace
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from strongroom.cluster.cli.connection import Connection, connect, path_of
+from strongroom.cluster.cli.output import ExitCode, print_result, warn
+from strongroom.cluster.cli.signing_preview import confirm, describe_impact, print_preview
+from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    ClusterError,
+    InvalidRequest,
+    NotFound,
+)
+
+
+@contextmanager
+def policy_for_new(args: Namespace, kind: str) -> Iterator[None]:
+    """Set the policy before the block creates the object, which so never exists without it."""
+    if not args.signed_by:
+        yield
+        return
+    connection = connect(args)
+    change: Answer = {"add": args.signed_by, "remove": []}
+    if _fetch_preview(connection, kind, args.name, change).get("exists"):
+        raise AlreadyExists(
+            f"{kind} {args.name} exists already; run `strongroom {kind} update {args.name} "
+            "--signed-by TEAM`"
+        )
+    policy = connection.write("PATCH", path_of("signing-policies", kind, args.name), change)
+    try:
+        yield
+    except ClusterError:
+        # Not undone: another command may have created the object meanwhile, and rely on it.
+        flags = " ".join(f"--signed-by-rm {team}" for team in answers.texts(policy, "teams"))
+        warn(
+            f"the signing policy stays for the name {args.name}; to remove it, run `strongroom "
+            f"{kind} update {args.name} {flags}`"
+        )
+        raise
+    warn(_describe_policy(policy))
+
+
+def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> ExitCode | None:
+    """Change the policy after a preview. Return None if the command goes on with other changes."""
+    if args.dry_run and (has_other_changes or not (args.signed_by or args.signed_by_rm)):
+        raise InvalidRequest("--dry-run goes only with --signed-by and --signed-by-rm")
+    if not set(args.signed_by).isdisjoint(args.signed_by_rm):
+        raise InvalidRequest("a team is in both --signed-by and --signed-by-rm; give it once")
+    connection = connect(args)
+    change: Answer = {"add": args.signed_by, "remove": args.signed_by_rm}
+    preview = _fetch_preview(connection, kind, args.name, change)
+    # A policy outlives its object, so teams can be removed from one that is gone.
+    if not preview.get("exists") and (args.signed_by or not preview.get("removed")):
+        raise NotFound(f"there is no {kind} {args.name}; see `strongroom {kind} ls`")
+    impact = describe_impact(preview)
+    if args.dry_run:
+        lines = impact or ["no running container loses its files"]
+        print_preview(args, preview, [f"after this change, {_describe_policy(preview)}", *lines])
+        return ExitCode.DONE
+    if impact:
+        confirm(args, impact, "Change the signing policy?")
+    policy = connection.write("PATCH", path_of("signing-policies", kind, args.name), change)
+    for team in sorted(set(args.signed_by_rm) - set(answers.texts(policy, "removed"))):
+        warn(f"the signing policy of {kind} {args.name} did not name team {team}")
+    if has_other_changes:
+        warn(_describe_policy(policy))
+        return None
+    print_result(args, policy, _describe_policy(policy), "name")
+    return ExitCode.DONE
+
+
+def _fetch_preview(connection: Connection, kind: str, name: str, change: Answer) -> Answer:
+    return connection.write("POST", path_of("signing-policies", kind, name, "preview"), change)
+
+
+def _describe_policy(policy: Answer) -> str:
+    owner = f"{answers.text(policy, 'kind')} {answers.text(policy, 'name')}"
+    if teams := answers.texts(policy, "teams"):
+        return f"{owner} is mounted only for images signed by {' and '.join(teams)}"
+    return f"{owner} has no signing policy of its own"

@@ -1,0 +1,57 @@
+"""Shows which containers a withdrawal or a new signing policy affects, and asks for consent."""
+
+import sys
+from argparse import Namespace
+from collections.abc import Iterator, Sequence
+
+from strongroom.cluster.cli.output import cell, print_json, say
+from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.printable import printable
+
+
+def describe_impact(preview: Answer) -> list[str]:
+    """Return a line for each container, node and hidden service that may lose its files."""
+    lines = [line for one in answers.rows(preview, "services") for line in _describe_service(one)]
+    if hidden := answers.number(preview, "hidden_services", 0):
+        lines.append(f"services that you may not view are affected too: {hidden}")
+    return lines
+
+
+def _describe_service(service: Answer) -> Iterator[str]:
+    name = answers.text(service, "name")
+    for one in answers.rows(service, "containers"):
+        outcome = "loses its files" if one.get("loses_files") else "may lose its files"
+        reason = "" if one.get("loses_files") else " (its node did not report the image)"
+        yield (
+            f"service {name}: container {cell(one.get('container'))} on {cell(one.get('node'))} "
+            f"{outcome} in volume {cell(one.get('volume'))}{reason}"
+        )
+    if service.get("unsupported_nodes"):
+        yield (
+            f"service {name} leaves these nodes, whose agents cannot check images: "
+            f"{cell(service['unsupported_nodes'])}"
+        )
+
+
+def print_preview(args: Namespace, preview: Answer, lines: Sequence[str]) -> None:
+    """Print the result of `--dry-run`."""
+    if args.format == "json":
+        print_json(preview)
+        return
+    for line in (*lines, "nothing was changed (--dry-run)"):
+        say(line)
+
+
+def confirm(args: Namespace, lines: Sequence[str], question: str) -> None:
+    """Print the preview on standard error. Raises InvalidRequest unless the operator agrees."""
+    sys.stderr.write("".join(f"{printable(line)}\n" for line in lines))
+    if args.yes:
+        return
+    if not sys.stdin.isatty():
+        raise InvalidRequest("nothing was changed; to agree without a terminal, add --yes")
+    sys.stderr.write(f"{question} [y/N] ")
+    sys.stderr.flush()
+    if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+        raise InvalidRequest("nothing was changed; to agree, run the command again and type y")
