@@ -264,6 +264,10 @@ class MountEntry:
     super_options: frozenset[str]
     shared: bool = False
     """Whether what is mounted below it appears in other mount namespaces."""
+    parent_id: int = 0
+    """The mount in which it is mounted."""
+    device: int = 0
+    """As `st_dev` of its files."""
 
 
 _ESCAPE = re.compile(r"\\([0-7]{3})")
@@ -273,15 +277,16 @@ def _unescaped(text: str) -> str:
     return _ESCAPE.sub(lambda match: chr(int(match[1], 8)), text)
 
 
-def mount_table() -> tuple[MountEntry, ...]:
-    """Return all mounts of this mount namespace, in the order of mounting."""
-    text = Path("/proc/self/mountinfo").read_text(errors="surrogateescape")
-    return tuple(_parse_mount(line) for line in text.splitlines())
+def mount_table(process: Path = Path("/proc/self")) -> tuple[MountEntry, ...]:
+    """Return all mounts that a process sees, in the order of mounting."""
+    # Only a newline is escaped in paths, so no other character may end a line.
+    lines = os.fsdecode((process / "mountinfo").read_bytes()).split("\n")
+    return tuple(_parse_mount(line) for line in lines if line)
 
 
 def _parse_mount(line: str) -> MountEntry:
     mount_part, _, super_part = line.partition(" - ")
-    mount_id, _, _, root, mount_point, options, *propagation = mount_part.split(" ")
+    mount_id, parent_id, device, root, mount_point, options, *propagation = mount_part.split(" ")
     fs_type, source, super_options = super_part.split(" ", 2)
     return MountEntry(
         int(mount_id),
@@ -292,6 +297,8 @@ def _parse_mount(line: str) -> MountEntry:
         _unescaped(source),
         frozenset(super_options.split(",")),
         any(field.startswith("shared:") for field in propagation),
+        int(parent_id),
+        os.makedev(*map(int, device.split(":"))),
     )
 
 

@@ -15,6 +15,12 @@ from typing import Final
 import structlog
 
 from strongroom.agent.plugin.engine import SHORT_ID, Engine
+from strongroom.agent.plugin.stale_files import (
+    Cause,
+    UnreadFile,
+    describe_unread_files,
+    find_unread_files,
+)
 from strongroom.agent.plugin.volumes import Volume, Volumes
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.wire import VolumeReport, VolumeUse
@@ -50,6 +56,9 @@ class Containers:
         """Notifications that are under way, by volume name."""
         self._again: set[str] = set()
         self._errors: dict[str, str] = {}
+        self._restarted: dict[str, set[str]] = {}
+        """By volume name: the containers restarted for being stale since its last change."""
+        self._retry_at_s: dict[str, float] = {}
         self._look_at_s = 0.0
         self._changes_until_s = 0.0
         self._found: dict[str, VolumeReport] = {}
@@ -63,6 +72,8 @@ class Containers:
     def notify(self, volumes: Iterable[Volume]) -> None:
         """Notify the containers of these volumes that their files changed, in separate tasks."""
         for volume in volumes:
+            self._look_at_s = 0.0  # a file that is mounted by itself may be stale now
+            self._restarted.pop(volume.name, None)
             if not (volume.signal or volume.restart):
                 continue
             if volume.name in self._tasks:
@@ -99,19 +110,51 @@ class Containers:
     def _look(self) -> dict[str, VolumeReport]:
         uses: dict[str, list[VolumeUse]] = {}
         for volume, service in self._volumes.in_use():
-            found = self._volumes.containers(volume.name)
-            containers = tuple(sorted(one.container_id[:SHORT_ID] for one in found))
-            error = self._volumes.faults.get(volume.name) or self._errors.get(volume.name, "")
-            uses.setdefault(service.service_id, []).append(
-                VolumeUse(volume.name, containers, error)
-            )
+            uses.setdefault(service.service_id, []).append(self._describe_use(volume))
         return {i: VolumeReport(i, tuple(found)) for i, found in uses.items()}
 
-    async def _notify(self, volume: Volume) -> None:
+    def _describe_use(self, volume: Volume) -> VolumeUse:
+        """Return a volume's report. Managers list its containers under the present versions, so
+        one that reads something else is named in the error instead.
+        """
+        name = volume.name
+        path, targets = self._volumes.path(name), self._volumes.held(name)
+        readers: list[str] = []
+        unread: list[UnreadFile] = []
+        for container in self._volumes.containers(name):
+            found = list(find_unread_files(container, path, targets)) if path else []
+            unread += found
+            if not found:
+                readers.append(container.container_id[:SHORT_ID])
+        self._restart_stale(
+            volume, {one.container_id for one in unread if one.cause is Cause.STALE}
+        )
+        problem = describe_unread_files(
+            unread, is_restarting=volume.restart and name in self._tasks
+        )
+        errors = (self._volumes.faults.get(name), problem, self._errors.get(name))
+        return VolumeUse(name, tuple(sorted(readers)), "; ".join(filter(None, errors)))
+
+    def _restart_stale(self, volume: Volume, stale: set[str]) -> None:
+        """Restart stale containers that the restart after a change has missed: they were starting
+        then, or the agent or the engine was away. Each is restarted once for a set of files.
+        """
+        due = stale - self._restarted.get(volume.name, set())
+        if not (due and volume.restart and self.may_restart) or volume.name in self._tasks:
+            return
+        if self._now_s() >= self._retry_at_s.get(volume.name, 0.0):
+            self._retry_at_s[volume.name] = self._now_s() + LOOK_EVERY_S
+            self._tasks[volume.name] = self._group.create_task(self._notify(volume, due))
+
+    async def _notify(self, volume: Volume, stale: set[str] | None = None) -> None:
+        """Notify a volume's containers until no change is left; at first only `stale`, if given."""
         try:
             while True:
                 self._again.discard(volume.name)
-                error = await (self._restart(volume) if volume.restart else self._signal(volume))
+                if volume.restart:
+                    error, stale = await self._restart(volume, stale), None
+                else:
+                    error = await self._signal(volume)
                 self._errors[volume.name] = error
                 if error:
                     log.warning("volume.not_notified", volume=volume.name, reason=error)
@@ -149,14 +192,18 @@ class Containers:
                 signalled.add(short)
         return waiting
 
-    async def _restart(self, volume: Volume) -> str:
-        """Restart the containers through the engine; return what went wrong, or ""."""
+    async def _restart(self, volume: Volume, stale: set[str] | None) -> str:
+        """Restart the containers, or only `stale` ones; return what went wrong, or ""."""
         if self._engine is None:
             return "the agent may not restart containers; start it with --engine-socket"
         for container_id in {one.container_id for one in self._volumes.containers(volume.name)}:
+            if stale is not None and container_id not in stale:
+                continue
             try:
                 await self._engine.restart_container(container_id)
             except ClusterError as error:
                 return f"container {container_id[:SHORT_ID]} was not restarted: {error.message}"
+            if stale is not None:
+                self._restarted.setdefault(volume.name, set()).add(container_id)
             log.info("volume.container_restarted", volume=volume.name, container=container_id)
         return ""

@@ -414,7 +414,7 @@ def _publish(mount: ServiceMount, volume: Volume, values: _Files) -> None:
     uid, gid = _owner(volume)
     files = [File(target, value, uid, gid, volume.mode) for target, value in values.items()]
     try:
-        mount.publish(files, directory_mode=_DIRECTORY_MODE)
+        mount.publish(files, directory_mode=_DIRECTORY_MODE, link_unchanged=True)
     except StorageFull:
         mount.drop_superseded()
         mount.publish(files, directory_mode=_DIRECTORY_MODE, link_unchanged=True)

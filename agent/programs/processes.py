@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from strongroom.agent import linux
+
 _CONTAINER: Final = re.compile(r"[0-9a-f]{64}")
 """A container's id, in the name of its cgroup."""
 _FIRST_PID: Final = "2"
@@ -72,6 +74,9 @@ class Container:
     container_id: str
     """64 hexadecimal digits; "" if its cgroup has no such name."""
     handled: int
+    mounts: tuple[linux.MountEntry, ...]
+    root: Path
+    """Its root directory, as this process reaches it."""
 
     def handles(self, number: signal.Signals) -> bool:
         """Return whether a signal reaches the program's own code instead of ending it."""
@@ -79,21 +84,26 @@ class Container:
 
 
 def containers_with(device: int, path: Path) -> Iterator[Container]:
-    """Yield the containers that see a mount, by its device number.
+    """Yield the containers that see a mount or a part of it, by its device number.
 
     Their first process is number 1 of a pid namespace of its own. `path`: the mount's own place; a
     process that sees it there is no container, but has a copy of this machine's mounts.
     """
-    number = f"{os.major(device)}:{os.minor(device)}"
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
             continue
         with suppress(OSError, LookupError), _opened(int(entry.name)) as pidfd:
             facts = _facts(entry)
-            if facts["NSpid"][1:][-1:] != ["1"] or not _has_mounted(entry, number, str(path)):
+            if facts["NSpid"][1:][-1:] != ["1"]:
+                continue
+            mounts = linux.mount_table(entry)
+            places = {mount.mount_point for mount in mounts if mount.device == device}
+            if not places or str(path) in places:
                 continue
             found = _CONTAINER.search((entry / "cgroup").read_text())
-            yield Container(pidfd, found[0] if found else "", _handled(entry, facts))
+            yield Container(
+                pidfd, found[0] if found else "", _handled(entry, facts), mounts, entry / "root"
+            )
 
 
 def open_namespace(device: int, uid: int) -> int | None:
@@ -150,13 +160,6 @@ def _sees(process: Path, device: int) -> bool:
         return (process / "root/run/secrets").stat().st_dev == device
     except FileNotFoundError:
         return False
-
-
-def _has_mounted(process: Path, number: str, elsewhere: str) -> bool:
-    """Return whether a process sees a mount with this device number, and only at other paths."""
-    lines = (process / "mountinfo").read_text(errors="surrogateescape").splitlines()
-    places = [fields[4] for line in lines if (fields := line.split(" ", 5))[2] == number]
-    return bool(places) and elsewhere not in places
 
 
 def _facts(process: Path) -> dict[str, list[str]]:

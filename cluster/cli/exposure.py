@@ -111,20 +111,39 @@ def add_node_verbs(verbs: Verbs) -> None:
 def print_files(
     args: Namespace, rows: Sequence[answers.Answer], columns: Sequence[Column], key: str = "name"
 ) -> None:
-    """Print a list of files on nodes, with the containers that see them if there are any."""
-    if args.format != "json" and any(row.get("volumes") for row in rows):
+    """Print a list of files on nodes, with the containers that read them if there are any."""
+    has_volumes = args.format != "json" and any(row.get("volumes") for row in rows)
+    if has_volumes:
         rows = [{**row, "containers": _containers(row)} for row in rows]
         columns = (*columns, ("CONTAINERS", "containers"))
     print_rows(args, rows, columns, key)
+    if has_volumes:
+        for message in dict.fromkeys(one for row in rows for one in _volume_errors(row)):
+            warn(message)
+
+
+def _volumes(row: answers.Answer) -> Sequence[answers.Answer]:
+    # A waiting task has none, nor has an answer of an older manager.
+    return answers.rows(row, "volumes") if row.get("volumes") else ()
+
+
+def _volume_errors(row: answers.Answer) -> list[str]:
+    """Return the errors of a row's volumes that the row does not show itself."""
+    return [
+        f"volume {cell(one.get('name'))} on node {cell(row.get('node'))}: {cell(one['error'])}"
+        for one in _volumes(row)
+        if one.get("error") and str(one["error"]) not in str(row.get("error"))
+    ]
 
 
 def _containers(row: answers.Answer) -> str:
-    # A waiting task has none, nor has an answer of an older manager.
-    volumes = answers.rows(row, "volumes") if row.get("volumes") else ()
-    return ", ".join(
-        f"{one.get('name')} ({' '.join(answers.texts(one, 'containers')) or 'none runs'})"
-        for one in volumes
-    )
+    return ", ".join(f"{one.get('name')} ({_readers(one)})" for one in _volumes(row))
+
+
+def _readers(volume: answers.Answer) -> str:
+    """Return a volume's containers. One with a stale or covered file is in its error instead."""
+    none = "none reads it" if volume.get("error") else "none runs"
+    return " ".join(answers.texts(volume, "containers")) or none
 
 
 def _where(args: Namespace) -> int:
