@@ -218,7 +218,7 @@ def _add_files(parser: Parser) -> None:
         "files",
         nargs="+",
         metavar="FILE",
-        help="a whole backup; then its increments, if any, the oldest first",
+        help="a whole backup; then its increments, if any, the oldest first; - is standard input",
     )
 
 
@@ -228,7 +228,7 @@ def _add_files(parser: Parser) -> None:
 def _create(args: Namespace) -> int:
     from strongroom.cluster.backup.file import PartType, decode_head, read_parts
 
-    path = "/v1/backup" if args.since is None else f"/v1/backup?{_continuing(Path(args.since))}"
+    path = "/v1/backup" if args.since is None else f"/v1/backup?{_continuing(args.since)}"
     connection = connect(args)
     with (
         _new_file(args.file) as (file, name),
@@ -256,14 +256,16 @@ def _create(args: Namespace) -> int:
     return ExitCode.DONE
 
 
-def _continuing(base: Path) -> str:
+def _continuing(name: str) -> str:
     """Return the query for an increment of a backup. Raises IntegrityError if it is damaged."""
     from urllib.parse import urlencode
 
     from strongroom.cluster.backup.reading import check_file, digest_of, read_cover
+    from strongroom.cluster.cli.backup_input import backup_files
 
-    check_file(base)
-    return urlencode({"since": read_cover(base).head.revision, "base": digest_of(base)})
+    with backup_files([name]) as (base,):
+        check_file(base)
+        return urlencode({"since": read_cover(base).head.revision, "base": digest_of(base)})
 
 
 def _complete(parts: Iterator["Part"]) -> Iterator["Part"]:
@@ -350,6 +352,14 @@ def opening_key(args: Namespace) -> "OpeningKey | None":
 
 
 def _verify(args: Namespace) -> int:
+    from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
+
+    check_standard_input(*args.files, args.unlock_key_file, args.recovery_key_file)
+    with backup_files(args.files) as paths:
+        return _verify_files(args, paths)
+
+
+def _verify_files(args: Namespace, paths: list[Path]) -> int:
     from strongroom.cluster.backup.keys import opened_by
     from strongroom.cluster.backup.reading import (
         OpenBackup,
@@ -358,7 +368,6 @@ def _verify(args: Namespace) -> int:
         read_covers,
     )
 
-    paths = [Path(file) for file in args.files]
     key = opening_key(args)
     cover = read_covers(paths)[-1]
     shown = {**_shown(cover.head), "opened_by": opened_by(cover.slots), "verified": key is not None}
@@ -446,6 +455,7 @@ def _restore(args: Namespace) -> int:
     from contextlib import nullcontext
 
     from strongroom.cluster.cli import admin_socket
+    from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
     from strongroom.cluster.cli.context_files import ContextFiles, read_settings
     from strongroom.cluster.cli.credentials import (
         ReservedFile,
@@ -462,6 +472,8 @@ def _restore(args: Namespace) -> int:
             "--recovery-key-file and --new-unlock-key-file belong together: the restored cluster "
             "then gets a new unlock key"
         )
+    key_source = args.recovery_key_file or args.unlock_key_file or "-"
+    check_standard_input(*args.files, key_source)
     files = ContextFiles(read_settings())
     name = new_name(files, args.context)
     keys = {}
@@ -470,7 +482,8 @@ def _restore(args: Namespace) -> int:
     else:
         keys["unlock_key"] = read_unlock_key(args.unlock_key_file)
     with ReservedFile(args.new_unlock_key_file) if recovery else nullcontext() as reserved:
-        _send(args.admin_socket, [Path(file) for file in args.files])
+        with backup_files(args.files) as paths:
+            _send(args.admin_socket, paths)
         if reserved is not None:
             path = f"/admin/unlock-key?engine={args.engine}"
             answer = admin_socket.call(args.admin_socket, "POST", path)

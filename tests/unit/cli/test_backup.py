@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
@@ -170,3 +171,24 @@ def test_recovery_keys_are_listed_and_removed(run: Run, manager: Canned) -> None
     manager.on("DELETE /v1/recovery-keys/abc", (200, {"id": "abc"}))
     assert run("backup", "key", "ls", "-q").out == "abc\n"
     assert run("backup", "key", "rm", "abc").out == "recovery key abc removed\n"
+
+
+@pytest.mark.parametrize("name", ["-", "/dev/stdin"])
+def test_backup_is_verified_from_standard_input(run: Run, tmp_path: Path, name: str) -> None:
+    key = tmp_path / "key"
+    key.write_text(KNOWN["unlock_key"])
+    words = ("backup", "verify", name, "--unlock-key-file", str(key), "--format", "json")
+    assert json.loads(run(*words, stdin=CONTENT).out)["contains"]["secret"] == 2
+    assert "cut off" in run(*words, stdin=CONTENT[:-9]).err
+    for other in (b"", b"A=1\n"):
+        assert "standard input is not a backup" in run(*words, stdin=other).err
+    both = run("backup", "verify", name, "--unlock-key-file", "-", stdin=CONTENT)
+    assert (both.code, "only one backup or key" in both.err) == (1, True)
+
+
+def test_increment_is_verified_from_a_named_pipe(run: Run) -> None:
+    """As the shell's `<(...)` gives one."""
+    with subprocess.Popen(["cat", INCREMENT], stdout=subprocess.PIPE) as source:
+        pipe = f"/dev/fd/{source.stdout.fileno()}"
+        done = run("backup", "verify", str(WHOLE), pipe, "--format", "json")
+    assert json.loads(done.out)["as_of"] == "2025-01-01T00:00:03Z"
