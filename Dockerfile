@@ -12,9 +12,8 @@ WORKDIR /build
 COPY requirements.lock requirements-dev.lock lab/compose/install_pinned.sh ./
 COPY requirements.lock .wheel[s] /wheels/
 RUN python3 -m venv /build/venv && ./install_pinned.sh shared && ./install_pinned.sh server
-COPY pyproject.toml README.md CHANGELOG.md LICENSE ./
+COPY pyproject.toml README.md LICENSE ./
 COPY packaging packaging
-COPY docs docs
 COPY strongroom strongroom
 COPY cluster cluster
 COPY agent agent

@@ -5,8 +5,8 @@
 #   own      strongroom itself: /out/manager, /out/agent and, for applications, /out/app
 set -eu
 
-# What the agent imports. A package that is missing here shows when the agent's image is built.
-shared=" cffi cryptography h11 httptools msgspec pycparser structlog typing-extensions websockets "
+# What the agent imports. tests/architecture/test_packaging.py compares it with the agent's source.
+shared=" cffi cryptography grpcio h11 httptools msgspec prometheus-client protobuf pycparser structlog typing-extensions websockets "
 # What hatchling, which builds the wheel, is made of.
 backend=" hatchling packaging pathspec pluggy trove-classifiers "
 
@@ -40,7 +40,7 @@ install_own() {
     for image in manager agent; do
         /build/venv/bin/python -m pip --quiet --disable-pip-version-check install \
             --no-index --no-deps --target "/out/$image/lib" dist/*.whl
-        rm -rf "/out/$image/lib/bin" "/out/$image/lib/share" # manual pages and units
+        rm -rf "/out/$image/lib/bin" "/out/$image/lib/share"
     done
     rm -rf /out/manager/lib/strongroom/agent
     find /out/agent/lib/strongroom/cluster -mindepth 1 -maxdepth 1 \
@@ -50,7 +50,7 @@ install_own() {
     launcher /out/agent/bin/strongroom-agent strongroom.agent.cli.main
     mkdir -p /out/app
     # The image that gets it has this one's Python, which need not be Debian's: python:3.x has its own.
-    PYTHONPATH=. /build/venv/bin/python -m strongroom.agent.cli.zipapp /out/app/strongroom-agent "$(command -v python3)"
+    PYTHONPATH=/out/agent/lib /build/venv/bin/python -P -B -m strongroom.agent.cli.zipapp /out/app/strongroom-agent "$(command -v python3)"
     chmod 0755 /out/app/strongroom-agent
 }
 

@@ -1,0 +1,16 @@
+"""Keys and .env files that somebody left in a checkout, under the names that people choose."""
+
+from pathlib import Path
+
+CANARY = b"SRUNLK-1-" + b"stray-key"
+NAMES = (".env", "app.env", "unlock.key", "key", "key.txt", "admin.json", "secrets.yml")
+
+
+def plant_keys(tree: Path) -> list[Path]:
+    """Leave files with the canary in every directory of a tree; return them."""
+    directories = [tree, *(path for path in tree.rglob("*") if path.is_dir())]
+    planted = [place / name for place in directories if not place.is_symlink() for name in NAMES]
+    planted = [path for path in planted if not path.exists()]
+    for path in planted:
+        path.write_bytes(CANARY)
+    return planted
