@@ -108,7 +108,7 @@ services:
     depends_on: [m1]
     command: [sleep, infinity]
     stop_grace_period: 0s
-    tmpfs: ["/tmp:size=1m,mode=0700,uid=64010,gid=64010"]
+    tmpfs: ["/tmp:size=256m,mode=0700,uid=64010,gid=64010"]
     volumes:
       - {type: volume, source: operator, target: /var/lib/strongroom-operator}
 

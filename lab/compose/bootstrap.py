@@ -22,6 +22,10 @@ ADMIN = Path("/run/managers")
 JOIN = Path("/run/join")
 UNLOCK_KEY = Path("/run/unlock/key")
 CONTEXT = "lab"
+FIRST_ADMIN = "admin"
+SMALL_COMPOSE = "docker compose -p strongroom -f strongroom.yml"
+SMALL_START = "./small-cluster start --key FILE"
+LAB_KEY = "~/strongroom-lab.key"
 SIDES = ("left", "right")
 """The label `side` of the nodes, in their order."""
 PERIOD_S = 0.5
@@ -90,6 +94,17 @@ class Cluster:
     nodes: Sequence[str]
     engine: str
     patience_s: float
+    is_small: bool
+    """Whether the file is docs/examples/compose/strongroom.yml."""
+
+    @property
+    def compose(self) -> str:
+        """The command by which a person reaches these containers."""
+        return SMALL_COMPOSE if self.is_small else "docker-compose"
+
+    def service_of(self, node: str) -> str:
+        """Return the name of a node's agent in the compose file."""
+        return "agent" if self.is_small else node
 
 
 def settled_states(cluster: Cluster) -> dict[str, str]:
@@ -105,8 +120,8 @@ def settled_states(cluster: Cluster) -> dict[str, str]:
             settled,
             cluster.patience_s,
             f"manager {manager} does not answer on its admin socket; nothing was changed. Is it in"
-            f" the compose file, and up? See `docker-compose logs {manager}`, then start bootstrap"
-            " again",
+            f" the compose file, and up? See `{cluster.compose} logs {manager}`, then start"
+            " bootstrap again",
         )
     return states
 
@@ -126,9 +141,31 @@ def found(cluster: Cluster, states: Mapping[str, str]) -> None:
     # A key that nothing was founded with opens nothing.
     UNLOCK_KEY.unlink(missing_ok=True)
     words = ("--engine", cluster.engine, "--context", CONTEXT, "--unlock-key-file", str(UNLOCK_KEY))
+    remove_context()
     run("strongroom", "init", "--admin-socket", admin_socket(first), *words)
     say(f"{first} founded a cluster; the unlock key is in memory, in {UNLOCK_KEY} of each manager")
-    say(f"save it now:  docker-compose exec -T {first} cat /run/unlock/key > unlock.key")
+    # `set -C`: typed again after a full stop, it would replace the saved key by nothing.
+    save = f"(umask 077; set -C; docker-compose exec -T {first} cat {UNLOCK_KEY} > {LAB_KEY})"
+    say(f"save it now, outside the checkout:  {SMALL_START if cluster.is_small else save}")
+
+
+def remove_context() -> None:
+    """Remove the first admin's context, if there is one."""
+    if CONTEXT in run("strongroom", "context", "ls", "--quiet").split():
+        run("strongroom", "context", "rm", CONTEXT)
+
+
+def ensure_context(cluster: Cluster) -> None:
+    """Get the first admin a new certificate if theirs is missing, expired or from before a
+    restore."""
+    try:
+        known_nodes()
+    except BootstrapError:
+        socket = ("--admin-socket", admin_socket(cluster.managers[0]))
+        renew = ("strongroom", "operator", "renew", FIRST_ADMIN, "--context", CONTEXT, *socket)
+        run(*renew)  # if this cannot work, the context stays
+        remove_context()  # with its newest revision, which a restored store may never reach
+        run(*renew)
 
 
 def join_managers(cluster: Cluster, states: Mapping[str, str]) -> None:
@@ -156,29 +193,58 @@ def join_managers(cluster: Cluster, states: Mapping[str, str]) -> None:
         say(f"{manager} joined")
 
 
-def known_nodes() -> dict[str, str]:
-    """Return the state of each node, by name."""
-    return {str(node["name"]): str(node["state"]) for node in ask("node", "ls")}
+def known_nodes() -> dict[str, Any]:
+    """Return each node as `node ls` shows it, by name."""
+    return {str(node["name"]): node for node in ask("node", "ls")}
 
 
 def is_ready(node: str) -> bool:
     """Return whether a node has joined and is connected."""
-    return known_nodes().get(node) == "ready"
+    return bool(known_nodes().get(node, {}).get("state") == "ready")
+
+
+def has_identity(cluster: Cluster, node: str) -> bool:
+    """Return whether a node's agent has joined before, as join_and_run.sh reports it."""
+    report = JOIN / node / "agent-state"
+    wait_until(
+        lambda: report.exists() and report.read_text().endswith("\n"),
+        cluster.patience_s,
+        f"{node} does not run; see `{cluster.compose} logs {cluster.service_of(node)}`",
+    )
+    return report.read_text().strip() == "joined"
 
 
 def admit_nodes(cluster: Cluster) -> None:
-    """Bring each node that is missing a token for itself alone, and wait until all are ready."""
-    for node in cluster.nodes:
-        if node not in known_nodes():
+    """Bring each node that is missing a token for itself alone, and wait until all are ready.
+
+    After a restore, an agent without an identity takes the place of the backup's node. One that has
+    its identity may have newer files than the backup, so admitting it is left to a person.
+    """
+    known = known_nodes()
+    labels: dict[str, dict[str, str]] = {}
+    for node, side in zip(cluster.nodes, SIDES, strict=False):
+        before = known.get(node, {})
+        if before.get("waits_for_admission"):
+            if has_identity(cluster, node):
+                say(f"{node} keeps its files; it gets those of the backup when you run:")
+                say(f"  {cluster.compose} exec operator strongroom node admit {node}")
+                continue
+            run("strongroom", "node", "rm", "--force", node)
+            say(f"{node} of the backup is removed; the agent here takes its place")
+        if not before or before.get("waits_for_admission"):
             hand_token(node)
             say(f"{node} has a join token")
-    for node, side in zip(cluster.nodes, SIDES, strict=False):
+        labels[node] = {"side": side, **before.get("labels", {})}
+    for node, wanted in labels.items():
         wait_until(
             partial(is_ready, node),
             cluster.patience_s,
-            f"{node} is not ready; see `docker-compose logs {node}`, then start bootstrap again",
+            f"{node} is not ready; see `{cluster.compose} logs {cluster.service_of(node)}`. If it"
+            f" waits for a token, run `strongroom node rm {node}`. Then start bootstrap again",
         )
-        run("strongroom", "node", "update", node, "--label-add", f"side={side}")
+        if wanted != known_nodes()[node]["labels"]:
+            flags = [f"--label-add={key}={value}" for key, value in wanted.items()]
+            run("strongroom", "node", "update", node, *flags)
         say(f"{node} is ready")
 
 
@@ -193,11 +259,12 @@ def hand_token(node: str) -> None:
     token.rename(place)
 
 
-def show_unlock_steps(locked: Sequence[str], empty: Sequence[str]) -> None:
+def show_unlock_steps(cluster: Cluster, locked: Sequence[str], empty: Sequence[str]) -> None:
     """Tell how to unlock; raise BootstrapError if that leaves something to be done afterwards."""
     for manager in locked:
         say(f"{manager} is locked, as after every full stop. Its data are untouched. Unlock it:")
-        say(f"  docker-compose exec -T {manager} strongroom unlock --detach < unlock.key")
+        unlock = f"docker-compose exec -T {manager} strongroom unlock --detach < {LAB_KEY}"
+        say(f"  {SMALL_START if cluster.is_small else unlock}")
     if empty:
         raise BootstrapError(
             f"{' and '.join(empty)} hold no data; unlock the others, then start me again"
@@ -211,23 +278,29 @@ def main() -> int:
     parser.add_argument("--nodes", nargs="+", default=["node1", "node2"], metavar="NAME")
     parser.add_argument("--engine", choices=("sqlite", "etcd"), default="etcd")
     parser.add_argument("--patience", type=float, default=90.0, metavar="SECONDS")
+    parser.add_argument("--small", action="store_true", help="m1 on SQLite and node1")
+    parser.add_argument("--agents", type=int, metavar="COUNT", help="of the nodes (default: all)")
     args = parser.parse_args()
-    cluster = Cluster(args.managers, args.nodes, args.engine, args.patience)
+    if args.small:
+        args.managers, args.nodes, args.engine = ["m1"], ["node1"], "sqlite"
+    nodes = args.nodes[: args.agents]
+    cluster = Cluster(args.managers, nodes, args.engine, args.patience, args.small)
     try:
         states = settled_states(cluster)
         locked = [name for name in cluster.managers if states[name] == "locked"]
         if locked:
             show_unlock_steps(
-                locked, [name for name in cluster.managers if states[name] == "empty"]
+                cluster, locked, [name for name in cluster.managers if states[name] == "empty"]
             )
             return 0
         found(cluster, states)
+        ensure_context(cluster)
         join_managers(cluster, states)
         admit_nodes(cluster)
     except (BootstrapError, OSError, subprocess.TimeoutExpired) as error:
         sys.stderr.write(f"bootstrap: {error}\n")
         return 1
-    say("the cluster is up; docker-compose exec operator strongroom status")
+    say(f"the cluster is up; {cluster.compose} exec operator strongroom status")
     return 0
 
 

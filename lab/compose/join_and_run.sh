@@ -10,7 +10,11 @@ data=/var/lib/strongroom-agent
 
 chmod 0700 "$data" # a new volume of the engine is open to all
 
+# After a restore, the bootstrap must know whether this is the node of the backup or a new one.
+report() { echo "$1" 2>/dev/null >"$(dirname "$token")/agent-state" || true; }
+
 if [ ! -e "$data/identity.json" ]; then
+    report new
     if [ ! -e "$token" ]; then
         echo "$node: waiting for a join token in $token; the service bootstrap brings one" >&2
         while [ ! -e "$token" ]; do sleep 0.5; done
@@ -25,4 +29,5 @@ if [ ! -e "$data/identity.json" ]; then
     fi
     rm -f "$token"
 fi
+report joined
 exec strongroom-agent run "$@"

@@ -1,68 +1,93 @@
-"""The example of docs/how-to/compose.md, typed as it stands into a container engine of its own.
+"""docs/how-to/small-cluster.md, typed as it stands on the machine of a container engine.
 
-The application's two images are replaced by one of Debian's packages that starts as they do.
+The reader is not root, and may use Docker. The application's two images are replaced by one of
+Debian's packages that takes its passwords as they do.
 """
 
 import os
 import re
+import shutil
 import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-PAGE = REPOSITORY / "docs" / "how-to" / "compose.md"
+from tests.e2e.how_to_pages import commands_of
+
 EXAMPLE = "docs/examples/compose"
+ROOT = Path(os.environ.get("STRONGROOM_ENGINE_ROOT", ""))
 LAB = Path(os.environ.get("STRONGROOM_LAB", ""))
 IMAGE = "application"
 PROJECT = "example"
 CLUSTER = "small"
 SECRET = "/run/secrets/db-password"
 PATIENCE_S = 180
+READER = 1234
+HOME = "/srv/reader"
+"""The reader's home, as programs on the machine see it. /mnt of the page is `mnt` in it."""
+KEY = ROOT / HOME.lstrip("/") / "mnt/usb/unlock.key"
+# The engine's clients enter its root directory, which takes root: the reader's way to them stands
+# for the group `docker`.
+CLIENT = """#!/bin/sh
+exec setpriv --reuid 0 --regid 0 --clear-groups /srv/bin/{name} "$@"
+"""
+AS_READER = (
+    *("setpriv", f"--reuid={READER}", f"--regid={READER}", "--clear-groups"),
+    *("--inh-caps=+setuid,+setgid", "--ambient-caps=+setuid,+setgid"),
+)
 
 
-def enter(script: str) -> subprocess.CompletedProcess[str]:
-    """Type lines into a shell that sits in the example's directory, beside another cluster."""
+def command_line(script: str, *, as_root: bool = False) -> list[str]:
+    """Return what runs lines in a shell that sits in the example's directory."""
     for typed_as, here in (
         ("docker compose", "docker-compose"),
-        ("-p strongroom", f"-p {CLUSTER}"),
+        ("-p strongroom", f"-p {CLUSTER}"),  # beside the lab
         ("cd docs/", "# cd docs/"),
+        (" /mnt/", f" {HOME}/mnt/"),
     ):
         script = script.replace(typed_as, here)
+    settings = (
+        *(f"HOME={HOME}", f"STRONGROOM_PROJECT={CLUSTER}", f"COMPOSE_PROJECT_NAME={PROJECT}"),
+        *("DOCKER_BUILDKIT=0", "COMPOSE_DOCKER_CLI_BUILD=0"),  # the lab's layers are reused
+    )
+    path = "" if as_root else f"PATH=$PWD:{HOME}/bin:/usr/sbin:/usr/bin:/sbin:/bin\n"
+    shell = (*(() if as_root else AS_READER), "bash", "-o", "pipefail", "-ec", path + script)
+    return ["on-host", "env", "-C", f"/{LAB.relative_to(ROOT)}/{EXAMPLE}", *settings, *shell]
+
+
+def enter(script: str, *, as_root: bool = False) -> subprocess.CompletedProcess[str]:
+    """Type lines. Root has this checkout's programs installed; the reader has only Docker."""
     return subprocess.run(
-        ["bash", "-o", "pipefail", "-O", "expand_aliases", "-e", "-c", script],
+        command_line(script, as_root=as_root),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        cwd=os.environ["STRONGROOM_MEMORY"],
-        env=os.environ | {"STRONGROOM_DIRECTORY": EXAMPLE, "COMPOSE_PROJECT_NAME": PROJECT},
-        timeout=600,
+        timeout=900,
         check=False,
     )
 
 
-def ok(script: str) -> str:
-    done = enter(script)
+def ok(script: str, *, as_root: bool = False) -> str:
+    done = enter(script, as_root=as_root)
     assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
     return done.stdout
 
 
 def strongroom(command: str) -> str:
-    """Type a command of the operator, with the page's alias."""
-    alias = re.findall(r"^\$ (alias .*)$", PAGE.read_text(), re.MULTILINE)[0]
-    return ok(f"{alias}\nstrongroom {command}\n")
+    """Type a command of the operator."""
+    return ok(f"strongroom {command}\n")
 
 
-def container(service: str) -> str:
+def container(service: str, project: str = PROJECT) -> str:
     """Return a container's id without compose, which asks the plugin for its volumes first."""
-    labels = (f"project={PROJECT}", f"service={service}")
+    labels = (f"project={project}", f"service={service}")
     filters = " ".join(f"--filter label=com.docker.compose.{label}" for label in labels)
-    return ok(f"docker ps --quiet --no-trunc {filters}\n").strip()
+    return enter(f"docker ps --quiet --no-trunc {filters}\n").stdout.strip()
 
 
 def inside(service: str, command: str) -> str:
     """Return what a command prints in a container; nothing if it fails."""
-    return enter(f"docker exec {container(service)} {command}\n").stdout
+    return enter(f"docker exec {container(service) or 'none'} {command}\n").stdout
 
 
 def wait_until(check: Callable[[], object], what: str) -> None:
@@ -72,33 +97,58 @@ def wait_until(check: Callable[[], object], what: str) -> None:
         time.sleep(0.3)
 
 
-def typed() -> list[str]:
-    """Return the commands of the page's example: those that begin, and the one after a restart."""
-    section = PAGE.read_text().partition("## Try it")[2].partition("\n## ")[0]
-    blocks = re.findall(r"^```console\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
-    return ["\n".join(re.findall(r"^\$ (.*)$", block, re.MULTILINE)) + "\n" for block in blocks]
+def typed(section: str) -> list[str]:
+    """Return the commands of a section of the page; FILE is the one backup."""
+    commands = commands_of(f"small-cluster#{section}")
+    return [re.sub(r"backups/FILE\b", "backups/*", command) for command in commands]
+
+
+def follow(section: str) -> str:
+    """Type a section; return what it prints."""
+    return ok("\n".join(typed(section)))
 
 
 def logs() -> str:
-    own = enter("docker compose -p strongroom -f strongroom.yml logs --tail 30\n").stdout
-    return own + enter("docker compose logs --tail 30\n").stdout
+    return enter("./small-cluster compose logs --tail 30; docker compose logs --tail 30").stdout
 
 
 def connected() -> bool:
-    return "connected" in enter("docker compose logs web\n").stdout
+    """Return whether the web service has logged in at the database since it last started."""
+    web = container("web") or "none"
+    since = f"$(docker inspect --format '{{{{.State.StartedAt}}}}' {web})"
+    return "connected" in enter(f"docker logs --since {since} {web}").stdout
+
+
+def prepare() -> None:
+    """Give the reader a home, a checkout, and settings for this engine."""
+    home = ROOT / HOME.lstrip("/")
+    for directory in ("bin", "mnt/usb", "mnt/backups", "app"):
+        (home / directory).mkdir(parents=True, exist_ok=True)
+    for name in ("docker", "docker-compose"):
+        (home / "bin" / name).write_text(CLIENT.format(name=name))
+        (home / "bin" / name).chmod(0o755)
+    (memlock,) = re.findall(r"MEMLOCK:-(-?\d+)", Path(shutil.which("docker")).read_text())
+    (LAB / EXAMPLE / ".env").write_text(
+        f"DB_IMAGE={IMAGE}\nWEB_IMAGE={IMAGE}\nBASE_IMAGE={os.environ['BASE_IMAGE']}\n"
+        f"STRONGROOM_MEMLOCK={memlock}\n"
+        f"STRONGROOM_NOSWAP={os.environ.get('STRONGROOM_NOSWAP', ',noswap')}\n"
+    )
+    # Programs on the machine have a /var/lib of their own, on the same disk as the engine's.
+    ok(f"mkdir -p /var/lib/docker; chown -R {READER}:{READER} {HOME} .", as_root=True)
 
 
 def begin() -> None:
     """Do what the page says: a small cluster, and the application with its secrets."""
-    (LAB / EXAMPLE / ".env").write_text(f"DB_IMAGE={IMAGE}\nWEB_IMAGE={IMAGE}\n")
+    prepare()
     base = os.environ["DATABASE_IMAGE"]
     context = "../../../tests/containers/database"
     ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t {IMAGE} {context}\n")
-    ok("docker compose -p strongroom -f strongroom.yml build --quiet\n")
-    ok(typed()[0])
+    follow("start")
+    follow("an-application")
 
 
 def end() -> None:
     """Take everything away."""
     ok("docker compose down --volumes --timeout 2\n")
-    ok("docker compose -p strongroom -f strongroom.yml down --volumes --timeout 5\n")
+    ok("./small-cluster compose down --volumes --timeout 5\n")
+    shutil.rmtree(ROOT / HOME.lstrip("/"))

@@ -28,7 +28,7 @@ def enter(command: str, directory: Path) -> subprocess.CompletedProcess[str]:
         capture_output=True,
         text=True,
         cwd=directory,
-        env=os.environ | PROJECT,
+        env=os.environ | PROJECT | {"HOME": str(directory)},
         timeout=600,
         check=False,
     )
@@ -48,9 +48,14 @@ def test_tutorial_does_what_it_says(place: Path) -> None:
         said[command] = done.stdout
         attack = "attacker.py" in command
         assert done.returncode == (1 if attack else 0), f"{command}\n{done.stdout}{done.stderr}"
+        if "--admin-socket" in command:  # after the full stop, the manager has no key to give
+            (save,) = (one for one in said if "/run/unlock/key" in one)
+            (key,) = place.iterdir()
+            assert enter(save, place).returncode != 0
+            assert (key.stat().st_mode & 0o777, key.read_text()[:7]) == (0o600, "SRUNLK-")
         assert done.stdout.startswith("kept out") or not attack, command
     statuses = [text for command, text in said.items() if command.endswith("strongroom status")]
     assert len(re.findall(r"^m[123] +ready", statuses[-1], re.MULTILINE)) == 3
     (locked,) = (text for command, text in said.items() if "--admin-socket" in command)
     assert "the manager is locked" in locked
-    assert not (place / "unlock.key").exists()
+    assert list(place.iterdir()) == []

@@ -1,10 +1,15 @@
-"""Volumes of any container, and what happens to them: docs/how-to/compose.md in a real engine.
+"""docs/how-to/small-cluster.md in a real engine, and what happens to the volumes of any container.
+
+The tests share one cluster, and run in their order.
 
 Comes last of this folder: its power cut ends the lab's containers too.
 """
 
 import json
 import os
+import pty
+import re
+import select
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -13,21 +18,60 @@ from pathlib import Path
 import pytest
 
 from tests.containers.example import (
+    CLUSTER,
     EXAMPLE,
+    HOME,
     IMAGE,
+    KEY,
     LAB,
+    READER,
+    ROOT,
     SECRET,
     begin,
+    command_line,
     connected,
     container,
     end,
     enter,
+    follow,
     inside,
     ok,
+    prepare,
     strongroom,
     typed,
     wait_until,
 )  # fmt: skip
+
+START = "./small-cluster start --key"
+HERE = ROOT / HOME.lstrip("/")
+
+
+def refused(script: str) -> str:
+    done = enter(script)
+    assert done.returncode != 0, f"{script}\n{done.stdout}{done.stderr}"
+    return done.stderr
+
+
+def owner_and_mode(path: Path) -> tuple[int, int]:
+    return path.stat().st_uid, path.stat().st_mode & 0o777
+
+
+def test_wrong_place_for_the_key_is_refused_before_anything_exists() -> None:
+    prepare()
+    ok('ln -s "$PWD" ~/link; ln -s "$PWD/new" ~/file-link; ln -s ~/unmounted ~/dangling')
+    for place, reason in (
+        ("unlock.key", "inside the checkout"),
+        ("../../../k", "inside the checkout"),
+        ("~/link/k", "inside the checkout"),
+        ("~/file-link", "inside the checkout"),
+        ("~/dangling", "never overwritten"),
+        ("~/missing/k", "cannot be created"),
+        ("/srv/k", "cannot be created"),
+        ("~/app", "not a file"),
+        ("''", "name the file"),
+    ):
+        assert reason in refused(f"{START} {place}"), place
+    assert f"{CLUSTER}_" not in ok("docker volume ls -q")
 
 
 @pytest.fixture(scope="module")
@@ -40,9 +84,10 @@ def example() -> Iterator[None]:
 @pytest.mark.usefixtures("example")
 def test_application_reads_its_password_and_a_rotation_reaches_it() -> None:
     wait_until(connected, "the web service reads the password that the database was made with")
-    before, old = container("web"), inside("web", f"cat {SECRET}")
-    strongroom("secret rotate db-password --generate password")
-    assert inside("web", f"cat {SECRET}") != old != ""
+    admin = "cat /run/secrets/admin-password"
+    before, old = container("web"), inside("web", admin)
+    strongroom("secret rotate admin-password --generate password")
+    assert inside("web", admin) != old != ""
     assert container("web") == before
     web, db = container("web")[:12], container("db")[:12]
     wait_until(lambda: web in strongroom("service ps web"), "the service's container is named")
@@ -77,9 +122,11 @@ def test_everything_comes_back_after_a_power_cut() -> None:
     old = inside("web", f"cat {SECRET}")
     assert old != ""
     subprocess.run(["power-cut"], timeout=30, check=False)
-    unlock = typed()[1]
-    wait_until(lambda: enter(unlock).returncode == 0, "the manager can be unlocked")
-    wait_until(lambda: inside("web", f"cat {SECRET}") == old, "the application has its file again")
+    wait_until(lambda: container("m1", CLUSTER), "the engine is back")
+    assert (container("db"), container("web")) == ("", "")
+    follow("after-a-restart")
+    wait_until(connected, "the application has started by itself, and logs in")
+    assert inside("web", f"cat {SECRET}") == old
 
 
 @pytest.mark.usefixtures("example")
@@ -87,7 +134,7 @@ def test_removed_service_takes_the_file_from_a_running_container() -> None:
     strongroom("service rm web")
     assert inside("web", f"cat {SECRET}") == ""
     assert "`strongroom service ps web`" in ok("docker volume inspect example_web-secrets\n")
-    strongroom("service create web --secret db-password")
+    strongroom("service create web --secret db-password --secret admin-password")
     assert inside("web", f"cat {SECRET}") != ""
 
 
@@ -145,36 +192,19 @@ def test_mistake_in_the_file_is_told_at_once() -> None:
     assert json.loads(ok("docker volume inspect example_db-secrets\n"))[0]["Driver"] == "strongroom"
 
 
-WITH_ENGINE = """
-services:
-  agent:
-    command:
-      - join-and-run
-      - node1
-      - /run/join/token
-      - m1:7444
-      - --docker-plugin
-      - --engine-socket=/run/docker.sock
-    volumes: ["/run/docker.sock:/run/docker.sock"]
-"""
-
-
 @pytest.mark.usefixtures("example")
 def test_container_is_restarted_where_the_agent_may() -> None:
     """For a program that reads its files only once."""
-    options = "-o service=db -o on-change-restart=true"
-    refused = enter(f"docker volume create -d strongroom {options} once\n")
-    assert "--engine-socket" in refused.stderr
-    (LAB / EXAMPLE / "engine.yml").write_text(WITH_ENGINE)
-    ok("docker compose -p strongroom -f strongroom.yml -f engine.yml up -d --no-deps agent\n")
+    options = "-o service=web -o on-change-restart=true"
+    admin = "cat /run/secrets/admin-password"
     ok(f"docker volume create -d strongroom {options} once\n")
     once = f"docker run --rm --name once -v once:/run/secrets --entrypoint bash {IMAGE} -c"
     ok(f"{once} 'exit 0'\n")
-    ok(f"{once.replace('--rm', '-d')} 'cat {SECRET}; echo; exec sleep 600'\n")
+    ok(f"{once.replace('--rm', '-d')} '{admin}; echo; exec sleep 600'\n")
     wait_until(lambda: ok("docker logs once\n").strip(), "the program has read its file")
-    strongroom("secret rotate db-password --generate password")
+    strongroom("secret rotate admin-password --generate password")
     wait_until(
-        lambda: ok("docker logs once\n").split()[-1] == inside("db", f"cat {SECRET}"),
+        lambda: ok("docker logs once\n").split()[-1] == inside("web", admin),
         "the program has read the new file",
     )
     ok("docker rm -f once && docker volume rm once\n")
@@ -199,3 +229,156 @@ def test_volume_that_containers_would_not_see_is_refused() -> None:
     assert "/run/strongroom-agent:/run/strongroom-agent:rshared" in done.stderr
     ok(f"docker volume rm unseen\n{project} up -d --no-deps agent\n")
     assert inside("db", f"cat {SECRET}") != ""
+
+
+@pytest.mark.usefixtures("example")
+def test_second_start_changes_nothing_and_the_key_is_in_one_place() -> None:
+    key, running = KEY.read_text(), ok("docker ps -q")
+    done = enter(f"{START} /mnt/usb/unlock.key")
+    assert done.returncode == 0, done.stderr
+    assert "on the same disk as the store" in done.stderr
+    assert (KEY.read_text(), ok("docker ps -q")) == (key, running)
+    assert owner_and_mode(KEY) == (READER, 0o600)
+    places = [ROOT / "var/lib/docker" / name for name in ("containers", "volumes")]
+    search = ["grep", "-rlF", "-D", "skip", "-f", KEY, HERE, LAB / EXAMPLE, *places]
+    assert subprocess.run(search, capture_output=True, text=True, check=False).stdout == f"{KEY}\n"
+
+
+def answer_on_a_terminal(command: str, prompt: str, answer: str) -> str:
+    """Return all that a terminal shows of a command that prompts."""
+    ours, theirs = pty.openpty()
+    shown = ""
+    with subprocess.Popen(command_line(command), stdin=theirs, stdout=theirs, stderr=theirs) as run:
+        while (ready := select.select([ours], [], [], 0.2)[0]) or run.poll() is None:
+            shown += os.read(ours, 4096).decode() if ready else ""
+            if answer and prompt in shown:
+                os.write(ours, f"{answer}\n".encode())
+                answer = ""
+    os.close(ours)
+    os.close(theirs)
+    assert run.returncode == 0, shown
+    return shown
+
+
+@pytest.mark.usefixtures("example")
+def test_command_takes_files_pipes_and_a_terminal() -> None:
+    ok("umask 077; echo IMPORTED=one >~/app/.env; mkdir ~/'a, b:c'; printf two >~/'a, b:c/value'")
+    ok(typed("files-and-the-command")[0])
+    ok("cd ~/'a, b:c'; strongroom secret create relative value; strongroom backup create .")
+    ok("printf three | strongroom secret create piped")
+    assert "four" not in answer_on_a_terminal("strongroom secret create typed", "Value:", "four")
+    (backup,) = (HERE / "a, b:c").glob("*.backup")
+    assert owner_and_mode(backup) == (READER, 0o600)
+    ok("cat ~/a,*/*.backup | strongroom backup verify /dev/stdin")
+    (imported,) = (one for one in strongroom("secret ls -q").split() if one.lower() == "imported")
+    names = (imported, "relative", "piped", "typed")
+    # As compose calls its provider, which has to find this machine's node without an option.
+    options = " ".join(f"--secret={name}" for name in names)
+    strongroom(f"compose --project-name files up --service=files {options} secrets")
+    ok("docker volume create -d strongroom files")
+    read = f"docker run --rm -v files:/files -w /files --entrypoint cat {IMAGE} {' '.join(names)}"
+    assert ok(f"{read}; docker volume rm files >/dev/null") == "onetwothreefour"
+    assert "#the-installed-command" in refused("strongroom compose adopt")
+
+
+@pytest.mark.usefixtures("example")
+def test_installed_command_has_the_readers_context() -> None:
+    """tools/test_wheel.sh does the installation; root has it here."""
+    command = typed("the-installed-command")[-1].removeprefix("~/.local/strongroom/bin/")
+    copy = f"cp -r {HOME}/.config /tmp/copy; XDG_CONFIG_HOME=/tmp/copy"
+    assert "node1" in ok(f"{copy} {command}; rm -r /tmp/copy", as_root=True)
+
+
+OPEN = "import sys, http.client as h; c = h.HTTPConnection('127.0.0.1', 8000, timeout=10);\
+c.request('GET', sys.argv[1], headers={'Host': sys.argv[2]}); print(c.getresponse().status)"
+
+
+@pytest.mark.usefixtures("example")
+def test_page_and_manager_are_published_on_loopback_only() -> None:
+    (command,) = typed("web-page")
+    ok(command.replace(" up ", " up -d "))
+    page = container("page", CLUSTER)
+    wait_until(lambda: "/enter/" in ok(f"docker logs {page}"), "the page has an address")
+    ((host, path),) = re.findall(r"http://(\S+)(/enter/\w+)", ok(f"docker logs {page}"))
+    assert ok(f'python -c "{OPEN}" {path} {host}', as_root=True) == "200\n"
+    ports = ok(f"docker port {page}; docker port {container('m1', CLUSTER)}")
+    assert sorted(ports.split()[2::3]) == [f"127.0.0.1:{port}" for port in (7443, 7444, 8000)]
+    ok(f"docker rm -f {page}")
+
+
+@pytest.mark.usefixtures("example")
+def test_upgrade_replaces_the_manager_only_with_a_key_that_unlocks_it() -> None:
+    manager, web = container("m1", CLUSTER), container("web")
+    dockerfile = LAB / "Dockerfile"
+    released = dockerfile.read_text()
+    dockerfile.write_text(re.sub(r"(?m)^CMD \[.strongroom", r"LABEL release=next\n\g<0>", released))
+    try:
+        ok("umask 077; : >~/emptied.key")
+        for wrong in ("~/emptied.key", "~/absent.key"):
+            assert "Nothing was changed" in refused(f"{START} {wrong}")
+        assert container("m1", CLUSTER) == manager
+        follow("upgrade")
+    finally:
+        dockerfile.write_text(released)
+    assert container("m1", CLUSTER) not in {manager, ""}
+    admin = "cat /run/secrets/admin-password"
+    ok("printf upgraded | strongroom secret rotate admin-password")
+    assert (container("web"), inside("web", admin)) == (web, "upgraded")
+
+
+def lose_the_machine() -> None:
+    ok("docker compose down --volumes --timeout 0; rm -rf ~/.config")
+    ok("./small-cluster compose down --volumes --timeout 2")
+
+
+@pytest.mark.usefixtures("example")
+def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
+    old = inside("web", f"cat {SECRET}")
+    strongroom("node update node1 --label-add room=cellar")
+    assert re.search(r"verified:? +(yes|true)", follow("backup"), re.IGNORECASE)
+    assert owner_and_mode(KEY.with_name("recovery.key")) == (READER, 0o600)
+    lose_the_machine()
+    key = KEY.read_text()
+    assert "never overwritten" in refused(f"{START} /mnt/usb/unlock.key")
+    ok("\n".join(typed("restore")[:2]))
+    wait_until(connected, "the application logs in")
+    assert (inside("web", f"cat {SECRET}"), KEY.read_text()) == (old, key)
+    assert "cellar" in strongroom("node ls --format json")
+    assert "has a cluster already" in refused(typed("restore")[0])
+
+
+@pytest.mark.usefixtures("example")
+def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files() -> None:
+    admin = "cat /run/secrets/admin-password"
+    ok("printf newer | strongroom secret rotate admin-password")
+    ok(f"docker rm -f {container('m1', CLUSTER)}; docker volume rm {CLUSTER}_m1-data")
+    assert "strongroom node admit node1" in ok(typed("restore")[2])
+    assert owner_and_mode(KEY.with_name("new.key")) == (READER, 0o600)
+    assert inside("web", admin) == "newer"
+    strongroom("node admit node1")
+    wait_until(lambda: inside("web", admin) == "upgraded", "the node has the backup's value")
+
+
+@pytest.mark.usefixtures("example")
+def test_cluster_that_compose_alone_founded_gets_its_key_saved_and_an_agent_on_the_host() -> None:
+    """With the commands of release 0.2.0."""
+    lose_the_machine()
+    KEY.unlink()
+    compose = "docker compose -p strongroom -f strongroom.yml"
+    ok(f"{compose} up -d; docker wait $({compose} ps -aq bootstrap)")
+    assert f"{START} FILE" in ok(f"{compose} logs bootstrap")
+    key = ok(f"{compose} exec -T m1 cat /run/unlock/key")
+    operator = f"{compose} exec -T operator strongroom"
+    ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")
+    *as_reader, join = typed("the-agent-on-the-host")
+    ok("\n".join(as_reader))
+    assert (KEY.read_text(), owner_and_mode(KEY)) == (key, (READER, 0o600))
+    assert container("agent", CLUSTER) == ""
+    read = f"docker run --rm -v old:/run/secrets --entrypoint cat {IMAGE} /run/secrets/old"
+    on_the_host = f"""
+        {join} >&2
+        strongroom-agent run --docker-plugin --manager 127.0.0.1:7443 >&2 &
+        trap 'kill $!; wait; rm -rf /var/lib/strongroom-agent' EXIT
+        docker volume create -d strongroom old >&2; {read}; docker volume rm old >&2
+    """
+    assert ok(on_the_host, as_root=True) == "old"

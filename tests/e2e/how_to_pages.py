@@ -38,6 +38,7 @@ ELSEWHERE: Final = {
     ("services#logs", "strongroom"): "tests/e2e/test_service_logs.py",
     ("install#systemd", "strongroom-agent join"): "tests/e2e/test_systemd.py",
     ("compose", ""): "tests/containers/test_your_own_compose.py",
+    ("small-cluster", ""): "tests/containers/test_your_own_compose.py",
     ("backup", "strongroom"): "tests/e2e/test_command_line.py",
     ("clients#docker", ""): "tests/containers/test_docker_command.py",
     ("clients#vault-and-openbao", ""): "tests/e2e/test_vault_clients.py",

@@ -1,4 +1,4 @@
-# Nextcloud on PostgreSQL, with the password from Strongroom. docs/how-to/compose.md goes through it.
+# Nextcloud on PostgreSQL, with passwords from Strongroom. docs/how-to/small-cluster.md goes through it.
 services:
   db:
     image: ${DB_IMAGE:-postgres:17}
@@ -7,10 +7,13 @@ services:
     volumes: ["db-secrets:/run/secrets", "db-data:/var/lib/postgresql/data"]
 
   web:
-    image: ${WEB_IMAGE:-nextcloud:31}
+    image: ${WEB_IMAGE:-nextcloud:34}
     restart: always
     depends_on: [db]
     environment:
+      # The image reads POSTGRES_PASSWORD_FILE only if it can install by itself, which takes an admin account.
+      NEXTCLOUD_ADMIN_USER: admin
+      NEXTCLOUD_ADMIN_PASSWORD_FILE: /run/secrets/admin-password
       POSTGRES_HOST: db
       POSTGRES_DB: nextcloud
       POSTGRES_USER: nextcloud

@@ -1,4 +1,4 @@
-# PostgreSQL as its official image starts it, from Debian's packages; with POSTGRES_HOST set, a program that uses it.
+# PostgreSQL as its official image starts it, from Debian's packages; with POSTGRES_HOST set, a stand-in for Nextcloud.
 ARG DATABASE_IMAGE
 FROM ${DATABASE_IMAGE}
 COPY start.sh /usr/local/bin/start.sh
