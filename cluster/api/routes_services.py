@@ -126,13 +126,14 @@ def routes(edge: Edge, services: Services) -> Router:
     @router.get("/services/{name}/tasks")
     async def list_tasks(request: Request, name: str) -> Response:
         """Show, per task, the versions desired and mounted, and since when; recently ended tasks
-        with the reason; and why other tasks have no node."""
+        with the reason; why other tasks have no node; and containers that wait for its files."""
         principal = await edge.principal(request)
         return edge.answer(
             {
                 "tasks": services.tasks(principal, name),
                 "ended": services.ended_tasks(principal, name),
                 "waiting": services.waiting(principal, name),
+                "held": services.held_containers(principal, name),
             }
         )
 

@@ -38,6 +38,7 @@ from strongroom.cluster.protocol.wire import Hello, Managers, VersionKey
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.indexes import nodes_moved
 from strongroom.cluster.store.records import (
+    EngineState,
     Kind,
     LostVersion,
     ManagerState,
@@ -155,6 +156,11 @@ class Presence:
     def sessions_of(self, node_id: NodeId) -> tuple["AgentSession", ...]:
         """Return the sessions of a node on this manager."""
         return tuple(self._sessions.get(node_id, ()))
+
+    def engine_states(self) -> dict[str, EngineState]:
+        """Return, by node id, what the newest sessions on this manager report of their engines."""
+        states = {i: sessions[-1].engine.state for i, sessions in self._sessions.items()}
+        return {node_id: state for node_id, state in states.items() if state is not None}
 
     def on_change(self, change: ViewChange) -> None:
         """Wake every session whose node a change affects."""

@@ -26,6 +26,7 @@ from strongroom.cluster.dispatcher.assignments import (
 )
 from strongroom.cluster.dispatcher.capacity import Capacity
 from strongroom.cluster.dispatcher.damage import retained_assignments
+from strongroom.cluster.dispatcher.engine_reports import EngineNote
 from strongroom.cluster.dispatcher.full_mounts import FullMounts
 from strongroom.cluster.dispatcher.health_notes import HealthNotes, Report
 from strongroom.cluster.dispatcher.log_calls import Link, LogCalls
@@ -107,6 +108,7 @@ class AgentSession:
     session_id: str = ""
     agent: tuple[object, ...] = ()
     """Distinguishes the agent's process from others; its boot id comes first."""
+    engine: EngineNote = field(default_factory=EngineNote)
     _probe: bool = False
     """Whether an ack of the next manifest means that two agents run with the node's identity."""
     _sent: dict[str, wire.ServiceAssignment] = field(default_factory=dict)
@@ -219,7 +221,7 @@ class AgentSession:
                 join_addresses=managers.join_addresses,
                 suite=self._recipient.suite,
                 on_change_results=True,
-                capabilities=(wire.PARTS,),
+                capabilities=(wire.PARTS, wire.ENGINE_REPORTS),
             )
         )
         hello = await self._receive_held(hello)
@@ -271,17 +273,25 @@ class AgentSession:
                     await self._prolong(number)
                 case wire.Hello() | wire.Held():
                     raise SessionExpired("the agent sent a second hello")
-                case wire.HealthReport() | wire.OnChangeResult() | wire.VolumeReport() as report:
+                case (
+                    wire.HealthReport()
+                    | wire.OnChangeResult()
+                    | wire.VolumeReport()
+                    | wire.EngineReport() as report
+                ):
                     self._note(report)
                 case wire.ServiceSigningRequest() as asked:
                     await self._sign_service(asked)
                 case wire.LogChunk() as chunk:
                     self._logs.take(chunk)
 
-    def _note(self, report: Report) -> None:
+    def _note(self, report: Report | wire.EngineReport) -> None:
         if isinstance(report, wire.HealthReport):
             report = self._abilities.reported(report, self._sent)
-        self._health.take(report)
+        if isinstance(report, wire.EngineReport):
+            self.engine.take(report)
+        else:
+            self._health.take(report)
         self.wake()
 
     async def _acked(self, ack: wire.Ack) -> None:
@@ -364,6 +374,7 @@ class AgentSession:
                 await self._deliver()
                 self.parts.store.view.suspensions.resume_deliveries(self.node_id)
                 await self._health.write()
+                await self.engine.write(self.parts.store, self.node_id, self.session_id)
             except Evicted:
                 await self._wipe()
                 raise

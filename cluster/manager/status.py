@@ -28,7 +28,7 @@ from strongroom.cluster.control.policy import (
     sees_all,
 )
 from strongroom.cluster.control.requests import JSON, Requests
-from strongroom.cluster.control.rules import rotation_report, service_ids
+from strongroom.cluster.control.rules import held_containers, rotation_report, service_ids
 from strongroom.cluster.control.rules.authorities import (
     CONTROL,
     WORKLOAD,
@@ -202,6 +202,7 @@ class ClusterStatus:
         view = self.store.view
         if reason := self.why_unwritable():
             yield _unhealthy(f"nothing can be changed or issued: {reason}")
+        engines = self.presence.engine_states()
         # Each source is a generator, so it reads the view only in the loop below.
         sources: tuple[Iterable[dict[str, JSON]], ...] = (
             map(_unhealthy, damage_findings(view, principal, holders, self.presence.manager_id)),
@@ -218,6 +219,8 @@ class ClusterStatus:
             map(_unhealthy, object_findings.nodes_down(view, principal)),
             map(_unhealthy, unacknowledged.findings(view, self.presence.acks)),
             map(_unhealthy, object_findings.failing_services(view, principal)),
+            map(_unhealthy, held_containers.held_findings(view, principal, engines)),
+            map(_weak, held_containers.manual_start_findings(view, principal, engines)),
             map(_unhealthy, object_findings.services_not_notified(view, principal)),
             map(_unhealthy, object_findings.services_without_room(view, principal)),
             self._nodes_found(),

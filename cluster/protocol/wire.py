@@ -283,16 +283,6 @@ class ContainerImage(msgspec.Struct, frozen=True, array_like=True):
     """The image's id, then its repository digests, each as `sha256:HEX`."""
 
 
-class ContainerProblem(msgspec.Struct, frozen=True, array_like=True):
-    """Why a running container does not read what its volume holds."""
-
-    container: str
-    """Its id, as `docker ps` prints it."""
-    kind: str
-    """"stale": it has an earlier file. "covered": another mount hides a file."""
-    detail: str
-
-
 class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
     """A volume of the node's container engine that holds a service's files."""
 
@@ -303,8 +293,6 @@ class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
     """Why it lacks files, or why a container was not notified."""
     images: tuple[ContainerImage, ...] = ()
     """For previews of a withdrawal or a new signing policy; no decision depends on them."""
-    problems: tuple[ContainerProblem, ...] = ()
-    """0.2.0 ignores them."""
 
 
 class VolumeReport(msgspec.Struct, frozen=True, tag="volumes"):

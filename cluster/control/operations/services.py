@@ -20,6 +20,7 @@ from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.pages import WHOLE, Listed, Paging, page_of, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.held_containers import describe_missing_service, held_shown
 from strongroom.cluster.control.rules.placement import shortage_reason
 from strongroom.cluster.control.rules.rollouts import (
     AT_ONCE,
@@ -362,7 +363,15 @@ class Services:
         """Return a service's tasks with the versions desired and mounted (`service ps`)."""
         view = self._requests.store.view
         self._requests.check(principal, Action.SERVICE_TASKS, service_resource(view, name))
+        if view.service_by_name(name) is None and (held := describe_missing_service(view, name)):
+            raise ServiceNotFound(held)
         return tasks_shown(view, get_service(view, name).record)
+
+    def held_containers(self, principal: Principal, name: str) -> list[dict[str, JSON]]:
+        """Return the containers that wait for a service's files, also on nodes without a task."""
+        view = self._requests.store.view
+        self._requests.check(principal, Action.SERVICE_TASKS, service_resource(view, name))
+        return held_shown(view, name)
 
     def ended_tasks(self, principal: Principal, name: str) -> list[dict[str, JSON]]:
         """Return a service's recently ended tasks with the reasons, newest first."""

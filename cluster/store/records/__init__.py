@@ -56,6 +56,8 @@ from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
 from strongroom.cluster.store.records.kinds import FORMAT, Kind, Record
 from strongroom.cluster.store.records.members import (
     Availability,
+    EngineState,
+    HeldStart,
     JoinTokenRecord,
     KeptName,
     Level,
@@ -135,10 +137,12 @@ __all__ = [
     "DeliveryRecord",
     "EndedState",
     "EndedTask",
+    "EngineState",
     "ExposedValueRecord",
     "FailureAction",
     "Health",
     "HeldSpec",
+    "HeldStart",
     "HookCheck",
     "ImageSignatureRecord",
     "JoinTokenRecord",

@@ -157,6 +157,7 @@ NEW_IN_3: Final = frozenset(
         "exposed-value",
         "image-signature",
         "node-status.checks_images",
+        "node-status.engine",
         "node-status.unacknowledged_since",
         "rotation.login",
         "rotation.on_failure",

@@ -63,6 +63,25 @@ class LostVersion(msgspec.Struct, frozen=True):
     """The secret's name, by the node's report; empty from an agent of 0.1.0."""
 
 
+class HeldStart(msgspec.Struct, frozen=True):
+    """A container that does not run because a volume was refused, by its node's report."""
+
+    container: str
+    """Its name; empty if the agent cannot ask the engine."""
+    volume: str
+    service: str
+    """The name in the volume's options; no such service need exist."""
+    reason: str
+
+
+class EngineState(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a node reports of its container engine."""
+
+    held: tuple[HeldStart, ...] = ()
+    cannot_start: str = ""
+    """Why the agent cannot start held containers."""
+
+
 class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The session of a node's agent; id is its NodeId."""
 
@@ -90,6 +109,8 @@ class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     lost: tuple[LostVersion, ...] = ()
     unacknowledged_since: float | None = None
     """Since when the node has acknowledged nothing, once that is overdue. Format 3."""
+    engine: EngineState | None = None
+    """By the last report of this session. Format 3."""
     checks_images: bool | None = None
     """Whether the agent enforces signing policies; None: not recorded yet. Format 3."""
 

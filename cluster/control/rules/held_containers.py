@@ -1,0 +1,125 @@
+"""Shows the containers that nodes hold, for `service ps` and `status`. Pure.
+
+A container and its volume are named only to a caller who may see the service that the volume names.
+A name that no service has may be another team's, misspelt, and counts as a service without labels.
+"""
+
+from collections.abc import Iterator, Mapping
+from types import MappingProxyType
+from typing import Final, NamedTuple
+
+from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
+from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.store.records import EngineState, HeldStart, NodeRecord, NodeState
+from strongroom.cluster.store.view import View
+
+MAX_NAMED: Final = 10
+"""Services or nodes that `status` names."""
+MAX_CONTAINERS: Final = 3
+"""Containers that a finding names."""
+
+Unstored = Mapping[str, EngineState]
+"""By node id: the reports of this manager's sessions, which an older store cannot hold."""
+_NOTHING: Final[Unstored] = MappingProxyType({})
+
+
+class _Held(NamedTuple):
+    node: NodeRecord
+    start: HeldStart
+
+
+def held_shown(view: View, service: str) -> list[dict[str, JSON]]:
+    """Return the containers that are held for a service's name, on any node."""
+    return [
+        {
+            "node": node.name,
+            "node_id": node.id,
+            "container": start.container,
+            "volume": start.volume,
+            "reason": start.reason,
+        }
+        for node, start in _list_held(view, _NOTHING)
+        if start.service == service
+    ]
+
+
+def describe_missing_service(view: View, service: str) -> str:
+    """Return what is held for a name that no service has, or ""."""
+    held = [one for one in _list_held(view, _NOTHING) if one.start.service == service]
+    if not held:
+        return ""
+    return (
+        f"there is no service {service!r}, and so {_name_containers(held)} held; create the"
+        " service, or correct the volume's option service: see `strongroom service ls`"
+    )
+
+
+def held_findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[str]:
+    """Yield a finding for each service with held containers, then the count of the rest."""
+    held = _list_held(view, unstored)
+    visible: dict[str, list[_Held]] = {}
+    for one in held:
+        stored = view.service_by_name(one.start.service)
+        if in_reach(principal, stored.record.spec.labels if stored is not None else {}):
+            visible.setdefault(one.start.service, []).append(one)
+    named = sorted(visible)[:MAX_NAMED]
+    for service in named:
+        first = visible[service][0].start
+        exists = view.service_by_name(service) is not None
+        command = f"service ps {service}" if exists else "service ls"
+        # A node wrote these texts, and the page offers what stands in backquotes as a command.
+        text = f"{_name_containers(visible[service])} held: {first.reason}".replace("`", "'")
+        yield f"{text}; see `strongroom {command}`"
+    shown = {_identify(one) for service in named for one in visible[service]}
+    if rest := len({_identify(one) for one in held} - shown):
+        where = "see `strongroom service ps`" if len(visible) > MAX_NAMED else "an admin sees which"
+        yield f"containers that are held: {rest}{' more' if named else ''}; {where}"
+
+
+def manual_start_findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[str]:
+    """Yield the nodes whose agent cannot start held containers, before any is held."""
+    nodes = [(node, one) for node, one in _list_engines(view, unstored) if one.cannot_start]
+    may_name = sees_all(principal) or principal.role is Role.LOCAL_ROOT
+    named = nodes[:MAX_NAMED] if may_name else []
+    then = (
+        "held containers need `docker compose up -d` when their files arrive, as after a reboot;"
+        " see docs/how-to/compose.md#held-containers"
+    )
+    for node, engine in named:
+        reason = engine.cannot_start.replace("`", "'")
+        yield f"node {node.name} cannot start containers ({reason}), so {then}"
+    if rest := len(nodes) - len(named):
+        yield f"nodes that cannot start containers: {rest}{' more' if named else ''}; {then}"
+
+
+def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, EngineState]]:
+    """Return the reports of the nodes that are ready, by name; others' are outdated."""
+    found = []
+    for status in view.node_statuses.intact():
+        engine = status.record.engine or unstored.get(status.record.id)
+        if engine is None or status.record.state is not NodeState.READY:
+            continue
+        node = view.nodes.get_intact(status.record.id)
+        if node is not None and node.record.revoked_at is None:
+            found.append((node.record, engine))
+    return sorted(found, key=lambda pair: pair[0].name)
+
+
+def _list_held(view: View, unstored: Unstored) -> list[_Held]:
+    return [
+        _Held(node, one) for node, engine in _list_engines(view, unstored) for one in engine.held
+    ]
+
+
+def _identify(held: _Held) -> tuple[str, str]:
+    """Return the subject for a container, which may wait for several volumes, and its node."""
+    start = held.start
+    name = f"container {start.container}" if start.container else f"a container of {start.volume}"
+    return name, held.node.name
+
+
+def _name_containers(held: list[_Held]) -> str:
+    """Return a subject with its verb, such as "container db on node n1 is"."""
+    names = [f"{name} on node {node}" for name, node in dict.fromkeys(map(_identify, held))]
+    more = f" and {len(names) - MAX_CONTAINERS} more" if len(names) > MAX_CONTAINERS else ""
+    return f"{', '.join(names[:MAX_CONTAINERS])}{more} {'is' if len(names) == 1 else 'are'}"

@@ -1,0 +1,60 @@
+"""Stores what an agent reports of its container engine: held containers, and whether it can start
+them.
+
+The report is part of the node's status, not of a task's: a held container may name a service that
+is not placed on the node, or does not exist. Any node can claim this, so it is only shown.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.protocol.ids import NodeId
+from strongroom.cluster.protocol.wire import MAX_HELD_CONTAINERS, EngineReport
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import EngineState, HeldStart
+from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
+from strongroom.cluster.store.view import View
+
+_NAME_LENGTH: Final = 128
+_REASON_LENGTH: Final = 400
+
+
+@dataclass(slots=True)
+class EngineNote:
+    """The last report of one session. Before format 3 of the store, it exists only here."""
+
+    state: EngineState | None = None
+    """None: the agent has reported nothing of note."""
+
+    def take(self, report: EngineReport) -> None:
+        """Replace the last report, within limits that no node can exceed."""
+        held = tuple(
+            HeldStart(
+                one.container[:_NAME_LENGTH],
+                one.volume[:_NAME_LENGTH],
+                one.service[:_NAME_LENGTH],
+                one.reason[:_REASON_LENGTH],
+            )
+            for one in report.held[:MAX_HELD_CONTAINERS]
+        )
+        cannot_start = report.cannot_start[:_REASON_LENGTH]
+        self.state = EngineState(held, cannot_start) if held or cannot_start else None
+
+    async def write(self, store: SealedStore, node_id: NodeId, session_id: str) -> None:
+        """Write the report to the status of its session, if it differs. Raises what the store
+        raises.
+        """
+
+        def decide(view: View) -> Write | None:
+            stored = view.node_statuses.get_intact(node_id)
+            if stored is None or stored.record.session_id != session_id or view.format < FORMAT_3:
+                return None
+            if stored.record.engine == self.state:
+                return None
+            changed = msgspec.structs.replace(stored.record, engine=self.state)
+            return Write(steps=(Replace(stored, changed),))
+
+        if decide(store.view) is not None:
+            await store.update(decide)

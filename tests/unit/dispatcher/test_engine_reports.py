@@ -1,0 +1,86 @@
+"""Held containers, from an agent's report to what each operator is shown."""
+
+import msgspec
+import pytest
+
+from strongroom.cluster.control.rules.held_containers import held_findings, manual_start_findings
+from strongroom.cluster.protocol.errors import ClusterError, ServiceNotFound
+from strongroom.cluster.protocol.wire import ENGINE_REPORTS, EngineReport, HeldContainer, Welcome
+from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.records import NodeState
+from tests.simulation.running_agent import until
+from tests.unit.control.lab import ADMIN, DEPLOYER
+from tests.unit.dispatcher.lab import DispatchLab
+
+ELSEWHERE = HeldContainer("shop-db-1", "shop_db", "db", "service db is not placed on this node")
+MISSPELT = HeldContainer("pay-web-1", "pay_web", "paymnets", "service paymnets does not exist")
+
+
+def findings(lab: DispatchLab, principal=ADMIN, unstored=None) -> list[str]:
+    return [
+        *held_findings(lab.view, principal, unstored or {}),
+        *manual_start_findings(lab.view, principal, unstored or {}),
+    ]
+
+
+async def test_held_containers_are_named_to_those_who_may_see_their_service(lab) -> None:
+    node_id = await lab.join("n1")
+    await lab.service("db", labels={"team": "red"})
+    async with lab.talk(node_id) as talk:
+        assert ENGINE_REPORTS in (await talk.link.next(Welcome)).capabilities
+        talk.link.say(EngineReport((ELSEWHERE, MISSPELT)))
+        await until(lambda: bool(findings(lab)))
+
+        (held,) = lab.services.held_containers(DEPLOYER, "db")
+        assert (held["node"], held["container"], held["volume"]) == ("n1", "shop-db-1", "shop_db")
+        own, misspelt = findings(lab)
+        assert own.startswith("container shop-db-1 on node n1 is held: service db is not placed")
+        assert misspelt.startswith("container pay-web-1 on node n1 is held")
+        assert findings(lab, DEPLOYER) == [
+            own,
+            "containers that are held: 1 more; an admin sees which",
+        ]
+        with pytest.raises(ServiceNotFound, match="container pay-web-1 on node n1 is held"):
+            lab.services.tasks(ADMIN, "paymnets")
+        with pytest.raises(ClusterError, match=r"\A(?!.*pay-web)"):
+            lab.services.tasks(DEPLOYER, "paymnets")
+
+        talk.link.say(EngineReport())
+        await until(lambda: not findings(lab))
+
+
+async def test_node_that_cannot_start_containers_is_named_before_any_is_held(lab) -> None:
+    node_id = await lab.join("n1")
+    async with lab.talk(node_id) as talk:
+        talk.link.say(EngineReport((), "its agent has no --engine-socket"))
+        await until(lambda: bool(findings(lab)))
+        (named,), (counted,) = findings(lab), findings(lab, DEPLOYER)
+        assert named.startswith(
+            "node n1 cannot start containers (its agent has no --engine-socket)"
+        )
+        assert "`docker compose up -d`" in named
+        assert "`docker compose up -d`" in counted
+        assert "n1" not in counted
+        status = lab.view.node_statuses.get(node_id).record
+        await lab.write(msgspec.structs.replace(status, state=NodeState.DOWN))
+        assert findings(lab) == []
+
+
+@pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
+async def test_manager_with_the_session_warns_before_the_upgrade_is_finished(lab) -> None:
+    node_id = await lab.join("n1")
+    async with lab.talk(node_id) as talk:
+        talk.link.say(EngineReport((MISSPELT,), "its agent has no --engine-socket"))
+        await talk.heard()
+        await talk.session.engine.write(lab.store, node_id, talk.session.session_id)
+        assert lab.view.node_statuses.get(node_id).record.engine is None
+        assert len(findings(lab, unstored=lab.presence.engine_states())) == 2
+
+
+async def test_node_fills_no_manager_with_held_containers(lab) -> None:
+    node_id = await lab.join("n1")
+    huge = HeldContainer(*(letter * 10_000 for letter in "cvsr"))
+    async with lab.talk(node_id) as talk:
+        talk.link.say(EngineReport((huge,) * 1_000, "e" * 10_000))
+        await until(lambda: bool(findings(lab)))
+        assert len(msgspec.msgpack.encode(lab.view.node_statuses.get(node_id).record)) < 60_000
