@@ -45,6 +45,7 @@ from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol.errors import ClusterError, Evicted
 from strongroom.cluster.protocol.wire import (
     DEFERRED,
+    ENGINE_REPORTS,
     Certificate,
     FileSpec,
     ServiceCertificate,
@@ -219,11 +220,19 @@ class Agent:
             if self._session.accepts_on_change_results:
                 for result in self._on_change.results(link):
                     await self._links.send(link, result)
-                for use in self._plugin.reports(link):
-                    await self._links.send(link, use)
+            await self._report_containers(link)
             self._certificates.replace_early(self._clock.now(), now_s)
             for request in self._certificates.due(now_s):
                 await self._links.send(link, request)
+
+    async def _report_containers(self, link: int) -> None:
+        if self._session.accepts_on_change_results:
+            for use in self._plugin.reports(link):
+                await self._links.send(link, use)
+        if self._session.manager_supports(ENGINE_REPORTS):
+            report = self._plugin.report_engine(link)
+            if report is not None:
+                await self._links.send(link, report)
 
     async def _follow_node(self, now_s: float) -> None:
         """Apply again if a change on the node itself may let a failed service succeed."""

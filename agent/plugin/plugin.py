@@ -12,12 +12,13 @@ from strongroom.agent.plugin.admission import Admission
 from strongroom.agent.plugin.containers import Containers
 from strongroom.agent.plugin.deliveries import Deliveries
 from strongroom.agent.plugin.engine import Engine
+from strongroom.agent.plugin.held import HeldContainers
 from strongroom.agent.plugin.server import PluginServer, listen
 from strongroom.agent.plugin.volumes import Volumes
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.cluster.protocol.errors import InvalidRequest, ServiceNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.wire import VolumeReport
+from strongroom.cluster.protocol.wire import EngineReport, VolumeReport
 from strongroom.cluster.system import Clock
 
 log = structlog.get_logger(__name__)
@@ -43,9 +44,20 @@ class DockerPlugin:
         self._volumes = Volumes(config, table, deliveries.may_serve)
         self._containers = Containers(self._volumes, engine, group, clock.monotonic_s)
         admission = Admission(self._volumes, deliveries, engine)
+        self._held = HeldContainers(self._volumes, admission, engine, clock.monotonic_s)
         self._server = PluginServer(
-            self._volumes, self._containers, admission, self._secret, config.run_dir, clock.now
+            self._volumes,
+            self._containers,
+            admission,
+            self._held,
+            self._secret,
+            config.run_dir,
+            clock.now,
         )
+        self._group = group
+        self._starting: asyncio.Task[None] | None = None
+        """Starts held containers while the plugin is served."""
+        self._engine_reported: tuple[int, EngineReport] | None = None
 
     async def start(self, passed: socket.socket | None) -> None:
         """Take over an earlier agent's volumes, and serve. `passed`: the supervisor's socket.
@@ -62,10 +74,13 @@ class DockerPlugin:
             passed = listen(self._config.docker_plugin)
         if passed is not None:
             await self._server.start(passed)
+            self._starting = self._group.create_task(self._held.run())
             log.info("plugin.started", volumes=len(self._volumes.known))
 
     async def close(self) -> None:
         """Answer what waits, and stop; the volumes stay for their containers."""
+        if self._starting is not None:
+            self._starting.cancel()
         await self._server.close()
         self._containers.cancel()
         self._volumes.close()
@@ -77,6 +92,7 @@ class DockerPlugin:
         """
         self._containers.notify(self._volumes.follow())
         self._server.files_changed()
+        self._held.note_change()
 
     def sweep(self, now_s: float) -> None:
         """Drop files superseded a minute ago. `now_s`: seconds of a monotonic clock."""
@@ -85,6 +101,16 @@ class DockerPlugin:
     def reports(self, link: int) -> tuple[VolumeReport, ...]:
         """Return the volumes and containers that were not reported over `link` yet."""
         return self._containers.reports(link)
+
+    def report_engine(self, link: int) -> EngineReport | None:
+        """Return the held containers, unless that was reported over `link` already."""
+        if self._starting is None:
+            return None
+        report = self._held.report()
+        if self._engine_reported == (link, report):
+            return None
+        self._engine_reported = link, report
+        return report
 
     def _secret(self, service: str, name: str) -> SecretBytes:
         for service_id, found in self._table.mounted.items():

@@ -31,6 +31,7 @@ from strongroom.agent.local_http import (
 )
 from strongroom.agent.plugin.admission import Admission
 from strongroom.agent.plugin.containers import Containers
+from strongroom.agent.plugin.held import HeldContainers
 from strongroom.agent.plugin.volumes import Volume, Volumes, parse
 from strongroom.cluster.protocol.addresses import short_address
 from strongroom.cluster.protocol.errors import (
@@ -68,6 +69,7 @@ class PluginServer:
         volumes: Volumes,
         containers: Containers,
         admission: Admission,
+        held: HeldContainers,
         read_secret: ReadSecret,
         run_dir: Path,
         now: Callable[[], datetime],
@@ -75,11 +77,12 @@ class PluginServer:
         self._volumes = volumes
         self._containers = containers
         self._admission = admission
+        self._held = held
         self._read_secret = read_secret
         self._run_dir = run_dir
         self._now = now
         self._calls: Mapping[str, Callable[[_Request], _Answer]] = {
-            "Plugin.Activate": lambda _: {"Implements": ["VolumeDriver", "secretprovider"]},
+            "Plugin.Activate": self._activate,
             "VolumeDriver.Capabilities": lambda _: {"Capabilities": {"Scope": "local"}},
             "VolumeDriver.Create": self._create,
             "VolumeDriver.Get": self._get,
@@ -159,10 +162,21 @@ class PluginServer:
         self, call: str, request: _Request, writer: asyncio.StreamWriter
     ) -> _Answer:
         if call == "VolumeDriver.Mount":
-            return await self._mount(_name(request), writer)
+            name = _name(request)
+            try:
+                answer = await self._mount(name, writer)
+            except (ClusterError, OSError):
+                self._held.note_refusal(name)
+                raise
+            self._held.note_mount(name)
+            return answer
         if call not in self._calls:
             raise InvalidRequest(f"there is no call {call!r}")
         return {"Err": "", **self._calls[call](request)}
+
+    def _activate(self, _request: _Request) -> _Answer:
+        self._held.note_engine()
+        return {"Implements": ["VolumeDriver", "secretprovider"]}
 
     def _create(self, request: _Request) -> _Answer:
         options = request.get("Opts") or {}
@@ -175,6 +189,7 @@ class PluginServer:
                 " --engine-socket /run/docker.sock"
             )
         self._volumes.create(volume, self._now())
+        self._held.note_engine()
         return {}
 
     def _get(self, request: _Request) -> _Answer:
