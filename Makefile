@@ -36,6 +36,7 @@ test: venv tools ## Run every test that is not marked slow
 .PHONY: test-slow
 test-slow: venv tools ## Run the tests marked slow
 	@tools/keep_ownership.sh tools/setup_peers.sh clients
+	@tools/keep_ownership.sh tools/setup_cosign.sh
 	@$(PYTEST) $(if $(ARGS),-m slow $(ARGS),$(PARALLEL_SLOW) -m "slow and not alone")
 	@$(if $(ARGS),,$(PYTEST) -m "slow and alone")
 
@@ -113,6 +114,7 @@ test-fresh: ## Run the README's commands in a minimal Debian root (needs root an
 
 .PHONY: test-containers
 test-containers: venv tools ## Build the images and test the lab in containers, in an engine of its own (needs root)
+	@tools/keep_ownership.sh tools/unpack_tools.sh --registry
 	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m pytest tests/containers $(ARGS)
 
 .PHONY: bench
