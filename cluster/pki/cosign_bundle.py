@@ -119,12 +119,18 @@ def _read_bundle(document: bytes) -> tuple[_Envelope, str]:
 
 def _read_statement(payload: bytes) -> list[str]:
     statement = _decode(payload, _Statement)
-    if statement.predicate_type != PREDICATE_TYPE:
-        raise MalformedSignature(f"this is an attestation, which approves nothing; {_HOW}")
+    _check_statement_types(statement)
     digests = [f"sha256:{subject.digest.get('sha256')}" for subject in statement.subject]
-    if statement.type != STATEMENT_TYPE or not digests or not all(map(is_digest, digests)):
+    if not digests or not all(map(is_digest, digests)):
         raise MalformedSignature(f"the bundle names no image by a SHA-256 digest; {_HOW}")
     return digests
+
+
+def _check_statement_types(statement: _Statement) -> None:
+    if statement.predicate_type != PREDICATE_TYPE:
+        raise MalformedSignature(f"this is an attestation, which approves nothing; {_HOW}")
+    if statement.type != STATEMENT_TYPE:
+        raise MalformedSignature(f"the signed statement has an unknown type; {_HOW}")
 
 
 def _decode(data: bytes, shape: type[T]) -> T:

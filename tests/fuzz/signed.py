@@ -5,17 +5,14 @@ Base64 hides the inner formats from mutations, so each also has a target that en
 
 import base64
 import json
-from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.pki.image_signatures import verify_signature
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.pki.ssh_signature import BEGIN
 from tests.fuzz.target import CANARY, Target
+from tests.support.signing import VECTORS
 
-VECTORS: Final = json.loads(
-    (Path(__file__).parents[1] / "vectors" / "image_signatures.json").read_text()
-)
 _PEM: Final = VECTORS["cosign"]["public_key"].encode()
 _LINES: Final = tuple(one["public_key"].encode() for one in VECTORS["ssh"].values())
 _KEY_BLOBS: Final = tuple(base64.b64decode(line.split()[1]) for line in _LINES)

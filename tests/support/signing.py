@@ -1,10 +1,14 @@
 """Keys and signatures of images, made by the real `ssh-keygen`."""
 
 import hashlib
+import json
 import os
 import shutil
 import subprocess
 from pathlib import Path
+
+VECTORS = json.loads((Path(__file__).parents[1] / "vectors/image_signatures.json").read_text())
+"""Public keys and signatures that cosign and ssh-keygen wrote."""
 
 if shutil.which("ssh-keygen") is None:
     # `make tools` unpacked it. On PATH, so that `strongroom image sign` finds it too.
