@@ -79,6 +79,18 @@ _TASK_COLUMNS = (
     ("ERROR", "error"),
     ("REASON", "reason"),
 )
+_NO_TASK: Final[answers.Answer] = {
+    "node_state": "ready",
+    "desired_state": "not placed",
+    "reason": "",
+    "since": None,
+    "spec_number": None,
+    "health": "",
+    "health_detail": "",
+    "health_since": None,
+    "references": [],
+}
+"""The other fields of a row for a node that has held containers of a service, but no task."""
 _NAME_COLUMNS = (
     ("NAME", "name"),
     ("LABELS", "labels"),
@@ -259,7 +271,7 @@ def _tasks(args: Namespace) -> int:
         answer = connection.get(path_of("services", name, "tasks"))
         tasks = answers.rows(answer, "tasks")
         if not args.quiet:
-            tasks += answers.rows(answer, "ended")
+            tasks = [*_with_held(tasks, answer), *answers.rows(answer, "ended")]
         rows = tasks
         if args.format != "json" and not args.quiet:
             rows = [*_by_reference(tasks), *_waiting(answer)]
@@ -326,6 +338,33 @@ def _by_reference(tasks: list[answers.Answer]) -> list[answers.Answer]:
         for task in tasks
         for one in (answers.rows(task, "references") or [{}])
     ]
+
+
+def _with_held(tasks: list[answers.Answer], answer: answers.Answer) -> list[answers.Answer]:
+    """Return the tasks with their held containers, and a row for each other node that has some."""
+    by_node: dict[object, list[answers.Answer]] = {}
+    for one in answers.rows(answer, "held") if answer.get("held") else ():
+        by_node.setdefault(one.get("node_id"), []).append(one)
+    placed = {task.get("node_id") for task in tasks}
+    others: list[answers.Answer] = [
+        {"node": held[0].get("node"), "node_id": node_id, **_NO_TASK}
+        for node_id, held in by_node.items()
+        if node_id not in placed
+    ]
+    return [_add_held(row, by_node.get(row.get("node_id"), [])) for row in (*tasks, *others)]
+
+
+def _add_held(row: answers.Answer, held: list[answers.Answer]) -> answers.Answer:
+    if not held:
+        return row
+    names = list(dict.fromkeys(str(one["container"]) for one in held if one.get("container")))
+    if len(names) > 1:
+        subject = f"containers {', '.join(names)} are"
+    else:
+        subject = f"container {names[0]} is" if names else f"volume {held[0].get('volume')} is"
+    error = row.get("error")
+    then = f"{error}; {subject} held" if error else f"{subject} held: {held[0].get('reason')}"
+    return {**row, "held": held, "error": then}
 
 
 def _waiting(answer: answers.Answer) -> list[answers.Answer]:

@@ -377,6 +377,23 @@ def test_ps_says_why_a_task_has_no_node(run: Run, manager: Canned, context: Cont
     assert json.loads(run("service", "ps", "web", "--format", "json").out) == []
 
 
+def test_ps_shows_held_containers_also_where_the_service_is_not_placed(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    task = {"node": "n1", "node_id": "1", "error": "", "references": []}
+    here = {"node": "n1", "node_id": "1", "container": "a", "volume": "v", "reason": "no lease"}
+    there = {**here, "node": "n2", "node_id": "2", "container": "", "reason": "not here"}
+    answer = {"tasks": [task], "ended": [], "waiting": "", "held": [here, there]}
+    manager.on("GET /v1/services/web/tasks", (200, answer))
+    _, first, second = run("service", "ps", "web").out.splitlines()
+    assert "container a is held: no lease" in first
+    assert second.startswith("n2")
+    assert "volume v is held: not here" in second
+    rows = json.loads(run("service", "ps", "web", "--format", "json").out)
+    assert [row["held"] for row in rows] == [[here], [there]]
+    assert run("service", "ps", "web", "-q").out == "n1\n"
+
+
 PATH = "GET /v1/services/web/logs"
 AT = "2026-03-01T09:00:0{}.000Z"
 
