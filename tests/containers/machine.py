@@ -50,8 +50,8 @@ class Machine:
         return done.stdout
 
     def json(self, command: str) -> Any:
-        """Return what `strongroom COMMAND --json` prints, whatever its exit code."""
-        done = self.run(f"strongroom {command} --json")
+        """Return what `strongroom COMMAND --format json` prints, whatever its exit code."""
+        done = self.run(f"strongroom {command} --format json")
         assert done.stdout, f"{command}\n{done.stderr}"
         return json.loads(done.stdout)
 
