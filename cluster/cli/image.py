@@ -158,10 +158,13 @@ def _find_digests(images: Sequence[str]) -> list[str]:
 def _list(args: Namespace) -> int:
     query = [("signer", args.signer)] if args.signer is not None else []
     query += [("withdrawn", "true")] if args.withdrawn else []
-    signatures = answers.rows(connect(args).get("/v1/image-signatures", query), "signatures")
-    if args.image is not None:
-        digests = set(_find_digests([args.image]))
-        signatures = [one for one in signatures if digests & set(answers.texts(one, "digests"))]
+    digests = _find_digests([args.image]) if args.image else []
+    connection = connect(args)
+    by_id: dict[str, Answer] = {}
+    for part in [[*query, ("digest", digest)] for digest in digests] or [query]:
+        found = answers.rows(connection.get("/v1/image-signatures", part), "signatures")
+        by_id |= {answers.text(one, "id"): one for one in found}
+    signatures = list(by_id.values())
     columns = (*_COLUMNS, ("WITHDRAWN", "withdrawn_at")) if args.withdrawn else _COLUMNS
     print_rows(args, signatures, columns, "id")
     left = (one for one in signatures if one.get("teams_left") and not one.get("withdrawn_at"))
