@@ -16,6 +16,7 @@ only that one. Any agent can claim this, so it is shown to operators and decides
 import asyncio
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
@@ -35,7 +36,7 @@ from strongroom.cluster.protocol.ids import (
     is_id,
 )
 from strongroom.cluster.protocol.wire import Hello, Managers, VersionKey
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.indexes import nodes_moved
 from strongroom.cluster.store.records import (
     EngineState,
@@ -78,8 +79,11 @@ DOWN_AFTER_S: Final = 15.0
 SWEEP_S: Final = 2.0
 SHOWN: Final = 3
 """How many later incarnations, and nodes that name them, `strongroom status` shows."""
-_FOR_ALL: Final = frozenset({Kind.MANAGER, Kind.AUTHORITY})
-"""Agents need the managers' new addresses to fail over, and certificates of a new authority."""
+_FOR_ALL: Final = frozenset(
+    {Kind.MANAGER, Kind.AUTHORITY, Kind.SIGNING_POLICY, Kind.IMAGE_SIGNATURE}
+)
+"""Agents need the managers' new addresses to fail over, and certificates of a new authority. A
+signing policy may apply on any node, also to a secret that no spec refers to any more."""
 
 
 @dataclass(slots=True)
@@ -117,6 +121,7 @@ class Presence:
             boot_id=hello.boot_id[:64],
             agent=_digest(session.agent) if has_format_2 else "",
             serial=session.serial if has_format_2 else "",
+            checks_images=session.checks_images if self.store.view.format >= FORMAT_3 else None,
         )
 
         def decide(view: View) -> Write:
@@ -258,6 +263,14 @@ class Presence:
             if any(manager == self.manager_id and one not in here for manager, one in both):
                 await self.store.update(lambda view, gone=status: _without_rival(view, gone))  # type: ignore[misc]  # mypy cannot infer a lambda with a default
 
+    async def record_image_checks(self) -> None:
+        """Record whether agents check images, for sessions older than `upgrade finish`."""
+        if self.store.view.format < FORMAT_3:
+            return
+        for session in [one for sessions in self._sessions.values() for one in sessions]:
+            if _with_image_check(session, self.store.view) is not None:
+                await self.store.update(partial(_with_image_check, session))
+
     async def run(self) -> None:
         """Mark nodes down that left this manager and opened no session on any other."""
         while True:
@@ -265,6 +278,7 @@ class Presence:
             try:
                 await self._sweep()
                 await self._settle_rivals()
+                await self.record_image_checks()
                 await self.acks.write_changes(self._sessions.keys())
             except ClusterError as error:
                 log.warning("presence.sweep_postponed", code=error.code)
@@ -325,6 +339,19 @@ def _without_rival(view: View, status: NodeStatusRecord) -> Write | None:
         return None
     settled = msgspec.structs.replace(stored.record, rival="", rival_address="")
     return Write(steps=(Replace(stored, settled),))
+
+
+def _with_image_check(session: "AgentSession", view: View) -> Write | None:
+    stored = view.node_statuses.get(session.node_id)
+    if (
+        stored is None
+        or stored.record.checks_images is not None
+        or stored.record.session_id != session.session_id
+    ):
+        return None
+    return _write(
+        stored, msgspec.structs.replace(stored.record, checks_images=session.checks_images)
+    )
 
 
 def _write(before: Stored[NodeStatusRecord] | None, status: NodeStatusRecord) -> Write:

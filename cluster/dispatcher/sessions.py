@@ -34,6 +34,7 @@ from strongroom.cluster.dispatcher.manifests import AgentAbilities, manifest_of,
 from strongroom.cluster.dispatcher.presence import MAX_LOST, Presence, lost_versions, managers_of
 from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.dispatcher.rounds import Round, Rounds
+from strongroom.cluster.dispatcher.signing import SigningAssignments
 from strongroom.cluster.dispatcher.template_support import TemplateSupport
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
@@ -58,6 +59,7 @@ from strongroom.cluster.protocol.ids import (
 from strongroom.cluster.protocol.message_parts import split_manifest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.signing import has_policies
 from strongroom.cluster.system import Clock, Entropy
 
 if TYPE_CHECKING:
@@ -93,6 +95,7 @@ class SessionParts:
     assigned: Assigned = field(default_factory=Assigned)
     """Computed assignments, cached for all sessions."""
     templates: TemplateSupport = field(default_factory=TemplateSupport)
+    signing: SigningAssignments = field(default_factory=SigningAssignments)
 
 
 @dataclass(slots=True)
@@ -109,6 +112,8 @@ class AgentSession:
     agent: tuple[object, ...] = ()
     """Distinguishes the agent's process from others; its boot id comes first."""
     engine: EngineNote = field(default_factory=EngineNote)
+    checks_images: bool = False
+    """Whether the agent enforces signing policies."""
     _probe: bool = False
     """Whether an ack of the next manifest means that two agents run with the node's identity."""
     _sent: dict[str, wire.ServiceAssignment] = field(default_factory=dict)
@@ -207,6 +212,7 @@ class AgentSession:
         self.session_id = self.parts.entropy.id()
         self._recipient = Recipient.choose(hello.envelope_keys, self.node_id, self.session_id)
         self._abilities, self._capacity = AgentAbilities.of(hello), Capacity.of(hello)
+        self.checks_images = wire.SIGNED_IMAGES in hello.capabilities
         self._rounds = Rounds(self.node_id, self._capacity.accepts_parts)
         self._full_mounts = FullMounts.of(hello)
         cluster = self.parts.store.cluster
@@ -312,6 +318,8 @@ class AgentSession:
         async with self._settling:
             explained = self._abilities.acked(ack, self._sent)
             await self.parts.receipts.acknowledge(self.node_id, explained, self._sent, self._base)
+        if has_policies(self.parts.store.view):
+            self.wake()  # a secret that the node has dropped no longer adds its policy
 
     def _note_progress(self, ack: wire.Ack) -> None:
         """Record that the agent has applied a manifest, and begin the next round after the last."""
@@ -499,11 +507,18 @@ class AgentSession:
         if retained and view.suspensions.has_intact_peer:
             raise IntegrityError("a service of the node needs a damaged record")
         assigned = assignments_of(view, self.node_id, self.parts.assigned, without=retained)
+        assigned, retained = self._with_policies(assigned), self._with_policies(retained)
         adapted = self._abilities.assigned(assigned, self.parts.store.cluster.service_ids)
         capabilities = self._abilities.capabilities
         adapted = self.parts.templates.refuse_unsupported(self.parts.store, adapted, capabilities)
         adapted = self._full_mounts.refuse(adapted)
         return self._capacity.refuse_excess(view, self.node_id, adapted, self._held) | retained
+
+    def _with_policies(
+        self, assignments: dict[str, wire.ServiceAssignment]
+    ) -> dict[str, wire.ServiceAssignment]:
+        view, checks = self.parts.store.view, self.checks_images
+        return self.parts.signing.enforce(view, self.node_id, assignments, checks_images=checks)
 
     def _seal(self, needed: Iterable[wire.VersionKey]) -> list[wire.Values]:
         def open_value(key: wire.VersionKey) -> SecretBytes:

@@ -45,6 +45,7 @@ from strongroom.cluster.control.rules.service_ids import (
     restored_spec,
 )
 from strongroom.cluster.control.rules.shown import service_shown, tasks_shown
+from strongroom.cluster.control.rules.signatures import signed_by_shown
 from strongroom.cluster.control.rules.task_history import ended_shown
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -410,7 +411,8 @@ class Services:
         view = self._requests.store.view
         self._requests.check(principal, Action.SERVICE_INSPECT, service_resource(view, name))
         service = get_service(view, name).record
-        return {**service_shown(view, service), "waiting": shortage_reason(view, service)}
+        shown = service_shown(view, service) | signed_by_shown(view, service)
+        return {**shown, "waiting": shortage_reason(view, service)}
 
     def _respecified(
         self,
