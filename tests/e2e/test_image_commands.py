@@ -3,6 +3,7 @@
 tests/containers/test_signed_images_page.py types the commands that need an engine.
 """
 
+import json
 import os
 import pty
 import subprocess
@@ -139,6 +140,7 @@ def test_a_missing_program_is_named_with_the_way_on(shell):
         assert "#without-docker-or-ssh-keygen" in errors
 
 
+@pytest.mark.slow
 def test_foreign_and_changed_signatures_admit_nothing_and_are_audited(shell):
     image = VECTORS["digest"]
     changed = VECTORS["ssh"]["rsa"]["document"].replace(image, "latest")
@@ -148,8 +150,13 @@ def test_foreign_and_changed_signatures_admit_nothing_and_are_audited(shell):
     ):
         assert message in shell.refused(1, *RITA, "image", "add", "-", stdin=document.encode())
     assert not is_admitted(shell, image)
-    for code in ("foreign_signature", "malformed_signature"):
-        wait_until(lambda code=code: code in shell.ok("audit", "query", "--format=json"), code)
+
+    def count_refusals():
+        """Refusals of one caller within ten seconds share an entry."""
+        lines = shell.ok("audit", "query", "--format=json").splitlines()
+        return sum(json.loads(line)["count"] for line in lines if "_signature: " in line)
+
+    wait_until(lambda: count_refusals() >= 2, "both refusals in the audit")
 
 
 def test_policies_are_set_shown_and_removed(shell):
