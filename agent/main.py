@@ -27,6 +27,7 @@ from strongroom.agent.mounts.mounts import MountKind
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.plugin.deliveries import Deliveries
 from strongroom.agent.plugin.plugin import DockerPlugin
+from strongroom.agent.plugin.signing_policies import SigningPolicies
 from strongroom.agent.programs.health_checks import HealthChecks
 from strongroom.agent.programs.logs import ServiceLogs
 from strongroom.agent.programs.on_change import OnChange
@@ -118,7 +119,10 @@ class Agent:
             identity = self._data.fetch_identity()
             # Only in this process's memory: values sealed to it cannot be opened after its end.
             self._envelope_keys = NodeKeys.generate(identity.id.subject)
-            self._table.adopt()
+            self._policies = SigningPolicies(
+                self._config, self._table, has_plugin_socket=self._plugin_socket is not None
+            )
+            self._table.adopt(checks_images=self._policies.can_enforce)
             self._session = self._new_session()
             self._renew_at = self._plan_renewal(*identity.validity)
             try:
@@ -150,7 +154,9 @@ class Agent:
                         self._table,
                         lambda: self._entropy.uniform(0.0, 1.0),
                     )
-                    api = LocalApi(self._config, self._table, self._may_serve)
+                    api = LocalApi(
+                        self._config, self._table, self._may_serve, self._policies.applies
+                    )
                     self._sockets = ServiceSockets(self._config, api)
                     self._deliveries = Deliveries(
                         self._table,
@@ -159,7 +165,13 @@ class Agent:
                         lambda: self._links.failure,
                     )
                     self._plugin = DockerPlugin(
-                        self._config, self._table, api, self._deliveries, self._clock, group
+                        self._config,
+                        self._table,
+                        api,
+                        self._deliveries,
+                        self._clock,
+                        group,
+                        policies=self._policies,
                     )
                     await self._serve(stop)
             finally:
@@ -331,12 +343,15 @@ class Agent:
         self._certificates.follow(work.services, self._clock.boottime_s())
         await self._sockets.leave({service.service_id for service in work.services})
         began_s = self._clock.monotonic_s()
+        # Nothing else runs until the volumes have followed both the policies and the files.
+        services = self._policies.record(services)
         outcome = self._table.apply(services, work.values, self._envelope_keys, incomplete)
         took_s = self._clock.monotonic_s() - began_s
         self._counters.applied(took_s, self._clock.boottime_s())
         self._deliveries.record_results(outcome.results)
         self._follow_commands()
         await self._sockets.follow(self._table.mounted)
+        await self._plugin.settle()
         log.info(
             "assignments.applied",
             revision=work.revision.number,
@@ -420,6 +435,7 @@ class Agent:
             size_bytes=self._table.size_bytes,
             assignments_bytes=self._table.limits.assignments_bytes,
             staged_bytes=self._table.limits.staged_bytes,
+            checks_images=self._policies.can_enforce,
         )
         return Session(
             facts,

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -12,6 +12,11 @@ from strongroom.agent.mounts.rendering import contents_of, texts_of
 from strongroom.cluster.protocol.errors import MountRefused, StorageFull
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import KEY_TARGET, ServiceAssignment, VersionKey
+
+SIGNED_MARK: Final = b"\xc1"
+"""Precedes the manifest of a service with a signing policy. It is no valid msgpack, so an earlier
+release, which would ignore the policy, wipes the mount instead of adopting it."""
+_AGENT_ONLY: Final = 0o400
 
 
 class FileSet(NamedTuple):
@@ -56,9 +61,12 @@ def build_set(
             mount.check_fits(size)
             files.append(File(file.target, content, file.uid, file.gid, file.mode))
         texts = texts_of(service.files, values)
-        yield FileSet(
-            files, msgspec.msgpack.encode(msgspec.structs.replace(service, templates=texts))
-        )
+        manifest = msgspec.msgpack.encode(msgspec.structs.replace(service, templates=texts))
+        if service.signing is not None:
+            # Only the copies in checked volumes are for programs.
+            files = [File(file.target, file.value, mode=_AGENT_ONLY) for file in files]
+            manifest = SIGNED_MARK + manifest
+        yield FileSet(files, manifest)
 
 
 def write_set(mount: ServiceMount, file_set: FileSet, *, complete: bool) -> None:

@@ -25,7 +25,13 @@ from strongroom.agent.certificates.certificates import (
 )
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.budget import MemoryBudget, NodeLimits, memory_of
-from strongroom.agent.mounts.file_sets import build_set, check_certificate, publish_set, write_set
+from strongroom.agent.mounts.file_sets import (
+    SIGNED_MARK,
+    build_set,
+    check_certificate,
+    publish_set,
+    write_set,
+)
 from strongroom.agent.mounts.mounts import MountKind, ServiceMount, attached_services
 from strongroom.agent.mounts.shortages import Shortages
 from strongroom.agent.session.assignments import (
@@ -58,7 +64,7 @@ def read_manifest(mount: ServiceMount) -> ServiceAssignment | None:
     if not manifest:
         return None
     try:
-        return msgspec.msgpack.decode(manifest, type=ServiceAssignment)
+        return msgspec.msgpack.decode(manifest.removeprefix(SIGNED_MARK), type=ServiceAssignment)
     except UNDECODABLE:
         return None
 
@@ -208,13 +214,13 @@ class MountTable:
         found = Strength.SECURE if self._shares_uids() else _probe_kernel()
         return max(found, self._strength, key=_STRENGTHS.index)
 
-    def adopt(self) -> None:
+    def adopt(self, *, checks_images: bool = False) -> None:
         """Take over the mounts of an earlier agent without interrupting services; wipe those whose
-        manifest cannot be decoded.
+        manifest cannot be decoded, and without `checks_images` those with a signing policy.
         """
         for name in self._left_behind():
             try:
-                self._adopt_one(name)
+                self._adopt_one(name, checks_images=checks_images)
             except (ClusterError, OSError) as error:
                 log.warning("mount.not_adopted", service=name, reason=_short(error))
 
@@ -375,6 +381,8 @@ class MountTable:
             case Publish(service):
                 entry = self._entries[service.service_id]
                 self._publish(entry.mount, service, at_hand, certificate)
+                if service.signing != entry.service.signing:
+                    entry.mount.drop_superseded()  # they may hold a secret of the earlier policy
                 entry.service = service
             case Mount(service):
                 self._mount(service, at_hand, certificate)
@@ -434,13 +442,11 @@ class MountTable:
         root = self._config.mount_root
         if self._config.mounts is MountKind.GIVEN:
             return ServiceMount.given(root / service.name, service.name)
+        uid, gid = service.uid, service.gid
+        if service.signing is not None:
+            uid, gid = os.geteuid(), os.getegid()
         return ServiceMount.create_kernel(
-            root,
-            service.name,
-            service.uid,
-            service.gid,
-            self._config.size_bytes,
-            self._config.inodes,
+            root, service.name, uid, gid, self._config.size_bytes, self._config.inodes
         )
 
     def _reduce(self, entry: _Entry, service: ServiceAssignment) -> None:
@@ -566,7 +572,7 @@ class MountTable:
             return attached_services(root)
         return tuple(sorted(path.name for path in root.iterdir() if path.is_dir()))
 
-    def _adopt_one(self, name: str) -> None:
+    def _adopt_one(self, name: str, *, checks_images: bool) -> None:
         root = self._config.mount_root
         given = self._config.mounts is MountKind.GIVEN
         mount = ServiceMount.given(root / name, name) if given else ServiceMount.adopt(root, name)
@@ -574,7 +580,12 @@ class MountTable:
             mount.resize(self._config.size_bytes, self._config.inodes)
         self._strength = max(self._strength, mount.proof.strength, key=_STRENGTHS.index)
         service = read_manifest(mount)
-        if service is not None and service.name == name and service.service_id not in self._entries:
+        if service is not None and service.signing is not None and not checks_images:
+            hint = "its signing policy needs the Docker plugin and --engine-socket"
+            log.warning("mount.not_adopted", service=name, reason=hint)
+        elif (
+            service is not None and service.name == name and service.service_id not in self._entries
+        ):
             service = share_inserts(msgspec.structs.replace(service, templates=()))
             sizes = (*mount.file_sizes(), len(mount.manifest() or b""))
             self._budget.record(service.service_id, memory_of(sizes))

@@ -1,13 +1,15 @@
 """Decides whether a container may start with a volume.
 
 Many programs run without their password if its file is missing, so a volume without all files of
-its service is refused. A Mount and the start of held containers both use `find_refusal`.
+its service is refused, and so is one that an unsigned container names under a signing policy. A
+Mount and the start of held containers both use `find_refusal`.
 """
 
 from typing import Final
 
 from strongroom.agent.plugin.deliveries import Deliveries
 from strongroom.agent.plugin.engine import Engine
+from strongroom.agent.plugin.signed_images import ImageGate
 from strongroom.agent.plugin.volumes import Volume, Volumes
 
 CONNECT_WAIT_S: Final = 2.0
@@ -17,13 +19,19 @@ CONNECT_WAIT_S: Final = 2.0
 class Admission:
     """The conditions for mounting this agent's volumes."""
 
-    def __init__(self, volumes: Volumes, deliveries: Deliveries, engine: Engine | None) -> None:
+    def __init__(
+        self, volumes: Volumes, deliveries: Deliveries, engine: Engine | None, gate: ImageGate
+    ) -> None:
+        self._gate = gate
         self._volumes = volumes
         self._deliveries = deliveries
         self._engine = engine
 
     async def find_refusal(self, volume: Volume) -> str:
         """Return why no container may start with a volume now, with the next step; or ""."""
+        has_files = not self._deliveries.explain_missing(volume.service)
+        if has_files and (refusal := await self._gate.find_refusal(volume)):
+            return refusal
         missing = self.explain_missing(volume)
         if missing and not self._allows_empty(volume):
             return missing
@@ -35,8 +43,14 @@ class Admission:
             return reason
         if not self._volumes.lacks_copies(volume.name):
             return ""
-        fault = self._volumes.faults.get(volume.name, "they are not copied yet")
+        fault = self._volumes.faults.get(volume.name) or "they are not copied yet"
         return f"it lacks files of service {volume.service}: {fault}; see the agent's log"
+
+    def awaits_files(self, volume: Volume) -> bool:
+        """Return whether a Mount should wait: for files, not for the check of its images."""
+        if self._gate.is_restricted(volume.name):
+            return bool(self._deliveries.explain_missing(volume.service))
+        return bool(self.explain_missing(volume))
 
     def get_wait_s(self, volume: Volume) -> float:
         """Return how long a Mount waits for a volume's files, counted from its request.
@@ -65,4 +79,4 @@ class Admission:
         return f"volume {volume.name} is held: {reason}; {then}"
 
     def _allows_empty(self, volume: Volume) -> bool:
-        return volume.allow_empty
+        return volume.allow_empty and not self._gate.may_have_policy(volume)

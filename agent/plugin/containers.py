@@ -14,6 +14,7 @@ from typing import Final
 
 import structlog
 
+from strongroom.agent.plugin.container_images import ReportedImages
 from strongroom.agent.plugin.engine import SHORT_ID, Engine
 from strongroom.agent.plugin.stale_files import (
     Cause,
@@ -52,6 +53,7 @@ class Containers:
         self._engine = engine
         self._group = group
         self._now_s = now_s
+        self._images = ReportedImages(engine, group, self.look_now)
         self._tasks: dict[str, asyncio.Task[None]] = {}
         """Notifications that are under way, by volume name."""
         self._again: set[str] = set()
@@ -87,6 +89,10 @@ class Containers:
         self._changes_until_s = self._now_s() + START_S
         self._look_at_s = min(self._look_at_s, self._now_s() + POLL_S)
 
+    def look_now(self) -> None:
+        """Look for the containers again before the next report."""
+        self._look_at_s = 0.0
+
     def reports(self, link: int) -> tuple[VolumeReport, ...]:
         """Return what was not reported over `link` yet, and mark it as reported."""
         now_s = self._now_s()
@@ -104,6 +110,7 @@ class Containers:
 
     def cancel(self) -> None:
         """Cancel all notifications."""
+        self._images.cancel()
         for task in self._tasks.values():
             task.cancel()
 
@@ -133,7 +140,9 @@ class Containers:
             unread, is_restarting=volume.restart and name in self._tasks
         )
         errors = (self._volumes.faults.get(name), problem, self._errors.get(name))
-        return VolumeUse(name, tuple(sorted(readers)), "; ".join(filter(None, errors)))
+        running = sorted({*readers, *(one.container_id[:SHORT_ID] for one in unread)})
+        images = self._images.get(name, running)
+        return VolumeUse(name, tuple(sorted(readers)), "; ".join(filter(None, errors)), images)
 
     def _restart_stale(self, volume: Volume, stale: set[str]) -> None:
         """Restart stale containers that the restart after a change has missed: they were starting

@@ -14,6 +14,8 @@ from strongroom.agent.plugin.deliveries import Deliveries
 from strongroom.agent.plugin.engine import Engine
 from strongroom.agent.plugin.held import HeldContainers
 from strongroom.agent.plugin.server import PluginServer, listen
+from strongroom.agent.plugin.signed_images import ImageGate
+from strongroom.agent.plugin.signing_policies import SigningPolicies
 from strongroom.agent.plugin.volumes import Volumes
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.cluster.protocol.errors import InvalidRequest, ServiceNotFound
@@ -35,15 +37,20 @@ class DockerPlugin:
         deliveries: Deliveries,
         clock: Clock,
         group: asyncio.TaskGroup,
+        *,
+        policies: SigningPolicies,
     ) -> None:
         self._config = config
         self._table = table
         self._local = local
         self._clock = clock
         engine = None if config.engine_socket is None else Engine(config.engine_socket)
-        self._volumes = Volumes(config, table, deliveries.may_serve)
+        self._gate = ImageGate(
+            config.run_dir, policies, engine, group, clock.monotonic_s, self.follow
+        )
+        self._volumes = Volumes(config, table, deliveries.may_serve, self._gate)
         self._containers = Containers(self._volumes, engine, group, clock.monotonic_s)
-        admission = Admission(self._volumes, deliveries, engine)
+        admission = Admission(self._volumes, deliveries, engine, self._gate)
         self._held = HeldContainers(self._volumes, admission, engine, clock.monotonic_s)
         self._server = PluginServer(
             self._volumes,
@@ -82,6 +89,7 @@ class DockerPlugin:
         if self._starting is not None:
             self._starting.cancel()
         await self._server.close()
+        self._gate.cancel()
         self._containers.cancel()
         self._volumes.close()
 
@@ -90,13 +98,24 @@ class DockerPlugin:
 
         Call it after each change of the services' mounts, before anything else runs.
         """
+        faults = dict(self._volumes.faults)
         self._containers.notify(self._volumes.follow())
+        if faults != self._volumes.faults:
+            self._containers.look_now()
         self._server.files_changed()
         self._held.note_change()
 
+    async def settle(self) -> None:
+        """Wait briefly until changed signing policies have reached the volumes."""
+        await self._gate.settle()
+
     def sweep(self, now_s: float) -> None:
-        """Drop files superseded a minute ago. `now_s`: seconds of a monotonic clock."""
+        """Drop files superseded a minute ago, and check the images of restricted volumes again.
+
+        `now_s`: seconds of a monotonic clock.
+        """
         self._volumes.sweep(now_s)
+        self._gate.start_due_checks()
 
     def reports(self, link: int) -> tuple[VolumeReport, ...]:
         """Return the volumes and containers that were not reported over `link` yet."""

@@ -237,7 +237,7 @@ class PluginServer:
     async def _wait_for_files(self, volume: Volume) -> None:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
-        while self._admission.explain_missing(volume) and not self._closing:
+        while self._admission.awaits_files(volume) and not self._closing:
             left_s = began_s + self._admission.get_wait_s(volume) - loop.time()
             if left_s <= 0:
                 return

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import structlog
@@ -25,6 +25,7 @@ from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.mounts import File, ServiceMount, attached_services
 from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.plugin.image_rules import Access
 from strongroom.agent.programs.processes import Container, containers_with
 from strongroom.cluster import durable
 from strongroom.cluster.protocol.errors import (
@@ -40,6 +41,9 @@ from strongroom.cluster.protocol.ids import check_service_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment
+
+if TYPE_CHECKING:
+    from strongroom.agent.plugin.signed_images import ImageGate
 
 # A volume as the machine's compose file describes it. Owner and mode come from that file and never
 # from the cluster: whoever may use the container engine is root on this machine anyway, and stock
@@ -176,9 +180,14 @@ class Volumes:
     """The volumes of one agent. Used on its event loop only."""
 
     def __init__(
-        self, config: AgentConfig, table: MountTable, may_serve: Callable[[FileSpec], bool]
+        self,
+        config: AgentConfig,
+        table: MountTable,
+        may_serve: Callable[[FileSpec], bool],
+        gate: "ImageGate",
     ) -> None:
         """`may_serve`: whether a service may get a file now, according to its lease."""
+        self._gate = gate
         self._config = config
         self._table = table
         self._may_serve = may_serve
@@ -253,6 +262,7 @@ class Volumes:
         self.find(name)
         self._copied.pop(name, None)
         self.faults.pop(name, None)
+        self._gate.forget(name)
         mount = self._mounts.pop(name, None)
         if mount is not None:
             mount.revoke()
@@ -343,6 +353,9 @@ class Volumes:
         self, volume: Volume, mount: ServiceMount, service: ServiceAssignment | None
     ) -> bool:
         source = self._table.mount_of(service.service_id) if service is not None else None
+        if (access := self._gate.decide_access(volume)) is not Access.OPEN:
+            retained = source.held() if source is not None and access is Access.FROZEN else ()
+            return self._reduce(volume, mount, set(retained))
         published = source.published if source is not None else ""
         if self._copied.get(volume.name) == published:
             return False
@@ -364,6 +377,21 @@ class Volumes:
             return not keeps  # else it has the older files, as its service does in such a case
         self.faults.pop(volume.name, None)
         self._copied[volume.name] = published
+        return changed
+
+    def _reduce(self, volume: Volume, mount: ServiceMount, retained: set[str]) -> bool:
+        """Wipe all other files of a volume that gets no new ones; return whether there were any."""
+        self._copied.pop(volume.name, None)
+        self.faults[volume.name] = self._gate.explain_restriction(volume.name)
+        changed = not retained.issuperset(mount.held())
+        try:
+            if changed:
+                with _read(mount) as old:
+                    _publish(mount, volume, {key: old[key] for key in old.keys() & retained})
+            mount.drop_superseded()
+        except (ClusterError, OSError) as error:
+            log.warning("volume.failed", volume=volume.name, reason=_reason(error))
+            mount.clear()
         return changed
 
     def _save(self, known: dict[str, Volume]) -> None:

@@ -137,6 +137,11 @@ class OnChange:
 
     async def _command(self, service: ServiceAssignment) -> str:
         """Run the service's command; return what went wrong, or ""."""
+        if service.signing is not None:
+            return (
+                "the command does not run under a signing policy; use the volume's option signal or"
+                " on-change-restart"
+            )
         command, timeout_s = service.on_change_command, service.on_change_timeout_s
         try:
             code = await self._commands.run(service.service_id, service.name, command, timeout_s)

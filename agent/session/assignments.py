@@ -179,8 +179,9 @@ def _actions(
     return (*removals, *publications, *mounts)
 
 
-def _owner(service: ServiceAssignment) -> tuple[str, int, int]:
-    return (service.name, service.uid, service.gid)
+def _owner(service: ServiceAssignment) -> tuple[str, int, int, bool]:
+    """Under a signing policy the files are the agent's, and running programs lose them."""
+    return (service.name, service.uid, service.gid, service.signing is not None)
 
 
 def _files(service: ServiceAssignment) -> tuple[frozenset[FileSpec], bool]:

@@ -15,6 +15,7 @@ from strongroom.cluster.protocol import templates
 from strongroom.cluster.protocol.wire import (
     FORMAT,
     PARTS,
+    SIGNED_IMAGES,
     EnvelopeKey,
     Held,
     Hello,
@@ -74,9 +75,12 @@ class HelloFacts:
     assignments_bytes: int = 0
     staged_bytes: int = 0
     """The agent's memory for values that are not in a mount yet; 0: no limit."""
+    checks_images: bool = False
+    """Whether the agent can enforce signing policies."""
 
     def hello(self, held: Held, highest: RevisionPair | None, held_parts: int) -> Hello:
         """Return the message that opens a session; `held_parts` messages may continue `held`."""
+        enforced = (SIGNED_IMAGES,) if self.checks_images else ()
         return Hello(
             formats=(FORMAT,),
             agent_version=self.agent_version,
@@ -90,7 +94,7 @@ class HelloFacts:
             renders=True,
             renews_early=True,
             names=held.names,
-            capabilities=(PARTS, *sorted(templates.CAPABILITIES)),
+            capabilities=(PARTS, *sorted(templates.CAPABILITIES), *enforced),
             held_parts=held_parts,
             size_bytes=self.size_bytes,
             assignments_bytes=self.assignments_bytes,

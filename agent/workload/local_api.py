@@ -44,10 +44,28 @@ class ServiceDescription:
 class LocalApi:
     """Answers from the files that are mounted on this node now."""
 
-    def __init__(self, config: AgentConfig, table: MountTable, may_serve: MayServe) -> None:
+    def __init__(
+        self,
+        config: AgentConfig,
+        table: MountTable,
+        may_serve: MayServe,
+        has_policy: Callable[[str], bool] = lambda _name: False,
+    ) -> None:
+        """`has_policy`: whether a service has a signing policy that its mount may not show yet."""
+        self._has_policy = has_policy
         self._config = config
         self._table = table
         self._may_serve = may_serve
+
+    def explain_refusal(self, service: str) -> str:
+        """Return why a service gets nothing here, or "". `service`: its id."""
+        found = self._table.mounted.get(service)
+        if found is None or (found.signing is None and not self._has_policy(found.name)):
+            return ""
+        return (
+            f"service {found.name} has a signing policy, so only containers of signed images get"
+            " its files; mount a volume with driver strongroom"
+        )
 
     def ls(self, service: str) -> Sequence[Mapping[str, object]]:
         """Return a row for each file of the service. `service`: its id."""
@@ -85,9 +103,13 @@ class LocalApi:
         return datetime.fromtimestamp(int(found.st_mtime), UTC)
 
     def describe(self, name: str, workload_socket: str) -> ServiceDescription | None:
-        """Return the data that `exec` needs about the service with this name, or None."""
+        """Return the data that `exec` needs about the service with this name, or None.
+
+        Raises PermissionDenied under a signing policy.
+        """
         for service_id, found in self._table.mounted.items():
             if found.name == name:
+                self._require_no_policy(service_id)
                 return ServiceDescription(
                     service=name,
                     uid=found.uid,
@@ -103,6 +125,11 @@ class LocalApi:
                 )
         return None
 
+    def _require_no_policy(self, service: str) -> None:
+        if refusal := self.explain_refusal(service):
+            raise PermissionDenied(refusal)
+
     def _files(self, service: str) -> Sequence[FileSpec]:
+        self._require_no_policy(service)
         found = self._table.mounted.get(service)
         return [] if found is None else [file for file in found.files if self._may_serve(file)]

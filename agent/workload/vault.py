@@ -59,6 +59,8 @@ Response = tuple[int, SecretBytes]
 
 def answer(source: LocalApi, service: str, method: str, target: str) -> Response:
     """Answer a request of a service, given by its id. `target`: path and query."""
+    if refusal := source.explain_refusal(service):
+        return _errors(403, refusal)
     try:
         parts = urlsplit(target)
         path = unquote(parts.path).removeprefix("/v1/").strip("/")

@@ -17,6 +17,8 @@ from strongroom.agent.identity import AgentIdentity, DataDirectory
 from strongroom.agent.mounts.mounts import ServiceMount
 from strongroom.agent.mounts.table import read_manifest
 from strongroom.agent.plugin import volumes
+from strongroom.agent.plugin.image_rules import Clearance
+from strongroom.agent.plugin.state_files import load_state
 from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.cli import context_files
 from strongroom.cluster.cli import main as operator_command
@@ -251,6 +253,11 @@ def _volumes(data: bytes) -> None:
     volumes._decoded(data, Path("volumes.json"))
 
 
+def _signing_state(path: Path) -> None:
+    load_state(path, dict[str, wire.SigningPolicy])
+    load_state(path, dict[str, Clearance])
+
+
 TARGETS: Final = (
     Target("sealed-record", _sealed_record, (RECORD,)),
     Target("records", _records, _RECORDS),
@@ -281,6 +288,11 @@ TARGETS: Final = (
     ),
     Target(
         "volumes", _volumes, (b'[{"name":"shop_c4n4ry77","service":"db","uid":999,"mode":288}]',)
+    ),
+    Target(
+        "signing-state", on_file(_signing_state),
+        (b'{"db":[[["c4n4ry77",["sha256:00"],[],true]],""]}',
+         b'{"db":{"teams":["c4n4ry77"],"images":[{"id":"sha256:00"}]}}'),
     ),
     Target("context", on_file(_context, "contexts/admin.json"), (_CONTEXT,)),
     Target("node-identity", on_file(_identity, "identity.json"), (_stored_identity(),)),

@@ -37,6 +37,10 @@ class Held(LocalApi):
     def __init__(self, values: Mapping[str, Mapping[str, bytes]]) -> None:
         self.values = values
 
+    def explain_refusal(self, service):
+        """No service has a signing policy."""
+        return ""
+
     def ls(self, service: str) -> Sequence[Mapping[str, object]]:
         """Return the rows of a service."""
         return [{"name": name, "target": name} for name in sorted(self.values[service])]

@@ -1,0 +1,39 @@
+"""Small JSON files in which the image check leaves its knowledge for the agent's next process.
+
+A full or damaged disk must neither end the agent nor delay a withdrawal. Callers treat a missing
+file as "nothing is known", which admits no container.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+import structlog
+
+from strongroom.cluster import durable
+from strongroom.cluster.protocol.undecodable import UNDECODABLE
+
+log = structlog.get_logger(__name__)
+
+T = TypeVar("T")
+
+
+def load_state(file: Path, expected: type[T]) -> T | None:
+    """Return the object in a file: an empty one without a file, None if it is not readable."""
+    try:
+        content = durable.read(file)
+        return msgspec.json.decode(b"{}" if content is None else content, type=expected)
+    except (OSError, *UNDECODABLE):
+        log.warning("signing.state_not_readable", file=str(file))
+        return None
+
+
+def save_state(file: Path, state: object) -> None:
+    """Replace a file. If that fails, make it unreadable, so that nothing outdated is loaded."""
+    try:
+        durable.replace(file, msgspec.json.encode(state))
+    except OSError as error:
+        log.warning("signing.state_not_saved", file=str(file), reason=error.strerror)
+        with suppress(OSError):
+            file.write_bytes(b"")
