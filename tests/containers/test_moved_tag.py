@@ -1,0 +1,45 @@
+"""docs/tutorial/moved-tag.md, typed word for word into the lab.
+
+It is the last user of the lab: the page ends with a restart of the engine.
+"""
+
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.containers.machine import Machine
+
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "tutorial" / "moved-tag.md"
+
+
+@pytest.fixture
+def engine_restart() -> Iterator[None]:
+    yield
+    Machine().power_cut()
+
+
+@pytest.mark.usefixtures("lab", "engine_restart")
+def test_lab_refuses_the_moved_tag_and_runs_the_signed_image(tmp_path: Path) -> None:
+    results = []
+    for command in re.findall(r"^\$ (.*)$", PAGE.read_text(), re.MULTILINE):
+        typed = command.replace("/tmp/lab-", f"{tmp_path}/")  # noqa: S108  # the page's files
+        done = subprocess.run(
+            ["bash", "-o", "pipefail", "-c", typed],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=600,
+            check=False,
+        )
+        if command.endswith("green.yml up -d"):
+            results.append((done.returncode == 0, done.stdout + done.stderr))
+        else:
+            assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+        assert " wc -c " not in command or int(done.stdout.split()[0]) > 0
+    assert [is_started for is_started, _ in results] == [True, False, True], results
+    (shown,) = re.findall(r"^\.\.\. .*$", PAGE.read_text(), re.MULTILINE)
+    assert re.search(".*".join(map(re.escape, shown.split("..."))), results[1][1]), results[1][1]
+    assert list(tmp_path.iterdir()) == []
