@@ -44,11 +44,16 @@ def machine() -> Iterator[Machine]:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the files that use `machine` last: it removes the lab."""
-    last = {
-        item.path
-        for item in items
-        if "machine" in getattr(item, "fixturenames", ())
-        and item.path.is_relative_to(Path(__file__).parent)
-    }
-    items.sort(key=lambda item: item.path in last)
+    """Order the files: those that use the lab, the one that ends it by a restart of the engine, the
+    others, and last those that use `machine`, which removes every container.
+    """
+    used: dict[Path, set[str]] = {}
+    for item in items:
+        if item.path.is_relative_to(Path(__file__).parent):
+            used.setdefault(item.path, set()).update(getattr(item, "fixturenames", ()))
+
+    def rank(item: pytest.Item) -> tuple[bool, bool, bool]:
+        fixtures = used.get(item.path, set())
+        return "machine" in fixtures, "lab" not in fixtures, "engine_restart" in fixtures
+
+    items.sort(key=rank)

@@ -79,7 +79,7 @@ def assert_refused(site: Machine, script: str, image: str = "bad") -> None:
     assert "signed by team release; use `strongroom image sign`, or `docker rm -f" in told
 
 
-@pytest.mark.threat("T-GATE1")
+@pytest.mark.threat("T-117")
 def test_signed_image_runs_and_no_other_gets_the_volume(site: Machine) -> None:
     wait_until(lambda: site.run(f"docker run --rm {VOLUME} good true").returncode == 0, "a start")
     site.ok(f"{RUN} --name web --restart always {VOLUME} good")

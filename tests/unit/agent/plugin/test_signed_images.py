@@ -54,7 +54,7 @@ class Node:
         status, body = 404, {"message": "no such object"}
         if target.path == "/containers/json" and parse_qs(target.query)["all"] == ["1"]:
             status, body = 200, [
-                {"Id": digest(name)[7:], "Names": [f"/{name}"], "Image": "app", "ImageID": image}
+                {"Id": digest(name)[7:], "Names": [f"/{name}"], "ImageID": image}
                 for name, image in self.containers.items()
             ]  # fmt: skip
         elif (image := target.path.split("/")[2]) in self.repository_digests:
@@ -69,6 +69,7 @@ class Node:
         red = service("red", *files, uid=UID)
         red = msgspec.structs.replace(red, **{"signing": signing, **changes})
         self.history.commit({red.service_id: red})
+        self.manager.core.view = self.history.newest
 
     async def assign(self, *teams, **changes) -> None:
         """Change the service, and wait for the agent's acknowledgement."""
@@ -92,8 +93,8 @@ class Node:
 
     async def start(self, name: str, image: str, **options: str) -> str:
         """Create a container and mount the volume for it; return the refusal."""
-        socket = self.config.docker_plugin
-        await call(socket, "VolumeDriver.Create", Name="v", Opts={"service": "red", **options})
+        socket, options = self.config.docker_plugin, {"service": "red", "wait": "1", **options}
+        await call(socket, "VolumeDriver.Create", Name="v", Opts=options)
         self.containers[name] = image
         response = await call(socket, "VolumeDriver.Mount", Name="v", ID="4f" * 32)
         self.path = Path(str(response.get("Mountpoint") or self.path))
@@ -137,8 +138,8 @@ async def _admit_all(_gate, _volume) -> str:
     return ""
 
 
-@pytest.mark.threat("T-GATE1")
-@pytest.mark.control("T-GATE1", without="agent/plugin/signed_images.py::ImageGate.find_refusal")
+@pytest.mark.threat("T-117")
+@pytest.mark.control("T-117", without="agent/plugin/signed_images.py::ImageGate.find_refusal")
 async def test_unsigned_image_gets_no_mount(node: Node, monkeypatch) -> None:
     node.store(team(GOOD))
     async with node.agent():
@@ -196,8 +197,8 @@ async def test_withdrawal_reaches_a_suspended_service_and_a_node_that_was_away(n
         assert node.values() == set()
 
 
-@pytest.mark.threat("T-GATE2")
-@pytest.mark.control("T-GATE2", without="agent/plugin/signed_images.py::ImageGate.decide_access")
+@pytest.mark.threat("T-118")
+@pytest.mark.control("T-118", without="agent/plugin/signed_images.py::ImageGate.decide_access")
 async def test_secret_with_a_policy_never_reaches_an_unchecked_container(
     node: Node, monkeypatch
 ) -> None:
@@ -269,7 +270,6 @@ async def test_empty_start_is_filled_only_after_the_check_and_never_allowed_agai
     node: Node,
 ) -> None:
     options = {"allow-empty": "true", "wait": "0"}
-    node.history.commit({})
     async with node.agent():
         assert await node.start("early", BAD, **options) == ""
         await node.assign(team(GOOD))
@@ -348,15 +348,15 @@ async def _read_as_service(node: Node) -> list[str]:
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
         PYTHON, "-I", "-c", _READ, node.config.run_dir,
-        user=UID, group=UID, extra_groups=(), stdout=pipe, stderr=pipe,
+        user=UID, group=UID, extra_groups=(), stdin=pipe, stdout=pipe, stderr=pipe,
     )  # fmt: skip
     done = await finished(process)
     assert done.code == 0, done.stderr
     return done.stdout.splitlines()
 
 
-@pytest.mark.threat("T-GATE3")
-@pytest.mark.control("T-GATE3", without="agent/workload/local_api.py::LocalApi.explain_refusal")
+@pytest.mark.threat("T-119")
+@pytest.mark.control("T-119", without="agent/workload/local_api.py::LocalApi.explain_refusal")
 async def test_no_other_path_gives_the_files(node: Node, monkeypatch, tmp_path: Path) -> None:
     run_dir, plugin = node.config.run_dir, node.config.docker_plugin
     swarm = {"SecretName": "a", "ServiceName": "red"}
