@@ -25,7 +25,7 @@ def engine_restart() -> Iterator[None]:
 def test_lab_refuses_the_moved_tag_and_runs_the_signed_image(tmp_path: Path) -> None:
     results = []
     for command in re.findall(r"^\$ (.*)$", PAGE.read_text(), re.MULTILINE):
-        typed = command.replace("/tmp/lab-", f"{tmp_path}/")  # noqa: S108  # the page's files
+        typed = command.replace("/tmp/lab-", f"{tmp_path}/")
         done = subprocess.run(
             ["bash", "-o", "pipefail", "-c", typed],
             stdin=subprocess.DEVNULL,
