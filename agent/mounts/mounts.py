@@ -174,7 +174,7 @@ class ServiceMount:
 
     @property
     def published(self) -> str:
-        """The published set, named so that no other set of this boot has the name; "" for none."""
+        """The published set, "" for none. A later mount can use the same name: devices recur."""
         generation = self._held_generations().current()
         return f"{os.fstat(self._directory).st_dev}:{generation}" if generation else ""
 

@@ -195,8 +195,8 @@ class Volumes:
         self._file = config.data_dir / "volumes.json"
         self._known: dict[str, Volume] = {}
         self._mounts: dict[str, ServiceMount] = {}
-        self._copied: dict[str, str] = {}
-        """By volume name: the service's published set that it holds."""
+        self._copied: dict[str, tuple[ServiceMount | None, str]] = {}
+        """By volume name: the service's mount, and its published set that the volume holds."""
         self.faults: dict[str, str] = {}
         """By volume name: why it has not what its service has."""
 
@@ -356,7 +356,7 @@ class Volumes:
         if (access := self._gate.decide_access(volume)) is not Access.OPEN:
             retained = source.held() if source is not None and access is Access.FROZEN else ()
             return self._reduce(volume, mount, set(retained))
-        published = source.published if source is not None else ""
+        published = source, source.published if source is not None else ""
         if self._copied.get(volume.name) == published:
             return False
         if service is not None and not all(map(self._may_serve, service.files)):

@@ -397,3 +397,12 @@ async def test_commands_do_not_run_beside_the_files(node: Node) -> None:
     last = {type(report): report for report in reports}
     assert last[wire.HealthReport].detail.startswith(wire.NOT_ASKED)
     assert "does not run under a signing policy" in last[wire.OnChangeResult].error
+
+
+async def test_volume_follows_a_service_that_is_replaced_in_one_step(node: Node) -> None:
+    """The new tmpfs usually gets the device number of the old one."""
+    node.store()
+    async with node.agent():
+        await node.start("web", GOOD)
+        await node.assign(files=[("b", 1)], service_id="id-2")
+        assert node.values() == {B_1}
