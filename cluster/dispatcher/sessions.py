@@ -136,6 +136,8 @@ class AgentSession:
     _rounds: Rounds = field(init=False)
     _full_mounts: FullMounts = field(init=False)
     _acked_revision: wire.RevisionPair | None = None
+    _present: frozenset[str] | None = None
+    """The services of the last acked manifest; tracked only while signing policies exist."""
     _wake: asyncio.Event = field(default_factory=asyncio.Event)
     _wiped: asyncio.Event = field(default_factory=asyncio.Event)
     _renewals: int = 0
@@ -318,7 +320,10 @@ class AgentSession:
         async with self._settling:
             explained = self._abilities.acked(ack, self._sent)
             await self.parts.receipts.acknowledge(self.node_id, explained, self._sent, self._base)
-        if has_policies(self.parts.store.view):
+        if not has_policies(self.parts.store.view):
+            self._present = None
+        elif ack.revision == self._base:
+            self._present = frozenset(self._sent)
             self.wake()  # a secret that the node has dropped no longer adds its policy
 
     def _note_progress(self, ack: wire.Ack) -> None:
@@ -517,8 +522,13 @@ class AgentSession:
     def _with_policies(
         self, assignments: dict[str, wire.ServiceAssignment]
     ) -> dict[str, wire.ServiceAssignment]:
-        view, checks = self.parts.store.view, self.checks_images
-        return self.parts.signing.enforce(view, self.node_id, assignments, checks_images=checks)
+        return self.parts.signing.enforce(
+            self.parts.store.view,
+            self.node_id,
+            assignments,
+            checks_images=self.checks_images,
+            present=self._present,
+        )
 
     def _seal(self, needed: Iterable[wire.VersionKey]) -> list[wire.Values]:
         def open_value(key: wire.VersionKey) -> SecretBytes:

@@ -8,7 +8,7 @@ A service is left out for an agent that cannot check, because a placeholder woul
 place. A damaged policy is unknown: the service then gets no new files, and loses none.
 """
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -23,6 +23,7 @@ from strongroom.cluster.store.signing import (
     has_policies,
     policies_for,
     secrets_held,
+    secrets_referred_to,
     team_signatures,
     teams_designated_since_restore,
 )
@@ -53,11 +54,17 @@ class SigningAssignments:
         assignments: dict[str, ServiceAssignment],
         *,
         checks_images: bool,
+        present: Container[str] | None,
     ) -> dict[str, ServiceAssignment]:
-        """Return the assignments that the agent may have, each with its present policy."""
+        """Return the assignments that the agent may have, each with its present policy.
+
+        `present`: the services of the last manifest that the agent acked; None: not known.
+        """
         enforced: dict[str, ServiceAssignment] = {}
         for service_id, service in assignments.items():
-            policy = self.policy_of(view, node_id, service)
+            # Receipts can outlive their files, and only an ack of this service closes them.
+            may_hold = checks_images or present is None or service_id in present
+            policy = self.policy_of(view, node_id, service, may_hold=may_hold)
             if policy is not None and not checks_images and policy.fault != _DAMAGED:
                 continue
             is_unchanged = policy is None and service.signing is None
@@ -67,13 +74,19 @@ class SigningAssignments:
         return enforced
 
     def policy_of(
-        self, view: View, node_id: NodeId, service: ServiceAssignment
+        self, view: View, node_id: NodeId, service: ServiceAssignment, *, may_hold: bool = True
     ) -> SigningPolicy | None:
-        """Return the policy of a service on a node, or None if it has none."""
+        """Return the policy of a service on a node, or None if it has none.
+
+        `may_hold`: whether the node may have files of an earlier assignment.
+        """
         if not has_policies(view):
             return None
         secrets = {file.name for file in service.files if not file.config}
-        secrets.update(secrets_held(view, service.service_id, node_id))
+        if may_hold:
+            secrets.update(secrets_held(view, service.service_id, node_id))
+        if service.fault and (stored := view.services.get_intact(service.service_id)):
+            secrets.update(secrets_referred_to(stored.record))  # a placeholder names no files
         try:
             policies = policies_for(view, service.name, secrets)
         except IntegrityError:

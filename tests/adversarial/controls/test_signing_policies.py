@@ -1,0 +1,57 @@
+"""Controls of signing policies on the managers."""
+
+import pytest
+
+from strongroom.cluster.control.operations import image_signatures
+from strongroom.cluster.control.operations.image_signatures import Selection
+from strongroom.cluster.dispatcher.signing import SigningAssignments
+from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.store import signing as stored_signing
+from tests.unit.control.lab import DEPLOYER, drafted
+from tests.unit.dispatcher.signing_lab import OLD, RED, SigningLab
+from tests.unit.dispatcher.test_issue import issue
+
+
+@pytest.fixture
+async def signing(lab, tmp_path):
+    return await SigningLab(lab, tmp_path).initialise()
+
+
+@pytest.mark.control("T-SA", without="cluster/control/rules/signatures.py::own_teams")
+async def test_member_signs_for_no_other_team(signing, monkeypatch):
+    await signing.require("service", "db", "release")
+    await signing.sign("sam", OLD)
+    assert signing.missing(OLD) == ["release"]
+    monkeypatch.setattr(image_signatures, "own_teams", lambda view, _: list(view.teams))
+    await signing.sign("sam", OLD)
+    assert signing.missing(OLD) == []
+
+
+@pytest.mark.control("T-SB", without="cluster/store/signing.py::secrets_referred_to")
+async def test_secret_takes_its_policy_into_another_service(lab, signing, monkeypatch):
+    await signing.require("secret", "password", "release")
+    await lab.services.create(
+        lab.context(DEPLOYER), drafted("web", "password", labels=RED, uid=None)
+    )
+    assert signing.missing(OLD, service="web") == ["release"]
+    monkeypatch.setattr(stored_signing, "secrets_referred_to", lambda _: ())
+    assert signing.missing(OLD, service="web") == []
+
+
+@pytest.mark.control("T-SC", without="cluster/dispatcher/signing.py::SigningAssignments")
+async def test_no_value_goes_where_no_image_is_checked(lab, signing, monkeypatch):
+    await signing.require("secret", "password", "release")
+    with pytest.raises(PermissionDenied):
+        await issue(lab, signing.node_id, "db", "password")
+    assert (await signing.snapshot(checks_images=False))[1] == 0
+    monkeypatch.setattr(SigningAssignments, "policy_of", lambda *_, **__: None)
+    assert await issue(lab, signing.node_id, "db", "password") == (1, b"hunter2")
+    assert (await signing.snapshot(checks_images=False))[1] == 1
+
+
+@pytest.mark.control("T-SD", without="cluster/control/rules/signatures.py::visible_teams")
+async def test_member_lists_no_images_of_another_team(signing, monkeypatch):
+    await signing.sign("sam", f"payroll@{OLD}")
+    assert signing.signatures.list(signing.who("rita"), Selection()) == []
+    monkeypatch.setattr(image_signatures, "visible_teams", lambda *_, **__: None)
+    assert "payroll" in str(signing.signatures.list(signing.who("rita"), Selection()))

@@ -1,0 +1,221 @@
+"""Keys, signatures and policies: who may change them, what counts, and who sees what."""
+
+import pytest
+
+from strongroom.cluster.control.operations.image_signatures import (
+    MAX_TEAM_DIGESTS,
+    MAX_WITHDRAWN,
+    Selection,
+)
+from strongroom.cluster.control.operations.signing_keys import MAX_KEYS
+from strongroom.cluster.control.operations.signing_policies import PolicyChange
+from strongroom.cluster.control.operations.teams import TeamChange
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    Conflict,
+    ForeignSignature,
+    InvalidRequest,
+    MalformedSignature,
+    NotFound,
+    PermissionDenied,
+)
+from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.records import ImageSignatureRecord, Level
+from strongroom.cluster.store.steps import Create, Write
+from tests.support.signing import SshSigner, digest
+from tests.support.stores import sqlite_lab
+from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, drafted
+from tests.unit.dispatcher.signing_lab import NEW, OLD, RED, SigningLab
+
+
+@pytest.fixture
+async def signing(lab, tmp_path):
+    return await SigningLab(lab, tmp_path).initialise()
+
+
+async def test_each_team_signs_any_digest_of_the_image(signing):
+    await signing.require("service", "db", "release")
+    await signing.require("secret", "password", "security")
+    image_id, manifest = digest("config"), digest("manifest")
+    assert signing.missing(image_id, manifest) == ["release", "security"]
+    await signing.sign("rita", image_id)
+    assert signing.missing(image_id, manifest) == ["security"]
+    await signing.sign("sam", manifest)
+    assert signing.missing(image_id, manifest) == []
+    assert signing.missing(image_id) == ["security"]
+
+
+async def test_signature_counts_for_the_teams_at_its_acceptance(signing):
+    await signing.require("service", "db", "release", "security")
+    await signing.sign("rita", OLD)
+    await signing.change_team("security", rita=Level.VIEW)
+    assert signing.missing(OLD) == ["security"]
+    assert (await signing.sign("rita", OLD))["teams"] == ["release", "security"]
+    assert signing.missing(OLD) == []
+
+
+async def test_person_of_a_sign_on_group_signs_and_leaves(lab, signing):
+    await signing.add_signer("pat", groups=("builders",))
+    with pytest.raises(PermissionDenied, match="you are in none"):
+        await signing.sign("pat", OLD)
+    await signing.teams.update(
+        lab.context(), "release", TeamChange(groups={"builders": Level.VIEW})
+    )
+    assert (await signing.sign("pat", OLD))["teams"] == ["release"]
+    assert signing.findings() == []
+    await signing.teams.update(
+        lab.context(), "release", TeamChange(groups={"builders": Level.NONE})
+    )
+    (finding,) = signing.findings()
+    assert finding.startswith("signer pat has left team release")
+    assert signing.findings(signing.who("rita")) == [finding]
+    assert signing.findings(signing.who("sam")) == []
+    await signing.withdraw(OLD)
+    assert signing.findings() == []
+
+
+async def test_malformed_and_foreign_signatures_are_refused_and_audited(lab, signing):
+    ritas = signing.signers["rita"].sign(OLD)
+    for name, document, refusal in (
+        ("rita", ritas.replace(OLD, NEW), MalformedSignature),
+        ("rita", "no signature", MalformedSignature),
+        ("sam", ritas, ForeignSignature),
+    ):
+        with pytest.raises(refusal):
+            await signing.signatures.add(signing.context(name), document)
+        (entry,) = lab.refusals.take()
+        assert (entry.caller, entry.action) == (signing.who(name).name, "image.sign")
+        assert (entry.allowed, entry.detail.partition(":")[0]) == (False, refusal.code)
+    assert len(lab.view.image_signatures) == 0
+
+
+async def test_only_its_signer_brings_a_withdrawn_signature_back(lab, signing):
+    await signing.require("service", "db", "release")
+    await signing.change_team("release", sam=Level.VIEW)
+    rita = signing.signers["rita"]
+    signature = await signing.sign("rita", OLD, NEW)
+    with pytest.raises(PermissionDenied):
+        await signing.signatures.withdraw(signing.context("sam"), [signature["id"]])
+    await signing.signatures.withdraw(signing.context("rita"), [signature["id"]])
+    assert signing.missing(NEW) == ["release"]
+    (key,) = signing.keys.list(signing.who("rita"))
+    with pytest.raises(PermissionDenied):
+        await signing.keys.remove(signing.context("sam"), key["id"])
+    await signing.keys.remove(signing.context("rita"), key["id"])
+    with pytest.raises(AlreadyExists):
+        await signing.keys.add(signing.context("sam"), rita.public_key)
+    for name in ("sam", "rita"):
+        with pytest.raises(ForeignSignature):
+            await signing.signatures.add(signing.context(name), rita.sign(OLD, NEW))
+    await signing.keys.add(signing.context("rita"), rita.public_key)
+    assert (await signing.sign("rita", OLD, NEW))["withdrawn_at"] is None
+    assert signing.missing(NEW) == []
+    await lab.operators.remove(lab.context(), "rita")
+    assert [key["operator"] for key in signing.keys.list(ADMIN)] == ["sam"]
+
+
+async def test_deployer_gets_around_no_policy(lab, signing):
+    await lab.services.update(lab.context(), "db", drafted("db", "password", labels=RED, logs=True))
+    await signing.require("service", "db", "release")
+    await signing.require("secret", "password", "security")
+    with pytest.raises(PermissionDenied):
+        await signing.policies.update(
+            lab.context(DEPLOYER), PolicyChange("service", "db", remove=("release",))
+        )
+    await lab.services.rollback(lab.context(DEPLOYER), "db")
+    await lab.services.update(lab.context(DEPLOYER), "db", drafted("db", "password", labels=RED))
+    assert signing.missing(OLD) == ["release", "security"]
+    await lab.services.remove(lab.context(DEPLOYER), "db", keep_name=False)
+    await lab.secrets.remove(lab.context(DEPLOYER), "password")
+    assert [one["exists"] for one in signing.policies.list(ADMIN)] == [False, False]
+    await lab.secret("Password", **RED)
+    await lab.service("db", "Password", labels=RED)
+    assert lab.services.inspect(DEPLOYER, "db")["signed_by"] == ["release", "security"]
+    assert lab.secrets.inspect(DEPLOYER, "Password")["signed_by"] == ["security"]
+
+
+async def test_second_team_learns_no_names(signing):
+    await signing.change_team("security", rita=Level.VIEW)
+    await signing.sign("rita", f"shop/db@{OLD}")
+    await signing.sign("sam", f"payroll@{NEW}")
+    await signing.require("service", "db", "release")
+    await signing.require("service", "payroll", "security")
+    await signing.add_signer("bob")
+    bob = signing.who("bob")
+    assert signing.signatures.list(bob, Selection((OLD,))) == signing.policies.list(bob) == []
+    assert signing.signatures.check(bob, (OLD,), "")["teams"] == signing.findings(bob) == []
+    assert [key["operator"] for key in signing.keys.list(bob)] == ["bob"]
+    for service in ("db", "absent"):
+        with pytest.raises(PermissionDenied):
+            signing.signatures.check(bob, (OLD,), service)
+    with pytest.raises(NotFound):
+        signing.signatures.preview(bob, Selection((OLD,)))
+    # A team that signs for the deployer's service is found only by a digest.
+    assert signing.signatures.list(DEPLOYER, Selection()) == []
+    (found,) = signing.signatures.list(DEPLOYER, Selection((OLD, NEW)))
+    assert (found["names"], found["teams"]) == (("shop/db",), ["release"])
+    assert [one["name"] for one in signing.policies.list(DEPLOYER)] == ["db"]
+
+
+async def test_status_names_policies_that_admit_nothing(lab, signing):
+    await signing.require("service", "db", "release")
+    assert "team release, which has signed none" in signing.findings(DEPLOYER)[0]
+    await signing.sign("rita", OLD)
+    assert signing.findings() == []
+    await signing.teams.remove(lab.context(), "release")
+    left, removed = signing.findings()
+    assert "rita has left" in left
+    assert "team release, which was removed" in removed
+    await signing.create_team("release", rita=Level.VIEW)
+    assert (signing.findings(), signing.missing(OLD)) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("change", "refusal"),
+    [
+        (PolicyChange("config", "db", ("release",)), InvalidRequest),
+        (PolicyChange("service", "No Name", ("release",)), InvalidRequest),
+        (PolicyChange("service", "db", ("release",), ("release",)), InvalidRequest),
+        (PolicyChange("service", "db", tuple("abcdefghi")), InvalidRequest),
+        (PolicyChange("service", "db", ("misspelt",)), NotFound),
+    ],
+)
+async def test_wrong_policy_is_refused(lab, change, refusal, tmp_path):
+    with pytest.raises(refusal):
+        await SigningLab(lab, tmp_path).policies.update(lab.context(), change)
+
+
+async def test_keys_and_signatures_are_limited(lab, signing, tmp_path):
+    for number in range(MAX_KEYS - 1):
+        key = SshSigner(tmp_path / f"key-{number}").public_key
+        await signing.keys.add(signing.context("rita"), key)
+    with pytest.raises(Conflict, match="signing-key rm"):
+        await signing.keys.add(signing.context("rita"), SshSigner(tmp_path / "more").public_key)
+
+    def stored(name, digests, withdrawn_at=None):
+        record = ImageSignatureRecord(
+            id=name, format="ssh", digests=digests, names=(), signer="rita", fingerprint="f",
+            teams=("release",), signed_at=0.0, withdrawn_at=withdrawn_at,
+        )  # fmt: skip
+        return Create(record)
+
+    steps = [stored(f"w{n}", (OLD,), float(n)) for n in range(MAX_WITHDRAWN + 1)]
+    steps.append(stored("many", tuple(digest(str(n)) for n in range(MAX_TEAM_DIGESTS - 1))))
+    for start in range(0, len(steps), 50):
+        await lab.store.commit(Write(tuple(steps[start : start + 50])))
+    await signing.sign("rita", OLD)
+    assert ("w0" in lab.view.image_signatures, "w1" in lab.view.image_signatures) == (False, True)
+    with pytest.raises(Conflict, match="image withdraw"):
+        await signing.sign("rita", NEW)
+    await signing.sign("sam", NEW)
+
+
+async def test_nothing_is_stored_before_the_upgrade_is_finished(tmp_path, seed):
+    async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
+        lab = ControlLab(stores, await stores.open("m1"))
+        await lab.initialise()
+        signing = SigningLab(lab, tmp_path)
+        await signing.create_team("release")
+        for write in (signing.add_signer("rita"), signing.require("service", "db", "release")):
+            with pytest.raises(Conflict, match="upgrade finish"):
+                await write

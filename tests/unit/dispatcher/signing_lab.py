@@ -1,0 +1,112 @@
+"""Signers with real keys, a node, and a service `db` with the secret `password`."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import msgspec
+
+from strongroom.cluster.control.callers import grants_of
+from strongroom.cluster.control.operations.image_signatures import ImageSignatures, Selection
+from strongroom.cluster.control.operations.signing_keys import SigningKeys
+from strongroom.cluster.control.operations.signing_policies import PolicyChange, SigningPolicies
+from strongroom.cluster.control.operations.teams import TeamChange, Teams
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.manager import signing_findings
+from strongroom.cluster.pki.node_envelope import NodeKeys
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.store.records import Level, NodeState, OperatorRecord, OperatorRole
+from tests.support.signing import SshSigner, digest
+from tests.unit.control.lab import ADMIN, operator
+from tests.unit.dispatcher.lab import PATIENCE_S, hello_of
+
+OLD, NEW = digest("old"), digest("new")
+RED = {"team": "red"}
+
+
+class SigningLab:
+    """Rita is in the team `release`, Sam in `security`; neither team has a grant."""
+
+    def __init__(self, lab, directory):
+        self.lab, self._directory = lab, directory
+        self.keys = SigningKeys(lab.requests)
+        self.signatures = ImageSignatures(lab.requests)
+        self.policies = SigningPolicies(lab.requests)
+        self.teams = Teams(lab.requests)
+        self.signers = {}
+        self.node_id = None
+
+    async def initialise(self):
+        for name, team in (("rita", "release"), ("sam", "security")):
+            await self.add_signer(name)
+            await self.create_team(team, **{name: Level.VIEW})
+        self.node_id = await self.lab.join("n1", ready=False)
+        await self.lab.state(self.node_id, NodeState.READY, checks_images=True)
+        await self.lab.secret("password", b"hunter2", **RED)
+        await self.lab.service("db", "password", labels=RED)
+        await self.lab.settle(self.lab.duty())
+        return self
+
+    async def add_signer(self, name, **fields):
+        record = OperatorRecord(id=name, role=OperatorRole.MEMBER, created_at=0.0, **fields)
+        await self.lab.write(record)
+        self.signers[name] = SshSigner(self._directory / name)
+        await self.keys.add(self.context(name), self.signers[name].public_key)
+
+    def who(self, name):
+        identity = operator(name, Role.MEMBER).identity
+        grants = grants_of(self.lab.view, self.lab.view.operators[name].record)
+        return Principal(identity, str(identity), Role.MEMBER, grants=grants)
+
+    def context(self, name):
+        return self.lab.context(self.who(name))
+
+    async def sign(self, name, *digests):
+        document = self.signers[name].sign(*digests)
+        return (await self.signatures.add(self.context(name), document)).body
+
+    async def withdraw(self, *digests):
+        preview = self.signatures.preview(ADMIN, Selection(digests))
+        ids = [one["id"] for one in preview["signatures"]]
+        await self.signatures.withdraw(self.lab.context(), ids)
+
+    async def require(self, kind, name, *teams, remove=()):
+        change = PolicyChange(kind, name, teams, remove)
+        return (await self.policies.update(self.lab.context(), change)).body
+
+    async def create_team(self, team, **members):
+        await self.teams.create(self.lab.context(), team, TeamChange(members))
+
+    async def change_team(self, team, **members):
+        await self.teams.update(self.lab.context(), team, TeamChange(members))
+
+    def missing(self, *digests, service="db"):
+        return self.signatures.check(ADMIN, digests, service)["service"]["missing"]
+
+    def findings(self, principal=ADMIN):
+        return [
+            *signing_findings.signers_who_left(self.lab.view, principal),
+            *signing_findings.policies_to_review(self.lab.view, principal),
+        ]
+
+    async def damage(self, kind, record_id):
+        stores = self.lab.stores
+        revision = await stores.put_raw(stores.key(kind, record_id), b"damaged")
+        await self.lab.view.wait_for(revision, PATIENCE_S)
+
+    @asynccontextmanager
+    async def talk(self, *, checks_images=True) -> AsyncIterator:
+        """Open a session of the node; its values cannot be opened, only counted."""
+        hello = msgspec.structs.replace(
+            hello_of(envelope_keys=NodeKeys.generate(self.node_id).public_keys()),
+            capabilities=(wire.SIGNED_IMAGES,) if checks_images else (),
+        )
+        async with self.lab.talk(self.node_id, hello=hello) as talk:
+            yield talk
+
+    async def snapshot(self, *, checks_images=True):
+        """Return what a new session is assigned, by name, and the number of values sent."""
+        async with self.talk(checks_images=checks_images) as talk:
+            snapshot = await talk.link.next(wire.Snapshot)
+            await talk.carry_out(snapshot)
+        values = sum(len(one.values) for one in talk.link.sent if isinstance(one, wire.Values))
+        return {one.name: one for one in snapshot.services}, values
