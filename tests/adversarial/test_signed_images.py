@@ -37,7 +37,7 @@ def findings(shell):
     return "\n".join(one["why"] for one in shell.json("status")["findings"])
 
 
-@pytest.mark.threat("T-SC")
+@pytest.mark.threat("T-122")
 def test_policy_holds_from_its_first_agent_to_a_restore(tmp_path):  # noqa: PLR0915  # one cluster
     with running_cluster(agents=1) as cluster:
         (manager,), (agent,) = cluster.managers, cluster.agents

@@ -17,7 +17,7 @@ async def signing(lab, tmp_path):
     return await SigningLab(lab, tmp_path).initialise()
 
 
-@pytest.mark.control("T-SA", without="cluster/control/rules/signatures.py::own_teams")
+@pytest.mark.control("T-120", without="cluster/control/rules/signatures.py::own_teams")
 async def test_member_signs_for_no_other_team(signing, monkeypatch):
     await signing.require("service", "db", "release")
     await signing.sign("sam", OLD)
@@ -27,7 +27,7 @@ async def test_member_signs_for_no_other_team(signing, monkeypatch):
     assert signing.missing(OLD) == []
 
 
-@pytest.mark.control("T-SB", without="cluster/store/signing.py::secrets_referred_to")
+@pytest.mark.control("T-121", without="cluster/store/signing.py::secrets_referred_to")
 async def test_secret_takes_its_policy_into_another_service(lab, signing, monkeypatch):
     await signing.require("secret", "password", "release")
     await lab.services.create(
@@ -38,7 +38,7 @@ async def test_secret_takes_its_policy_into_another_service(lab, signing, monkey
     assert signing.missing(OLD, service="web") == []
 
 
-@pytest.mark.control("T-SC", without="cluster/dispatcher/signing.py::SigningAssignments")
+@pytest.mark.control("T-122", without="cluster/dispatcher/signing.py::SigningAssignments")
 async def test_no_value_goes_where_no_image_is_checked(lab, signing, monkeypatch):
     await signing.require("secret", "password", "release")
     with pytest.raises(PermissionDenied):
@@ -49,7 +49,7 @@ async def test_no_value_goes_where_no_image_is_checked(lab, signing, monkeypatch
     assert (await signing.snapshot(checks_images=False))[1] == 1
 
 
-@pytest.mark.control("T-SD", without="cluster/control/rules/signatures.py::visible_teams")
+@pytest.mark.control("T-123", without="cluster/control/rules/signatures.py::visible_teams")
 async def test_member_lists_no_images_of_another_team(signing, monkeypatch):
     await signing.sign("sam", f"payroll@{OLD}")
     assert signing.signatures.list(signing.who("rita"), Selection()) == []

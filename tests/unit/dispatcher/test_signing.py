@@ -72,6 +72,7 @@ async def test_nothing_but_a_withdrawal_takes_a_digest_away(lab, signing):
     assert (await signing.snapshot())[0] == before
 
 
+@pytest.mark.threat("T-121")
 async def test_policy_of_a_secret_holds_for_a_pinned_version_in_another_service(lab, signing):
     await signing.require("secret", "PASSWORD", "release")
     pinned = (ReferenceDraft("password", target="other", version=1),)
@@ -84,6 +85,7 @@ async def test_policy_of_a_secret_holds_for_a_pinned_version_in_another_service(
         await issue(lab, signing.node_id, "web", "other")
 
 
+@pytest.mark.threat("T-121")
 async def test_policy_stays_while_the_node_may_have_a_dropped_secret(lab, signing):
     await signing.require("secret", "password", "release")
     async with signing.talk() as talk:

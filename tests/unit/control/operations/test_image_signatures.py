@@ -74,6 +74,7 @@ async def test_person_of_a_sign_on_group_signs_and_leaves(lab, signing):
     assert signing.findings() == []
 
 
+@pytest.mark.threat("T-120")
 async def test_malformed_and_foreign_signatures_are_refused_and_audited(lab, signing):
     ritas = signing.signers["rita"].sign(OLD)
     for name, document, refusal in (
@@ -89,6 +90,7 @@ async def test_malformed_and_foreign_signatures_are_refused_and_audited(lab, sig
     assert len(lab.view.image_signatures) == 0
 
 
+@pytest.mark.threat("T-120")
 async def test_only_its_signer_brings_a_withdrawn_signature_back(lab, signing):
     await signing.require("service", "db", "release")
     await signing.change_team("release", sam=Level.VIEW)
@@ -114,6 +116,7 @@ async def test_only_its_signer_brings_a_withdrawn_signature_back(lab, signing):
     assert [key["operator"] for key in signing.keys.list(ADMIN)] == ["sam"]
 
 
+@pytest.mark.threat("T-121")
 async def test_deployer_gets_around_no_policy(lab, signing):
     await lab.services.update(lab.context(), "db", drafted("db", "password", labels=RED, logs=True))
     await signing.require("service", "db", "release")
@@ -134,6 +137,7 @@ async def test_deployer_gets_around_no_policy(lab, signing):
     assert lab.secrets.inspect(DEPLOYER, "Password")["signed_by"] == ["security"]
 
 
+@pytest.mark.threat("T-123")
 async def test_second_team_learns_no_names(signing):
     await signing.change_team("security", rita=Level.VIEW)
     await signing.sign("rita", f"shop/db@{OLD}")
