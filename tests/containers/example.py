@@ -151,4 +151,5 @@ def end() -> None:
     """Take everything away."""
     ok("docker compose down --volumes --timeout 2\n")
     ok("./small-cluster compose down --volumes --timeout 5\n")
+    (ROOT / "etc/docker/plugins/strongroom.spec").unlink(missing_ok=True)
     shutil.rmtree(ROOT / HOME.lstrip("/"))
