@@ -236,7 +236,7 @@ def _is_about_volumes(error: str, container: ListedContainer, volumes: Iterable[
     names = {volume.name for volume in volumes}
     drivers = {one.driver for one in container.mounts or () if one.name in names}
     patterns = (
-        r"VolumeDriver\.\w+: strongroom: ",
+        "(^|: )strongroom: ",
         *(f"get {re.escape(name)}: " for name in names),
         *(f'plugin "?{re.escape(driver)}\\b' for driver in drivers),
         # The engine repeats a request to a plugin that has ended, then names its socket.

@@ -44,7 +44,7 @@ class ServedEngine:
             return
         for volume in container.volumes:
             if error := (await call(self.plugin, "VolumeDriver.Mount", Name=volume))["Err"]:
-                container.error = f"error while mounting volume '': VolumeDriver.Mount: {error}"
+                container.error = f"error while mounting volume '': {error}"
                 return
         container.error = container.breaks
         container.status = container.status if container.breaks else "running"
