@@ -162,8 +162,11 @@ def test_secret_has_its_versions_services_and_nodes(page: Browser, manager: Cann
     assert "strongroom secret rotate db FILE" in text
     assert text.count("<rect") == 2
     scheduled = {"every_s": 60, "next_at": at(9), "generator": "hex", "length": 1, "hook": ""}
-    manager.on("GET /v1/secrets/db", (200, {**SECRET, "schedule": scheduled}))
+    assert "signed by" not in text
+    changed = {"schedule": scheduled, "signed_by": ["release", "security"]}
+    manager.on("GET /v1/secrets/db", (200, {**SECRET, **changed}))
     text = page.get("/secrets/db").text
+    assert "signed by</dt><dd>release and security<" in text
     assert "2026-01-01 09:00:00" in text
     assert "strongroom secret rotate db --generate" in text
 
