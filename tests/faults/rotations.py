@@ -87,7 +87,8 @@ class Rotations:
         self._write(client, "create", refused=False)
         cluster.ok("POST", f"/v1/secrets?name={HOOKED}&overlap_s={OVERLAP_S}", FIRST_CREDENTIAL)
         # A cluster that acknowledges too early is judged by its history, not by a failed set-up.
-        wait_until(lambda: cluster.call("GET", f"/v1/secrets/{HOOKED}").status == 200, HOOKED)
+        paths = [f"/v1/secrets/{name}" for name in (GATED, HOOKED)]
+        wait_until(lambda: all(cluster.call("GET", one).status == 200 for one in paths), "secrets")
         schedule = {"every_s": EVERY_S, "generator": "hex", "hook": HOOK}
         cluster.ok("PUT", f"/v1/secrets/{HOOKED}/schedule", schedule)
         for draft in (gated_draft(), hooked_draft()):
