@@ -16,7 +16,13 @@ from strongroom.cluster.cli.output import (
     say,
     warn,
 )
-from strongroom.cluster.cli.signing_preview import confirm, describe_impact, print_preview
+from strongroom.cluster.cli.signing_preview import (
+    NO_IMPACT,
+    confirm,
+    describe_impact,
+    name_services,
+    print_preview,
+)
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -211,8 +217,10 @@ def _withdraw(args: Namespace) -> int:
     lines = [
         *(f"to withdraw: {_describe(one)}" for one in selected),
         *(f"still counts: {_describe(one)}" for one in answers.rows(preview, "remaining")),
-        *(describe_impact(preview) or ["no running container loses its files"]),
+        *(describe_impact(preview) or [NO_IMPACT]),
     ]
+    if services := name_services(preview):
+        lines.append(f"services that will refuse to start these images: {services}")
     if args.dry_run:
         print_preview(args, preview, lines)
         return ExitCode.DONE

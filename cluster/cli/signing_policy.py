@@ -10,7 +10,13 @@ from contextlib import contextmanager
 
 from strongroom.cluster.cli.connection import Connection, connect, path_of
 from strongroom.cluster.cli.output import ExitCode, print_result, warn
-from strongroom.cluster.cli.signing_preview import confirm, describe_impact, print_preview
+from strongroom.cluster.cli.signing_preview import (
+    NO_IMPACT,
+    confirm,
+    describe_impact,
+    name_services,
+    print_preview,
+)
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.errors import (
@@ -61,12 +67,17 @@ def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> Exi
     if not preview.get("exists") and (args.signed_by or not preview.get("removed")):
         raise NotFound(f"there is no {kind} {args.name}; see `strongroom {kind} ls`")
     impact = describe_impact(preview)
+    services = name_services(preview)
+    # The managers do not know whether a program on the host uses the files.
+    notes = [f"programs outside containers get no files of: {services}"] if services else []
     if args.dry_run:
-        lines = impact or ["no running container loses its files"]
+        lines = [*(impact or [NO_IMPACT]), *notes]
         print_preview(args, preview, [f"after this change, {_describe_policy(preview)}", *lines])
         return ExitCode.DONE
     if impact:
-        confirm(args, impact, "Change the signing policy?")
+        confirm(args, [*impact, *notes], "Change the signing policy?")
+    elif notes:
+        warn(notes[0])
     policy = connection.write("PATCH", path_of("signing-policies", kind, args.name), change)
     for team in sorted(set(args.signed_by_rm) - set(answers.texts(policy, "removed"))):
         warn(f"the signing policy of {kind} {args.name} did not name team {team}")

@@ -3,12 +3,21 @@
 import sys
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from strongroom.cluster.cli.output import cell, print_json, say
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.printable import printable
+
+NO_IMPACT: Final = "by the nodes' last reports, no running container has an affected image"
+
+
+def name_services(preview: Answer) -> str:
+    """Return the affected services that are placed on a node, for a message; "" if none is."""
+    placed = (one for one in answers.rows(preview, "services") if one.get("nodes"))
+    return ", ".join(answers.text(one, "name") for one in placed)
 
 
 def describe_impact(preview: Answer) -> list[str]:

@@ -21,11 +21,20 @@ volumes:
 """
 CHECK = "strongroom image check postgres:17 --service db"
 WITHDRAW = "strongroom image withdraw postgres:17"
+REQUIRE = "strongroom service update db --signed-by release"
 PULL = "docker compose pull db"
 
 
 def has_password(machine):
     return machine.run("docker exec shop-db cat /run/secrets/db-password").stdout == "the-value"
+
+
+def wait_for_preview(machine, command):
+    """Wait until the node's report has reached the managers; return the preview's line."""
+    container = machine.ok("docker ps -q --filter name=shop-db").strip()
+    line = f"service db: container {container} on n1 loses its files"
+    wait_until(lambda: line in machine.ok(f"{command} --dry-run"), line)
+    return line
 
 
 def move_tag(machine, version):
@@ -44,8 +53,9 @@ def type_section(machine, section):
             refused = machine.run(command)
             assert (refused.returncode, "signature of release" in refused.stderr) == (1, True)
         elif command == WITHDRAW:
+            line = wait_for_preview(machine, command)
             preview = machine.run(command)
-            assert "container shop-db on n1 loses its files" in preview.stderr
+            assert line in preview.stderr
             assert (preview.returncode, has_password(machine)) == (1, True)
             machine.ok(f"{command} --yes")
         else:
@@ -62,8 +72,10 @@ def test_the_page_signs_updates_and_withdraws(machine):
         "the-value",
     )
     type_section(machine, "name-the-signers")
-    too_early = machine.run("strongroom service update db --signed-by release")
-    assert (too_early.returncode, "container shop-db on n1" in too_early.stderr) == (1, True)
+    line = wait_for_preview(machine, REQUIRE)
+    too_early = machine.run(REQUIRE)
+    assert (too_early.returncode, line in too_early.stderr) == (1, True)
+    assert "programs outside containers get no files of: db" in too_early.stderr
     type_section(machine, "sign-then-require-it")
     assert has_password(machine)
 
@@ -79,7 +91,6 @@ def test_the_page_signs_updates_and_withdraws(machine):
     machine.ok("docker-compose up -d")
     wait_until(lambda: has_password(machine), "the file, for the signed image")
 
-    wait_until(lambda: "shop-db" in machine.ok(f"{WITHDRAW} --dry-run"), "the node's report")
     type_section(machine, "withdraw-a-signature")
     wait_until(lambda: not has_password(machine), "the wipe")
     assert machine.state("shop-db")["Running"]
