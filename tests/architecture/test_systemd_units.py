@@ -50,14 +50,17 @@ def test_systemd_reads_the_unit_without_a_word(root: Path, name: str, tmp_path: 
 
 @systemd
 def test_systemd_holds_the_engines_socket_for_the_agent(root: Path, tmp_path: Path) -> None:
-    installed(root, "strongroom-agent.service", tmp_path)
+    agent = installed(root, "strongroom-agent.service", tmp_path)
+    drop_ins = tmp_path / f"{agent.name}.d"
+    drop_ins.mkdir()
+    installed(root, "strongroom-agent-docker.conf", drop_ins)
     copy = installed(root, "strongroom-agent-docker.socket", tmp_path)
     done = subprocess.run(
-        ["systemd-analyze", "verify", "--man=no", str(copy)],
+        ["systemd-analyze", "verify", "--man=no", str(copy), str(agent)],
         capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert (done.returncode, done.stdout) == (0, "")
-    assert copy.name not in done.stderr
+    assert "strongroom-agent" not in done.stderr
 
 
 @systemd
