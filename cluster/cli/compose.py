@@ -56,9 +56,12 @@ _DOWN: Final = (_SERVICE, _NODE)
 
 
 def add_commands(parser: Parser) -> None:
-    """Add the calls of compose."""
+    """Add `adopt`, and the calls of compose."""
+    from strongroom.cluster.cli.adopt.flags import add_adopt
+
     parser.add_argument("--project-name", default="", metavar="NAME", help="the compose project")
     verbs = verbs_of(parser)
+    add_adopt(verbs)
     metadata = verbs.add_parser("metadata", help="print the options that a compose file may set")
     metadata.set_defaults(run=_print_metadata)
     for name, help_text, options, act in (
@@ -152,7 +155,7 @@ def _up(args: Namespace) -> int:
             raise AlreadyExists(_whose(found, owner))
         require_sources(connection, references)
         found = _update(connection, found, wanted)
-    return _await_files(connection, name, node, number(found, "spec_number"), timeout_s)
+    return await_files(connection, name, node, number(found, "spec_number"), timeout_s)
 
 
 def _down(args: Namespace) -> int:
@@ -238,7 +241,7 @@ def _update(connection: Connection, service: Answer, wanted: Answer) -> Answer:
     return answer
 
 
-def _await_files(
+def await_files(
     connection: Connection, name: str, node: str, spec_number: int, timeout_s: float
 ) -> int:
     """Wait until the node has every file of the spec. After a start, it may need a moment."""

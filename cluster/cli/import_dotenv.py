@@ -98,6 +98,29 @@ def read_dotenv(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
         yield Entry(f"line {statement.line}", statement.name, SecretBytes(value.encode()))
 
 
+class Assignment(NamedTuple):
+    """A variable of the file, with the place of its value, quotes included."""
+
+    name: str
+    value: str
+    """Without quotes and escapes, but with `$$` and variables."""
+    start: int
+    end: int
+    is_literal: bool
+    """Whether it has single quotes, in which `$` has no meaning."""
+
+
+def read_assignments(text: str) -> Iterator[Assignment]:
+    """Yield the assignments, for editing. Lines that are none are left out."""
+    at = match_end(_SKIPPED, text, 0)
+    while at < len(text):
+        statement = _read_statement(text, at, 0, ())
+        if named := _NAME.match(text, at):
+            end = statement.end if statement.quote else named.end() + len(statement.value)
+            yield Assignment(named[1], statement.value, named.end(), end, statement.quote == "'")
+        at = match_end(_SKIPPED, text, statement.end)
+
+
 def _read_statements(text: str, keys: Collection[str]) -> Iterator[_Statement]:
     """Yield the statements; a value that the next line seems to continue gets that problem."""
     at = match_end(_SKIPPED, text, 0)

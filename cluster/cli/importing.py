@@ -34,6 +34,7 @@ from strongroom.cluster.protocol.errors import (
     InvalidRequest,
 )
 from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
 
 _SHOWN: Final = 20
@@ -155,7 +156,7 @@ def _planned(connection: Connection, named: Mapping[str, Entry], *, rotate: bool
         else:
             show_progress(f"comparing {count} of {len(named)}")
             step = _Step(text(there, "name"), entry, _Plan.ROTATE)
-            if _has_value(connection, step):
+            if has_value(connection, step.name, entry.value):
                 steps.append(step._replace(plan=_Plan.KEEP))
                 if there.get("must_rotate"):
                     warn(f"secret {step.name} {there['must_rotate']}")
@@ -172,14 +173,14 @@ def _planned(connection: Connection, named: Mapping[str, Entry], *, rotate: bool
     return steps
 
 
-def _has_value(connection: Connection, step: _Step) -> bool:
-    """Return whether an import by this operator gave the secret the same value."""
-    versions = rows(connection.get(path_of("secrets", step.name, "versions")), "versions")
+def has_value(connection: Connection, name: str, value: SecretBytes) -> bool:
+    """Return whether this operator gave the secret the same value, in a marked request."""
+    versions = rows(connection.get(path_of("secrets", name, "versions")), "versions")
     for version in versions:
         # Managers of 0.1.0 do not send the id.
         sent = version.get("request_id")
         if version.get("state") == "primary" and isinstance(sent, str) and sent:
-            return marked(sent, connection.context.key_pem, step.name, step.entry.value) == sent
+            return marked(sent, connection.context.key_pem, name, value) == sent
     return False
 
 

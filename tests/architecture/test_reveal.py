@@ -14,6 +14,8 @@ MAY_REVEAL = {
     "agent/workload/server.py": "answers the workload that proved which service it is",
     "cluster/backup/keys.py": "hands keys to the cipher; sends the cluster its half of a new key",
     "cluster/cli/admin_socket.py": "sends the unlock key to the local manager",
+    "cluster/cli/adopt/evidence.py": "compares a backup's values with the files in containers",
+    "cluster/cli/adopt/project.py": "reads COMPOSE_FILE, a setting, with the reader of .env files",
     "cluster/cli/connection.py": "sends a new value, and hands the operator's key to TLS",
     "cluster/cli/context.py": "writes the operator's key for a Docker client, 0600",
     "cluster/cli/context_files.py": "writes the operator's key, 0600",

@@ -41,6 +41,7 @@ ELSEWHERE: Final = {
     ("small-cluster", ""): "tests/containers/test_your_own_compose.py",
     ("signed-images#sign-with-cosign", ""): "tests/e2e/test_image_commands.py",
     ("signed-images", ""): "tests/containers/test_signed_images_page.py",
+    ("adopt", ""): "tests/containers/test_adopt.py",
     ("backup", "strongroom"): "tests/e2e/test_command_line.py",
     ("clients#docker", ""): "tests/containers/test_docker_command.py",
     ("clients#vault-and-openbao", ""): "tests/e2e/test_vault_clients.py",

@@ -55,7 +55,7 @@ def main() -> int:
 def load_targets() -> dict[str, Any]:
     """Return every target by its name."""
     # Not at the top: a module that is imported already stays without instrumentation.
-    from tests.fuzz import asked, imported, networked, signed, stored
+    from tests.fuzz import adopted, asked, imported, networked, signed, stored
 
     return {
         target.name: target
@@ -64,6 +64,7 @@ def load_targets() -> dict[str, Any]:
             *stored.TARGETS,
             *asked.TARGETS,
             *imported.TARGETS,
+            *adopted.TARGETS,
             *signed.TARGETS,
         )
     }

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from tests.fuzz import asked, imported, networked, signed, stored
+from tests.fuzz import adopted, asked, imported, networked, signed, stored
 
 SPARE_BYTES: Final = 192 * 1024 * 1024
 OWN_BYTES: Final = 64 * 1024
@@ -46,6 +46,7 @@ def main() -> None:
         *stored.TARGETS,
         *asked.TARGETS,
         *imported.TARGETS,
+        *adopted.TARGETS,
         *signed.TARGETS,
     ):
         for bomb in BOMBS.values():

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage
-from tests.fuzz import asked, imported, networked, signed, stored
+from tests.fuzz import adopted, asked, imported, networked, signed, stored
 from tests.fuzz.mutations import inputs
 from tests.fuzz.target import CANARY, EchoedError, Target
 
@@ -28,6 +28,7 @@ TARGETS: Final = {
         *stored.TARGETS,
         *asked.TARGETS,
         *imported.TARGETS,
+        *adopted.TARGETS,
         *signed.TARGETS,
     )
 }

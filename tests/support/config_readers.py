@@ -31,11 +31,25 @@ class PrintProperties {
 """
 
 
-def read_by_compose(content: bytes, directory: Path) -> dict[str, str]:
-    """Return the variables that docker compose 2 gives a container with this `env_file`."""
+def compose_program() -> Path:
+    """Return docker compose 2; skip the test where it is not unpacked."""
     program = TOOLS / "compose" / "usr" / "bin" / "docker-compose"
     if not program.exists():
         pytest.skip("no docker compose 2; run tools/unpack_tools.sh --compose")
+    return program
+
+
+def path_with_compose(directory: Path) -> str:
+    """Return a PATH with compose 2 and no `docker`, which would reach this machine's engine."""
+    (directory / "docker-compose").symlink_to(compose_program())
+    for name in ("printf", "printenv"):
+        (directory / name).symlink_to(str(shutil.which(name)))
+    return str(directory)
+
+
+def read_by_compose(content: bytes, directory: Path) -> dict[str, str]:
+    """Return the variables that docker compose 2 gives a container with this `env_file`."""
+    program = compose_program()
     (directory / "app.env").write_bytes(content)
     (directory / "compose.yaml").write_text("services: {app: {image: app, env_file: app.env}}")
     command = [program, "--project-name", "app", "config", "--format", "json"]

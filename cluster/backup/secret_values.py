@@ -1,0 +1,27 @@
+"""Reads values of secrets from a backup, to prove that it has them before their originals go."""
+
+from collections.abc import Collection, Sequence
+from pathlib import Path
+
+from strongroom.cluster.backup.keys import OpeningKey
+from strongroom.cluster.backup.reading import OpenBackup, Verification
+from strongroom.cluster.protocol.ids import SecretId, VersionNumber
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records import Kind, SecretValueRecord, decode, value_id
+
+
+def read_verified_values(
+    paths: Sequence[Path], key: OpeningKey, versions: Collection[tuple[str, int]]
+) -> dict[tuple[str, int], SecretBytes]:
+    """Verify a backup as a restore does; return those of `versions` (id and number) that it has."""
+    backup = OpenBackup.open(paths[0], key, *paths[1:])
+    for _ in Verification(backup).run():
+        pass
+    wanted = {value_id(SecretId(one[0]), VersionNumber(one[1])): one for one in versions}
+    found = {}
+    for sealed in backup.entries():
+        if sealed.kind == Kind.SECRET_VALUE:
+            record = decode(Kind.SECRET_VALUE, backup.open_entry(sealed).plaintext)
+            if isinstance(record, SecretValueRecord) and record.id in wanted:
+                found[wanted[record.id]] = SecretBytes(record.value)
+    return found

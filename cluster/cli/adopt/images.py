@@ -1,0 +1,83 @@
+"""How well-known images read a credential from a file, and which copy it to their disk. Pure.
+
+Source: each image's start script or manual. An image that is not listed gets a wrapper, which is
+right for every image with a shell; a wrong row here would start a program without its password.
+"""
+
+import re
+from typing import Final, NamedTuple
+
+
+class Convention(NamedTuple):
+    """Images that take the path of a file in place of a variable."""
+
+    images: str
+    """Pattern of their repositories, without registry and tag."""
+    variables: str
+    setting: str = "{}_FILE"
+    """The variable that gets the path."""
+    prefix: str = ""
+    commands: tuple[str, ...] = ()
+    """Commands beside the image's own for which its start script reads the file."""
+    ignores_empty: bool = True
+    """Whether the file counts although the original variable is set and empty."""
+
+
+_CONVENTIONS: Final = (
+    Convention(
+        r"postgres|postgis/postgis|pgvector/pgvector|tensorchord/pgvecto-rs|immich-app/postgres",
+        r"POSTGRES_PASSWORD",
+        commands=("postgres",),
+    ),
+    Convention(r"mysql", r"MYSQL_(ROOT_)?PASSWORD", commands=("mysqld",)),
+    Convention(r"mariadb", r"(MYSQL|MARIADB)_(ROOT_)?PASSWORD", commands=("mysqld", "mariadbd")),
+    Convention(r"mongo", r"MONGO_INITDB_ROOT_PASSWORD", commands=("mongod",)),
+    Convention(r"wordpress", r"WORDPRESS_(DB_PASSWORD|\w+_KEY|\w+_SALT)"),
+    # Nextcloud reads its database's password from a file only if other settings are files too.
+    Convention(r"nextcloud", r"NEXTCLOUD_ADMIN_PASSWORD"),
+    Convention(r"dpage/pgadmin4", r"PGADMIN_DEFAULT_PASSWORD"),
+    Convention(r"grafana/grafana(-oss|-enterprise)?", r"GF_\w+", "{}__FILE"),
+    Convention(r"gitea/gitea", r"GITEA__\w+", "{}__FILE", ignores_empty=False),
+    Convention(r"linuxserver/[\w.-]+", r"\w+", "FILE__{}"),
+    Convention(r"paperless-ngx/paperless-ngx|paperlessngx/paperless-ngx", r"PAPERLESS_\w+"),
+    Convention(r"immich-app/immich-server", r"DB_PASSWORD|DB_URL|REDIS_PASSWORD"),
+    Convention(r"goauthentik/server", r"AUTHENTIK_\w+", "{}", "file://", ("server", "worker")),
+    Convention(r"miniflux/miniflux", r"DATABASE_URL|ADMIN_PASSWORD", ignores_empty=False),
+    Convention(r"n8nio/n8n", r"DB_POSTGRESDB_PASSWORD", ignores_empty=False),
+    Convention(
+        r"vaultwarden/server", r"ADMIN_TOKEN|SMTP_PASSWORD|DATABASE_URL", ignores_empty=False
+    ),
+)
+_COPIES: Final = {
+    r"gitea/gitea": "app.ini in its data volume",
+    r"nextcloud": "config/config.php in its data volume",
+    r"n8nio/n8n": ".n8n/config in its data volume (the encryption key)",
+    r"linuxserver/[\w.-]+|paperless-?ngx/paperless-ngx": (
+        "/run/s6/container_environment, which is on disk unless /run is a tmpfs"
+    ),
+}
+_PUBLIC_REGISTRY: Final = re.compile(r"^[^/]*[.:][^/]*/(?=.*/)|^docker\.io/")
+
+
+def repository_of(image: str) -> str:
+    """Return `postgres` for `docker.io/library/postgres:17@sha256:...`.
+
+    A single name at another registry stays as it is: it is somebody's own image.
+    """
+    name = re.sub(r":[^/]*$", "", image.partition("@")[0])
+    return _PUBLIC_REGISTRY.sub("", name).removeprefix("library/")
+
+
+def find_convention(image: str, variable: str) -> Convention | None:
+    """Return how the image reads this variable from a file, if it is known to."""
+    repository = repository_of(image)
+    for one in _CONVENTIONS:
+        if re.fullmatch(one.images, repository) and re.fullmatch(one.variables, variable):
+            return one
+    return None
+
+
+def find_copy(image: str) -> str:
+    """Return where the image is known to write its credentials, or ""."""
+    repository = repository_of(image)
+    return next((to for images, to in _COPIES.items() if re.fullmatch(images, repository)), "")

@@ -1,0 +1,181 @@
+"""How each service gets its secrets: the plan, and later the record. Pure, and without values."""
+
+import hashlib
+import re
+import shlex
+from collections.abc import Iterator, Mapping
+from typing import Final
+from urllib.parse import quote, unquote
+
+from msgspec import Struct
+
+SHELL_FILE: Final = "strongroom.sh"
+"""The file in the volume that gives a shell the values."""
+WORD_FIELDS: Final = ("entrypoint", "command", "healthcheck")
+
+
+class Insert(Struct, frozen=True, omit_defaults=True):
+    """The place of a secret in a text."""
+
+    secret: str
+    url: bool = False
+    """Whether it is percent-encoded there."""
+
+
+Text = tuple[str | Insert, ...]
+
+
+class Variable(Struct, frozen=True, omit_defaults=True):
+    """A variable that is a credential or contains one."""
+
+    name: str
+    text: Text
+    source: str = ""
+    """The variable of `.env` that is its whole value."""
+    setting: str = ""
+    """The variable that tells the image the file; empty: the wrapper exports the value."""
+    prefix: str = ""
+    emptied: bool = False
+    """Whether the override sets it to "", since compose would fill `null` from `.env`."""
+
+    @property
+    def file(self) -> str:
+        """The name of its file in the volume."""
+        match self.text:
+            case (Insert(secret=secret, url=False),):
+                return secret
+            case _:
+                return f"{self.name}.value"
+
+
+class SecretFile(Struct, frozen=True):
+    """An entry of compose's `secrets:`."""
+
+    key: str
+    secret: str
+    target: str
+
+
+class Move(Struct, frozen=True, omit_defaults=True):
+    """What changes for one service of the compose file."""
+
+    service: str
+    name: str
+    """Its name in Strongroom."""
+    directory: str
+    volume_options: dict[str, str] = {}
+    variables: tuple[Variable, ...] = ()
+    files: tuple[SecretFile, ...] = ()
+    other_secrets: tuple[dict[str, str | int], ...] = ()
+    """Entries of `secrets:` that stay."""
+    entrypoint: tuple[Text, ...] | None = None
+    """What the wrapper starts; None: there is no wrapper."""
+    command: tuple[Text, ...] | None = None
+    """None: the command of the compose file stays."""
+    healthcheck: tuple[Text, ...] | None = None
+
+    @property
+    def volume(self) -> str:
+        """The volume's name in the compose file."""
+        return f"{self.service}-strongroom"
+
+    def words(self, field: str) -> tuple[Text, ...]:
+        """Return the words of one of `WORD_FIELDS` that the override replaces."""
+        return getattr(self, field) or ()
+
+    def inserts(self) -> list[Insert]:
+        """Return each form of each secret in the variables and words once."""
+        words = (word for field in WORD_FIELDS for word in self.words(field))
+        texts = (*(variable.text for variable in self.variables), *words)
+        return list(dict.fromkeys(insert for text in texts for insert in inserts_of(text)))
+
+    def secret_files(self) -> dict[str, str]:
+        """Return the secret for each file name in the volume."""
+        inserted = {insert.secret: insert.secret for insert in self.inserts()}
+        return inserted | {file.target: file.secret for file in self.files}
+
+    def templates(self) -> dict[str, str]:
+        """Return the template for each other file name in the volume."""
+        found = {
+            variable.file: "".join(map(_template_part, variable.text))
+            for variable in self.variables
+            if variable.setting and variable.file not in self.secret_files()
+        }
+        if self.entrypoint is not None or self.healthcheck is not None:
+            found[SHELL_FILE] = "".join(
+                f'{self._shell_name(one)}={{{{ secret "{one.secret}" | '
+                f"{'url' if one.url else 'shell'} }}}}\n"
+                for one in self.inserts()
+            )
+        return found
+
+    def config_name(self, template: str) -> str:
+        """Return a config's name. Configs never change, so it depends on the content."""
+        return f"{self.name[:54]}-{hashlib.sha256(template.encode()).hexdigest()[:8]}"
+
+    def shell_word(self, text: Text) -> str:
+        """Return one word for a shell that has read `SHELL_FILE`."""
+        parts = (
+            shlex.quote(part) if isinstance(part, str) else f'"${self._shell_name(part)}"'
+            for part in text
+        )
+        return "".join(parts) or "''"
+
+    def shell_start(self) -> str:
+        """Return the command that reads `SHELL_FILE`, and ends the shell if it cannot."""
+        return f". {self.directory}/{SHELL_FILE} || exit"
+
+    def _shell_name(self, insert: Insert) -> str:
+        return f"strongroom_{self.inserts().index(insert) + 1}"
+
+
+class Corrections(Struct, frozen=True, omit_defaults=True):
+    """The user's choices, each for `NAME` or `SERVICE.NAME`. Later runs repeat them."""
+
+    include: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+    names: dict[str, str] = {}
+    prefix: str = ""
+    """Begins the names of secrets and services; empty: the project's name."""
+
+
+class Adoption(Struct, frozen=True, omit_defaults=True):
+    """Everything that the override says."""
+
+    project: str
+    node: str
+    owner: str
+    """The value of the label on this project's secrets, configs and services."""
+    corrections: Corrections = Corrections()
+    moves: tuple[Move, ...] = ()
+
+
+def inserts_of(text: Text) -> Iterator[Insert]:
+    """Yield the secrets in a text."""
+    return (part for part in text if isinstance(part, Insert))
+
+
+def fill(text: Text, values: Mapping[str, bytes]) -> bytes:
+    """Return the text with the secrets' values."""
+
+    def encode(insert: Insert) -> bytes:
+        value = values[insert.secret]
+        return quote(value, safe="").encode() if insert.url else value
+
+    return b"".join(part.encode() if isinstance(part, str) else encode(part) for part in text)
+
+
+def extract(text: Text, filled: str) -> dict[str, str] | None:
+    """Return the values that `filled` has in place of the secrets; None if it is another text."""
+    pattern = "".join(re.escape(part) if isinstance(part, str) else "(.*)" for part in text)
+    found = re.fullmatch(pattern, filled, re.DOTALL)
+    if found is None:
+        return None
+    pairs = zip(inserts_of(text), found.groups(), strict=True)
+    return {one.secret: unquote(value) if one.url else value for one, value in pairs}
+
+
+def _template_part(part: str | Insert) -> str:
+    if isinstance(part, str):
+        return part
+    return f'{{{{ secret "{part.secret}"{" | url" if part.url else ""} }}}}'

@@ -1,0 +1,38 @@
+"""The values of moved credentials that the project's own files still have."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from strongroom.cluster.cli.adopt.credentials import Resolved, read_compose_secret
+from strongroom.cluster.cli.adopt.moves import WORD_FIELDS, Move, extract
+from strongroom.cluster.cli.adopt.patterns import PLACEHOLDER
+from strongroom.cluster.cli.adopt.project import environment_of, mapping, words_of
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+
+@dataclass(frozen=True, slots=True)
+class Original:
+    """A value that a service would get without the override."""
+
+    secret: str
+    value: str = field(repr=False)
+
+
+def find_originals(resolved: Resolved, move: Move) -> list[Original]:
+    """Return the originals of a moved service; none once they are removed."""
+    found = (Original(*pair) for pair in _find_values(resolved, move))
+    return list(dict.fromkeys(one for one in found if one.value not in {"", PLACEHOLDER}))
+
+
+def _find_values(resolved: Resolved, move: Move) -> Iterator[tuple[str, str]]:
+    service = mapping(resolved.configuration, "services", move.service)
+    environment = environment_of(service)
+    for variable in move.variables:
+        yield from (extract(variable.text, environment.get(variable.name) or "") or {}).items()
+    for key in WORD_FIELDS:
+        for text, word in zip(move.words(key), words_of(service, key) or (), strict=False):
+            yield from (extract(text, word) or {}).items()
+    for file in move.files:
+        with suppress(InvalidRequest):
+            yield file.secret, read_compose_secret(resolved, file.key)

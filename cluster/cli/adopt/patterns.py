@@ -1,0 +1,97 @@
+"""Recognises credentials by their names, and finds values in other text. Pure."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+from urllib.parse import quote
+
+PLACEHOLDER: Final = "moved-to-strongroom"
+"""Stands for a removed value where the text must not be empty."""
+
+_CREDENTIAL: Final = re.compile(
+    r"(?:PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|APIKEY|AUTHKEY|REQUIREPASS|MASTERAUTH|CLI_AUTH"
+    r"|(?:^|_|DB)(?:PASS|PWD?)|_(?:KEY|SALT|PEPPER|CREDENTIALS))S?(?:_(?:BASE|HASH|[0-9]+))?$"
+)
+_NO_CREDENTIAL: Final = re.compile(
+    r"^PWD$|(?:PUBLIC|PUBLISHABLE|SITE|SORT|CACHE|ROUTING)_KEY|_TOKENS$"
+)
+_SETTING: Final = re.compile(
+    r"(?i:true|false|yes|no|on|off|none|null|[01])|(?:file://|/run/|\./)\S*|(?:/[a-z0-9_.-]+){2,}"
+)
+"""A switch or a path, whatever the variable is called."""
+_URL_PASSWORD: Final = re.compile(r"://[^\s:/@]*:([^\s/]+)@")
+_KEY_VALUE: Final = re.compile(
+    r"""(?<![\w.-])([\w.-]++)(?:=|(?<=requirepass)\s+)(?:"([^"]+)"|'([^']+)'|([^\s;&"']+))"""
+)
+_BEFORE_VALUE: Final = re.compile(
+    r"""(?:(?:pass|pw|secret|token|key|auth)\w{0,20}["']?(?:\s*[:=,]\s*|\s+)|(?:^|[\s"'])-[pa]["',\s]*
+        |://[^\s:/@]*:|:-)["']?\Z""",
+    re.IGNORECASE | re.VERBOSE,
+)
+_CONTEXT: Final = 80
+"""Characters before a value that can say what it is."""
+
+
+class Embedded(NamedTuple):
+    """Where a credential is in a longer text."""
+
+    start: int
+    end: int
+    label: str
+    in_url: bool
+
+
+def is_credential_name(name: str) -> bool:
+    """Return whether a variable or flag is called like a credential."""
+    upper = re.sub(r"[.-]", "_", name.upper())
+    return bool(_CREDENTIAL.search(upper)) and not _NO_CREDENTIAL.search(upper)
+
+
+def is_credential_value(value: str) -> bool:
+    """Return whether a credential's name stands before a value, and not a switch or a path."""
+    return bool(value) and PLACEHOLDER not in value and not _SETTING.fullmatch(value)
+
+
+def find_embedded(text: str) -> Iterator[Embedded]:
+    """Yield the passwords of URLs, and those in `password=...` of options and connection texts."""
+    for found in _URL_PASSWORD.finditer(text):
+        if PLACEHOLDER not in found[1]:
+            yield Embedded(*found.span(1), "password", in_url=True)
+    for found in _KEY_VALUE.finditer(text):
+        group = found.lastindex or 0
+        if is_credential_name(found[1]) and is_credential_value(found[group]):
+            in_url = text[: found.start()].endswith(("?", "&"))
+            yield Embedded(*found.span(group), found[1].strip("-"), in_url)
+
+
+@dataclass(frozen=True, slots=True)
+class Needle:
+    """A value to search for."""
+
+    value: str = field(repr=False)
+    is_word: bool
+    """Whether it is also a name, such as `postgres`: then only its context makes it count."""
+
+    def spellings(self) -> list[str]:
+        """Return the value as it is, and as URLs, compose files and quotes escape it."""
+        plain = (self.value, quote(self.value, safe="", errors="surrogateescape"))
+        doubled = (*plain, self.value.replace("$", "$$"))
+        escaped = (text.replace("\\", "\\\\").replace('"', '\\"') for text in doubled)
+        quoted = (text.replace("'", mark) for text in doubled for mark in ("''", "\\'"))
+        return sorted({*doubled, *escaped, *quoted} - {""}, key=lambda text: (-len(text), text))
+
+    def find(self, text: str, before: str = "") -> Iterator[tuple[int, int]]:
+        """Yield where the value is in `text`. `before`: the preceding word or key."""
+        if not self.value:
+            return
+        for found in re.finditer("|".join(map(re.escape, self.spellings())), text):
+            start, end = found.span()
+            preceding = f"{before} {text[max(0, start - _CONTEXT) : start]}"
+            continues = re.match(r"[\w-]", text[end : end + 1])
+            if not self.is_word or (_BEFORE_VALUE.search(preceding) and not continues):
+                yield start, end
+
+    def is_in(self, text: str, before: str = "") -> bool:
+        """Return whether `find` finds the value."""
+        return next(self.find(text, before), None) is not None

@@ -1,0 +1,218 @@
+"""Removes the originals from the project's files, but nothing that an unmoved service uses."""
+
+import os
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+from strongroom.cluster.cli.adopt.credentials import Resolved
+from strongroom.cluster.cli.adopt.editing import edit_compose_file, edit_variables_file, is_moved
+from strongroom.cluster.cli.adopt.moves import Move
+from strongroom.cluster.cli.adopt.originals import find_originals
+from strongroom.cluster.cli.adopt.places import secret_file_of, variable_files
+from strongroom.cluster.cli.adopt.project import (
+    Project,
+    Tree,
+    env_files_of,
+    environment_of,
+    mapping,
+    referenced_names,
+    sequence,
+    services_of,
+    walk_texts,
+)
+from strongroom.cluster.cli.import_dotenv import read_assignments
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+
+class Removal(NamedTuple):
+    """The new content of files, and the files to delete."""
+
+    edited: Mapping[Path, bytes]
+    deleted: Sequence[Path]
+
+    def __repr__(self) -> str:
+        return "Removal(<redacted>)"
+
+
+def plan_removal(project: Project, resolved: Resolved, moved: Sequence[Move]) -> Removal:
+    """Return the changes that remove the originals of these services.
+
+    Files outside the project's directory stay: other projects may use them.
+    """
+    moves = {move.service: move for move in moved}
+    values = {one.value for move in moved for one in find_originals(resolved, move)}
+    needles = [resolved.needle(value) for value in sorted(values)]
+    variables = {path: _read_text(path) for path in variable_files(project, resolved)}
+    users = _Users(project, resolved, moves, variables)
+    sources = {name for move in moved for one in move.variables for name in (one.source,) if name}
+    sources |= users.moved_secret_variables
+    written = [text for _, text in walk_texts(resolved.written)] + [*variables.values()]
+    required = set(re.findall(r"\$\{(\w+):[-?+]", "\n".join(written)))
+    texts = {path: edit_compose_file(_read_text(path), moves, needles) for path in project.files}
+    for path, text in variables.items():
+        texts[path] = edit_variables_file(text, needles, users.editable_in(path), sources, required)
+    edited = {
+        path: text.encode(errors="surrogateescape")
+        for path, text in texts.items()
+        if text != _read_text(path) and _is_inside(path, project)
+    }
+    deleted = [path for path in users.unused_secret_files() if _is_inside(path, project)]
+    return Removal(edited, deleted)
+
+
+def carry_out(project: Project, removal: Removal, overrides: Sequence[str]) -> None:
+    """Change the files. Raises InvalidRequest, and changes nothing, if the project would differ.
+
+    Files are written in place: that retains owner, mode and links, and no temporary file gets the
+    values that stay.
+    """
+    expected = [_without_extensions(project.resolve(override)) for override in overrides]
+    if stuck := [path for path in removal.deleted if not os.access(path.parent, os.W_OK)]:
+        raise InvalidRequest(f"you may not delete {stuck[0]}; nothing was changed")
+    with ExitStack() as stack:
+        files = {path: stack.enter_context(path.open("r+b")) for path in removal.edited}
+        with ExitStack() as undo:
+            for path, file in files.items():
+                undo.callback(_overwrite, file, file.read())
+                _overwrite(file, removal.edited[path])
+            if not _resolves_to(project, overrides, expected):
+                raise InvalidRequest(
+                    "without the values, the project would resolve to another configuration, so "
+                    "nothing was changed; remove them by hand, and compare `docker compose config`"
+                )
+            undo.pop_all()
+    for path in removal.deleted:
+        path.resolve().unlink()
+        path.unlink(missing_ok=True)  # it was a link
+
+
+def _resolves_to(project: Project, overrides: Sequence[str], expected: Sequence[Tree]) -> bool:
+    try:
+        return [_without_extensions(project.resolve(one)) for one in overrides] == expected
+    except InvalidRequest:
+        return False
+
+
+def _without_extensions(configuration: Tree) -> Tree:
+    """Compose prints `x-` sections, which only hold anchors."""
+    return {key: value for key, value in configuration.items() if not key.startswith("x-")}
+
+
+def _overwrite(file: BinaryIO, content: bytes) -> None:
+    file.seek(0)
+    file.write(content)
+    file.truncate()
+    file.flush()
+    os.fsync(file.fileno())
+
+
+def _read_text(path: Path) -> str:
+    return path.read_bytes().decode(errors="surrogateescape")
+
+
+def _is_inside(path: Path, project: Project) -> bool:
+    return path.resolve().is_relative_to(project.directory.resolve())
+
+
+class _Users:
+    """Knows which variables and files are still used by something that is not moved."""
+
+    def __init__(
+        self,
+        project: Project,
+        resolved: Resolved,
+        moves: Mapping[str, Move],
+        variables: Mapping[Path, str],
+    ) -> None:
+        self._project, self._resolved, self._moves = project, resolved, moves
+        self._moved_keys = {file.key for move in moves.values() for file in move.files}
+        self._moved_keys -= set(self._find_used_secrets())
+        self.moved_secret_variables: set[str] = set()
+        self._inserted: set[str] = set()
+        """Variables that compose inserts into something that stays."""
+        for key, entry in mapping(resolved.written, "secrets").items():
+            users = self.moved_secret_variables if key in self._moved_keys else self._inserted
+            users.add(str(mapping(entry).get("environment")))
+        self._inserted.update(self._find_inserted())
+        assignments = [
+            (path, one) for path in variables for one in read_assignments(variables[path])
+        ]
+        size = -1
+        while size != (size := len(self._inserted)):
+            for path, one in assignments:
+                if not one.is_literal and not self.editable_in(path)(one.name):
+                    self._inserted.update(referenced_names(one.value))
+
+    def editable_in(self, path: Path) -> Callable[[str], bool]:
+        """Return the test whether only moved services use a variable of this file."""
+        services = services_of(self._resolved.written).items()
+        readers = [
+            (name, environment_of(service))
+            for name, service in services
+            if path in env_files_of(service, self._project.directory)
+        ]
+        return lambda variable: (
+            variable not in self._inserted
+            and all(
+                variable in own
+                or is_moved(self._moves, ("services", name, "environment", variable))
+                for name, own in readers
+            )
+        )
+
+    def unused_secret_files(self) -> list[Path]:
+        """Return the files of moved `secrets:` that nothing else mounts or reads."""
+        configuration = self._resolved.configuration
+        used = [
+            secret_file_of(configuration, key)
+            for key in mapping(configuration, "secrets")
+            if key not in self._moved_keys
+        ]
+        used += [*self._project.files, *variable_files(self._project, self._resolved)]
+        used += [
+            Path(text)
+            for keys, text in walk_texts(configuration)
+            if keys[2:] in {("volumes", "source"), ("driver_opts", "device")}
+            or (keys[0], keys[-1]) == ("configs", "file")
+        ]
+        # A mount of the whole machine, as monitors have, is no use of this file.
+        inside = [
+            one.resolve()
+            for one in used
+            if one and _is_inside(one, self._project) and one.is_absolute()
+        ]
+        files = {secret_file_of(configuration, key) for key in self._moved_keys}
+        return sorted(
+            path
+            for path in files
+            if path and path.is_file() and not any(map(path.resolve().is_relative_to, inside))
+        )
+
+    def _find_used_secrets(self) -> Iterator[str]:
+        for name, service in services_of(self._resolved.configuration).items():
+            move = self._moves.get(name)
+            entries = (
+                move.other_secrets if move and move.files else sequence(service.get("secrets"))
+            )
+            for entry in (*entries, *sequence(mapping(service, "build").get("secrets"))):
+                yield str(mapping(entry).get("source"))
+
+    def _find_inserted(self) -> Iterator[str]:
+        written = dict(_without_extensions(self._resolved.written))
+        services = services_of(written)
+        written["services"] = {
+            name: {**service, "environment": environment_of(service)}
+            for name, service in services.items()
+        }
+        for keys, text in walk_texts(written):
+            if not is_moved(self._moves, keys):
+                yield from referenced_names(text)
+        for name, service in services.items():
+            # A name without a value is passed on from `.env`.
+            for variable, value in environment_of(service).items():
+                keys = ("services", name, "environment", variable)
+                if value is None and not is_moved(self._moves, keys):
+                    yield variable

@@ -1,0 +1,158 @@
+"""`compose adopt` on a running stack: PostgreSQL, a client with a URL, and compose's `secrets:`."""
+
+import json
+import os
+import shlex
+from urllib.parse import quote
+
+import pytest
+
+from tests.support.etcd_cluster import TOOLS
+from tests.support.running import wait_until
+
+PASSWORD = "pa$s w'rd/4711@db"
+TOKEN = "token-0815-of-the-worker"
+LEGACY = "stays-with-the-legacy-service"
+ADOPT = "strongroom compose adopt"
+
+# The official image's rules: the variable or its file, never both; an empty variable is not set.
+START = """\
+set -eu
+[ -z "${POSTGRES_PASSWORD:-}" ] || [ -z "${POSTGRES_PASSWORD_FILE:-}" ] || exit 1
+password=${POSTGRES_PASSWORD:-$(cat "$POSTGRES_PASSWORD_FILE")}
+PATH=$PATH:$(echo /usr/lib/postgresql/*/bin)
+echo "$password" | initdb -N -D /tmp/data --pwfile=/dev/fd/3 --auth=scram-sha-256 3<&0 >/dev/null
+echo "host all all all scram-sha-256" >>/tmp/data/pg_hba.conf
+exec postgres -D /tmp/data -k /tmp -c listen_addresses='*' -c fsync=off
+"""
+LOG_IN = """\
+until psql "$DATABASE_URL" -wAtc "select 'logged in as $1'" 2>/dev/null; do sleep 0.2; done
+exec sleep infinity
+"""
+COMPOSE = """\
+# The shop.
+x-quick: &quick {stop_signal: SIGKILL, user: postgres}
+services:
+  db:
+    <<: *quick
+    image: postgres:adopt
+    environment:
+      POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set it}   # see .env
+  web:
+    <<: *quick
+    image: shop-web:adopt
+    environment:
+      - DATABASE_URL=postgres://postgres:URL_PASSWORD@db/postgres  # the same password
+    healthcheck:
+      test: psql "$$DATABASE_URL" -wc 'select 1'
+      interval: 1s
+      retries: 300
+  worker:
+    <<: *quick
+    image: shop-web:adopt
+    entrypoint: [sleep, infinity]
+    secrets: [token]
+  legacy:
+    image: no-shell:adopt
+    command: [none]
+    profiles: [old]
+    environment: {API_KEY: "${LEGACY_KEY}"}
+secrets:
+  token: {file: token.txt}
+""".replace("URL_PASSWORD", quote(PASSWORD, safe=""))
+ENV = f"POSTGRES_PASSWORD={json.dumps(PASSWORD).replace('$', '$$')} # old\nLEGACY_KEY={LEGACY}\n"
+
+
+def _make_image(machine, name, script, command):
+    changes = shlex.join(
+        ["-c", 'ENTRYPOINT ["sh", "/start"]', "-c", f"CMD {json.dumps([command])}"]
+    )
+    machine.ok(
+        f"cat >start; chmod 644 start; id=$(docker create {os.environ['DATABASE_IMAGE']} true)\n"
+        f"docker cp start $id:/start; docker commit {changes} $id {name}; docker rm $id",
+        script,
+    )
+
+
+class Shop:
+    """The project's directory, with compose 2 on the path."""
+
+    def __init__(self, machine):
+        self.machine, self.directory = machine, machine.directory / "shop"
+        self.directory.mkdir()
+        self.start = "cd shop\n"
+
+    def run(self, script):
+        done = self.machine.run(self.start + script)
+        for value in (PASSWORD, quote(PASSWORD, safe=""), TOKEN, LEGACY):
+            assert ADOPT not in script or value not in done.stdout + done.stderr
+        return done
+
+    def ok(self, script):
+        done = self.run(script)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def refused(self, script):
+        before = self.files()
+        done = self.run(script)
+        assert (done.returncode, self.files()) == (1, before), done.stdout + done.stderr
+        return done.stderr
+
+    def files(self):
+        return {path.name: path.read_text() for path in self.directory.iterdir()}
+
+    def up(self, flags=""):
+        self.ok(f"docker-compose up -d --wait {flags}")
+        wait_until(lambda: "logged in as web" in self.ok("docker-compose logs web"), "a login")
+
+
+@pytest.fixture
+def shop(machine):
+    _make_image(machine, "postgres:adopt", START, "postgres")
+    _make_image(machine, "shop-web:adopt", LOG_IN, "web")
+    machine.ok("tar -c start | docker import - no-shell:adopt")
+    made = Shop(machine)
+    for name, text in {"compose.yaml": COMPOSE, ".env": ENV, "token.txt": TOKEN}.items():
+        (made.directory / name).write_text(text)
+    if machine.ok("docker-compose version --short").startswith("1."):
+        assert "needs docker compose 2" in made.refused(ADOPT)
+        made.start += f"PATH={TOOLS.resolve()}/compose/usr/bin:$PATH\n"
+    return made
+
+
+def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
+    remove = f"{ADOPT} --remove-originals --unlock-key-file {shop.machine.unlock_key} --backup"
+    shop.up()
+    shop.ok("strongroom backup create ../early.backup")
+
+    plan = json.loads(shop.ok(f"{ADOPT} --json"))
+    ways = {row["service"]: row["way"] for row in plan["moved"]}
+    assert ways == {"db": "file", "web": "wrapper", "worker": "secrets"}
+    assert [one["service"] for one in plan["left"] if "no /bin/sh" in one["reason"]] == ["legacy"]
+    places = {one["where"] for one in plan["on_disk"] if one["secrets"]}
+    assert places == {"compose.yaml", ".env", "token.txt", "shop-db-1", "shop-web-1"}
+
+    shop.ok(f"{ADOPT} --apply --secret-name web.DATABASE_URL=shop-postgres-password")
+    shop.ok("strongroom backup create ../shop.backup")
+    assert "was not recreated" in shop.refused(f"{remove} ../shop.backup --application-works")
+    shop.up()
+    assert "the backup lacks" in shop.refused(f"{remove} ../early.backup --application-works")
+    assert "--application-works" in shop.refused(f"{remove} ../shop.backup")
+
+    removed = json.loads(shop.ok(f"{remove} ../shop.backup --application-works --json"))
+    left = [(one["where"], one["secrets"]) for one in removed["on_disk"] if one["secrets"]]
+    assert left == [(".env", ["legacy.API_KEY"])]
+    files = shop.files()
+    assert sorted(files) == [".env", "compose.override.yaml", "compose.yaml"]
+    assert files[".env"] == f"POSTGRES_PASSWORD=moved-to-strongroom # old\nLEGACY_KEY={LEGACY}\n"
+    assert files["compose.yaml"] == COMPOSE.replace(quote(PASSWORD, safe=""), "moved-to-strongroom")
+
+    shop.up("--force-recreate")
+    assert shop.ok("docker-compose exec -T worker cat /run/secrets/token") == TOKEN
+    log_in = f"env PGPASSWORD={shlex.quote(PASSWORD)} psql -h db -wAtc 'select 42'"
+    assert shop.ok(f"docker-compose exec -T worker {log_in}") == "42\n"
+    assert "4711" not in shop.ok("docker inspect -f '{{.Config.Env}} {{.Args}}' $(docker ps -aq)")
+    for again in (f"{ADOPT} --apply", f"{ADOPT} --remove-originals"):
+        assert json.loads(shop.ok(f"{again} --json"))["result"] == "unchanged"
+    assert shop.files() == files

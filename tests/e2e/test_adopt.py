@@ -1,0 +1,177 @@
+"""`compose adopt --apply` with the real compose, a manager and an agent; no engine is needed."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.cli.adopt import project, storing
+from strongroom.cluster.cli.main import main
+from tests.support.command_line import CommandLine
+from tests.support.config_readers import path_with_compose
+from tests.support.running import AgentProcess, empty_cluster, wait_until
+
+PASSWORD = "c4n4ry/of:db"
+COMPOSE = """\
+services:
+  db:
+    image: postgres
+    environment: {POSTGRES_PASSWORD: "${DB_PASSWORD:?}"}
+  feeds:
+    image: miniflux/miniflux
+    environment: ["DATABASE_URL=postgres://app:c4n4ry%2Furl@db/app"]
+"""
+
+
+class Place:
+    """An admin at a machine with a manager and the only node."""
+
+    def __init__(self, cluster, tmp_path_factory):
+        manager = cluster.add_manager()
+        self.admin = admin = CommandLine(cluster.base / "admin")
+        admin.ok(
+            "init", "--engine", "sqlite", "--admin-socket", str(manager.admin_socket),
+            "--unlock-key-file", str(admin.home / "unlock.key"),
+        )  # fmt: skip
+        self.agent = AgentProcess("n1", cluster.base / "n1", cluster.env)
+        cluster.agents.append(self.agent)
+        self.agent.join(admin.ok("token", "create", "--role", "worker").strip(), [manager.join])
+        self.agent.start()
+        wait_until(lambda: admin.json("node", "ls")[0]["state"] == "ready", "n1 is ready")
+        self.path = path_with_compose(tmp_path_factory.mktemp("bin"))
+
+
+@pytest.fixture(scope="module")
+def place(tmp_path_factory):
+    with empty_cluster() as cluster:
+        yield Place(cluster, tmp_path_factory)
+
+
+@pytest.fixture
+def run(place, monkeypatch, capfd):
+    """Run a command; return its exit code and all that it printed, which has no value."""
+    monkeypatch.setenv("PATH", place.path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(place.admin.home))
+    monkeypatch.delenv("STRONGROOM_CONTEXT", raising=False)
+
+    def run_command(*words):
+        code = main([*map(str, words)])
+        out, err = capfd.readouterr()
+        assert "c4n4ry" not in out + err
+        return code, err if code else out
+
+    return run_command
+
+
+def write_project(directory: Path, password=PASSWORD) -> Path:
+    directory.mkdir(parents=True)
+    (directory / "compose.yaml").write_text(COMPOSE)
+    (directory / ".env").write_text(f"DB_PASSWORD={password}\n")
+    return directory
+
+
+def files_of(directory):
+    return {path.name: path.read_text() for path in directory.iterdir()}
+
+
+def test_apply_delivers_the_values_and_a_second_run_changes_nothing(place, run, tmp_path):
+    shop = write_project(tmp_path / "shop")
+    (shop / "notes.txt").write_text(f"first\nthe password is {PASSWORD}\n")
+    (shop / "compose.override.yaml").write_text("services: {db: {hostname: mine}}\n")
+    before = files_of(shop)
+
+    def adopt(*words):
+        code, said = run("compose", "adopt", shop, "--json", *words)
+        assert code == 0, said
+        return json.loads(said)
+
+    def objects():
+        kinds = ("secret", "config", "service")
+        found = (
+            one for kind in kinds for one in json.loads(run(kind, "ls", "--format", "json")[1])
+        )
+        return [(one["id"], len(one.get("versions", ())), one.get("spec_number")) for one in found]
+
+    plan = adopt()
+    places = [(one["kind"], one["where"], one["lines"]) for one in plan["on_disk"] if one["lines"]]
+    assert places == [
+        ("compose file", "compose.yaml", [7]),
+        ("env file", ".env", [1]),
+        ("other file", "notes.txt", [2]),
+    ]
+    assert (files_of(shop), run("secret", "ls", "-q", "--filter", "name=shop")) == (before, (0, ""))
+
+    applied = adopt("--apply", "--exclude", "feeds")
+    assert place.agent.read("shop-db", "shop-db-password") == PASSWORD.encode()
+    listed = "compose.yaml:compose.override.yaml:compose.strongroom.yaml"
+    assert f"COMPOSE_FILE={listed}" in applied["next_steps"][0]
+    assert adopt("--apply")["result"] == "unchanged"
+    assert "without the override" in run("compose", "adopt", shop, "--remove-originals")[1]
+
+    assert adopt("--apply", "--include", "feeds")["result"] == "applied"
+    url = place.agent.read("shop-feeds", "DATABASE_URL.value")
+    assert url == b"postgres://app:c4n4ry%2Furl@db/app"
+    after = files_of(shop)
+    assert "c4n4ry" not in after.pop("compose.strongroom.yaml")
+    assert after == before
+
+    place.admin.ok("secret", "rotate", "shop-database-url-password", "-", stdin=b"new@1")
+    assert place.agent.read("shop-feeds", "DATABASE_URL.value") == b"postgres://app:new%401@db/app"
+    state = objects(), files_of(shop)
+    assert adopt("--apply")["result"] == "unchanged"
+    assert (objects(), files_of(shop)) == state
+
+    # An interrupted run has stored the secrets, and not yet written the override.
+    (shop / "compose.strongroom.yaml").unlink()
+    assert "not known to have the value" in run("compose", "adopt", shop, "--apply")[1]
+    assert adopt("--apply", "--exclude", "feeds")["result"] == "applied"
+    assert objects() == state[0]
+
+
+@pytest.mark.control("T-125", without="cluster/cli/adopt/storing.py::is_owned")
+def test_a_name_is_not_ownership(place, run, tmp_path, monkeypatch):
+    """Without the check, the password goes to a service that somebody else has prepared."""
+    blog = write_project(tmp_path / "blog")
+    place.admin.ok("secret", "create", "bait", "-", stdin=b"of somebody else")
+    place.admin.ok("service", "create", "blog-db", "--secret", "bait", "-l", "adopted=blog")
+    code, said = run("compose", "adopt", blog, "--apply")
+    assert (code, "service blog-db exists" in said) == (1, True)
+    names = ("--prefix", "other", "--secret-name", "DB_PASSWORD=bait")
+    code, said = run("compose", "adopt", blog, "--apply", *names)
+    assert (code, "secret bait exists" in said) == (1, True)
+    assert sorted(files_of(blog)) == [".env", "compose.yaml"]
+    assert place.agent.read("blog-db", "blog-db-password") is None
+
+    monkeypatch.setattr(storing, "is_owned", lambda *_: True)
+    assert run("compose", "adopt", blog, "--apply")[0] == 0
+    assert place.agent.read("blog-db", "blog-db-password") == PASSWORD.encode()
+
+
+def test_two_directories_of_one_name_share_nothing(place, run, tmp_path):
+    first = write_project(tmp_path / "a" / "docker")
+    second = write_project(tmp_path / "b" / "docker", "c4n4ry-other")
+    assert run("compose", "adopt", first, "--apply")[0] == 0
+    assert "--prefix" in run("compose", "adopt", second, "--apply")[1]
+    assert place.agent.read("docker-db", "docker-db-password") == PASSWORD.encode()
+    assert "is for project docker" in run("compose", "adopt", first, "-p", "copy", "--apply")[1]
+
+
+@pytest.mark.control("T-126", without="cluster/cli/adopt/project.py::run_program")
+def test_errors_quote_no_value(run, tmp_path, monkeypatch, capfd):
+    """Without the capture of its errors, compose prints the password."""
+    broken = write_project(tmp_path / "broken")
+    assert "number 1 names nothing" in run("compose", "adopt", broken, "--include", PASSWORD)[1]
+    (broken / ".env").write_text(f'DB_PASSWORD="{PASSWORD}\n')
+    assert "config --quiet" in run("compose", "adopt", broken)[1]
+
+    def run_openly(words, directory=None, stdin=b""):
+        done = subprocess.run(
+            words, input=stdin, stdout=subprocess.PIPE, cwd=directory, check=False
+        )
+        return None if done.returncode else done.stdout
+
+    monkeypatch.setattr(project, "run_program", run_openly)
+    monkeypatch.setattr(project, "find_compose", lambda: ("docker-compose",))
+    assert main(["compose", "adopt", str(broken)]) == 1
+    assert PASSWORD in capfd.readouterr().err

@@ -1,0 +1,68 @@
+"""What `compose adopt` takes for a credential, and where it finds a value again."""
+
+import pytest
+
+from strongroom.cluster.cli.adopt.images import find_convention
+from strongroom.cluster.cli.adopt.patterns import (
+    Needle,
+    find_embedded,
+    is_credential_name,
+    is_credential_value,
+)
+
+
+def test_names_and_values_of_credentials():
+    yes = ["DB_PASSWD", "WEBPASSWORD", "PG_PASS", "ADMIN_PW", "SECRET_KEY_BASE", "--requirepass"]
+    no = ["PASSWORD_FILE", "PWD", "BYPASS", "SSH_PUBLIC_KEY", "MAX_TOKENS", "KEYBOARD", "TOKEN_TTL"]
+    assert [name for name in (*yes, *no) if is_credential_name(name)] == yes
+    values = ["", "true", "/run/secrets/db", "/etc/ssl/tls.key", "file:///key", "/9xQ/Zz+A=", "x"]
+    assert [*filter(is_credential_value, values)] == ["/9xQ/Zz+A=", "x"]
+
+
+@pytest.mark.parametrize(
+    ("text", "found"),
+    [
+        ("postgres://app:app@db/app", ["app"]),
+        ("redis://:p%40ss@cache:6379", ["p%40ss"]),
+        ("amqp://me:p@ss@queue/", ["p@ss"]),
+        ("https://example.test:8443/a@b", []),
+        ("Server=db;User Id=sa;Password=x1;Encrypt=false", ["x1"]),
+        ("jdbc:mysql://db/app?user=me&password=x1&ssl=true", ["x1"]),
+        ("redis-server --requirepass 'two words'", ["two words"]),
+        ("--default-authentication-plugin=mysql_native_password", []),
+    ],
+)
+def test_credentials_inside_a_text(text, found):
+    assert [text[one.start : one.end] for one in find_embedded(text)] == found
+
+
+def test_a_password_that_is_also_a_name_counts_only_where_a_password_stands():
+    text = "USER=shop\nDB_PASSWORD: 'shop'\nurl=db://shop:shop@shop/\nmysql -ushop -pshop shopping"
+    marked = text
+    for start, end in Needle("shop", is_word=True).find(text):
+        marked = f"{marked[:start]}****{marked[end:]}"
+    assert marked == (
+        "USER=shop\nDB_PASSWORD: '****'\nurl=db://shop:****@shop/\nmysql -ushop -p**** shopping"
+    )
+
+
+@pytest.mark.parametrize("written", ["a$b'c@", "a$$b'c@", "a%24b%27c%40", "a$$b''c@", "a$b\\'c@"])
+def test_a_value_is_found_as_files_escape_it(written):
+    assert Needle("a$b'c@", is_word=False).is_in(f"x {written} y")
+
+
+@pytest.mark.parametrize(
+    ("image", "variable", "setting"),
+    [
+        ("docker.io/library/postgres:17@sha256:00", "POSTGRES_PASSWORD", "POSTGRES_PASSWORD_FILE"),
+        ("lscr.io/linuxserver/mariadb", "MYSQL_PASSWORD", "FILE__MYSQL_PASSWORD"),
+        ("grafana/grafana:12", "GF_SMTP_PASSWORD", "GF_SMTP_PASSWORD__FILE"),
+        ("postgres", "PGPASSWORD", None),
+        ("somebody/postgres", "POSTGRES_PASSWORD", None),
+        ("localhost:5000/postgres", "POSTGRES_PASSWORD", None),
+        ("nextcloud", "POSTGRES_PASSWORD", None),
+    ],
+)
+def test_only_known_images_get_a_file(image, variable, setting):
+    found = find_convention(image, variable)
+    assert (found and found.setting.format(variable)) == setting

@@ -1,0 +1,248 @@
+"""Plans, overrides and edits of `compose adopt`, as the real compose and a real shell read them."""
+
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.cli.adopt import removal
+from strongroom.cluster.cli.adopt.credentials import resolve_project
+from strongroom.cluster.cli.adopt.engine import Image
+from strongroom.cluster.cli.adopt.moves import Adoption, Corrections
+from strongroom.cluster.cli.adopt.override import parse_override, render_override
+from strongroom.cluster.cli.adopt.planning import check_result, make_plan
+from strongroom.cluster.cli.adopt.project import environment_of, find_project, services_of, words_of
+from strongroom.cluster.protocol.errors import InvalidRequest
+from tests.support.config_readers import path_with_compose
+
+IMAGES = {
+    "app": Image(("printf", "%s|"), ("from the image",), (), has_shell=True),
+    "bare": Image(("/app",), (), (), has_shell=False),
+}
+HARD = 'it\'s $HOME; `x` "y"'
+
+
+@pytest.fixture(autouse=True)
+def _compose(tmp_path_factory, monkeypatch):
+    monkeypatch.setenv("PATH", path_with_compose(tmp_path_factory.mktemp("bin")))
+
+
+class Adopted:
+    """A project with its plan; nothing is stored."""
+
+    def __init__(self, directory: Path, files, **corrections):
+        self.directory = directory / "shop"
+        self.directory.mkdir()
+        for name, text in files.items():
+            (self.directory / name).write_bytes(text.encode())
+        self.project = find_project(self.directory, [], [], "")
+        self.resolved = resolve_project(self.project)
+        adoption = Adoption("shop", "n1", "owner", Corrections(**corrections))
+        self.plan = make_plan(self.resolved, adoption, IMAGES.get)
+        self.override = render_override(self.plan.adoption)
+        result = self.project.resolve(self.override)
+        check_result(self.resolved, self.plan, result)
+        self.services = services_of(result)
+        self.values = {one.secret: one.value for one in self.plan.new}
+        self.left = {(one.service, *one.names): one.reason for one in self.plan.left}
+
+    def remove_originals(self):
+        changes = removal.plan_removal(self.project, self.resolved, self.plan.adoption.moves)
+        removal.carry_out(self.project, changes, [self.override])
+        return self.files()
+
+    def files(self):
+        return {path.name: path.read_bytes().decode() for path in self.directory.iterdir()}
+
+    def run(self, service, *words):
+        """Run the words with the service's shell file, which is written here as a node would."""
+        (move,) = (one for one in self.plan.adoption.moves if one.service == service)
+        lines = [
+            f"strongroom_{number}={shlex.quote(self.values[one.secret])}\n"
+            for number, one in enumerate(move.inserts(), 1)
+        ]
+        (self.directory.parent / "strongroom.sh").write_text("".join(lines))
+        argv = [word.replace(move.directory, str(self.directory.parent)) for word in words]
+        return subprocess.run(argv, capture_output=True, text=True, check=True).stdout
+
+
+WRAPPED = """\
+services:
+  image-command:
+    image: app
+    environment: {API_TOKEN: "${HARD}", COST: 5$$}
+    healthcheck: {test: 'printf %s "$$API_TOKEN"'}
+  own-entrypoint:
+    image: app
+    entrypoint: [printenv, API_TOKEN]
+    environment: ["API_TOKEN=${HARD}"]
+  argument:
+    image: app
+    command: [--requirepass, "${HARD}", $$literal]
+    healthcheck: {test: [CMD, printf, "%s", "-p${HARD}"]}
+  bare: {image: bare, environment: {API_TOKEN: token-of-bare}}
+  absent: {image: absent, environment: {API_TOKEN: token-of-absent}}
+  dotted: {image: app, environment: {API_TOKEN: token-of-dotted, node.name: one}}
+  labelled: {image: app, environment: {API_TOKEN: token-label}, labels: {a: x token-label}}
+"""
+
+
+def test_wrapped_programs_and_healthchecks_get_the_same_bytes(tmp_path):
+    env = 'HARD="it\'s $$HOME; `x` \\"y\\""\n'
+    shop = Adopted(tmp_path, {"compose.yaml": WRAPPED, ".env": env})
+
+    def started(name):
+        words = [*shop.services[name]["entrypoint"], *(shop.services[name].get("command") or ())]
+        return shop.run(name, *words)
+
+    assert shop.values == {"shop-hard": HARD}
+    assert started("image-command") == "from the image|"
+    assert started("own-entrypoint") == f"{HARD}\n"
+    assert started("argument") == f"--requirepass|{HARD}|$literal|"
+    for name, printed in (("image-command", HARD), ("argument", f"-p{HARD}")):
+        assert shop.run(name, *words_of(shop.services[name], "healthcheck")[1:]) == printed
+    assert "HOME" not in repr(shop.services) + shop.override
+    assert parse_override(shop.override) == shop.plan.adoption
+    reasons = {"bare": "no /bin/sh", "absent": "pull", "dotted": "drops", "labelled": "`labels`"}
+    for name, reason in reasons.items():
+        assert reason in shop.left[name, "API_TOKEN"]
+        assert shop.services[name] == services_of(shop.resolved.configuration)[name]
+    without_file = subprocess.run(
+        shop.services["own-entrypoint"]["entrypoint"], capture_output=True, check=False
+    )
+    assert (without_file.returncode != 0, without_file.stdout) == (True, b"")
+    assert shop.remove_originals()[".env"] == 'HARD=""\n'
+
+
+LAYOUT = """\
+# café
+x-shared: &shared
+  API_TOKEN: &token «shared-token»   # one
+x-also-legacy: &both {API_KEY: key-of-both}
+services:
+  db:
+    image: mariadb
+    profiles: [data]
+    environment:
+      - MYSQL_USER=shop
+      - MYSQL_PASSWORD=⟦shop⟧  # two
+      - 'MYSQL_ROOT_PASSWORD=⟦it''s $$5⟧'
+    healthcheck:
+      test: >
+        mysql -ushop
+        -p«shop» shop
+    secrets: [db, both]
+
+  web:
+    image: app
+    env_file: web.env
+    environment:
+      <<: [*shared, *both]
+      URL: db://shop:«shop»@db/shop
+      SECRET_KEY: ${KEY:?}
+      SMTP_PASSWORD: ${SMTP_PASSWORD}
+      ADMIN_PASSWORD: ${UNSET:-«the-default»}
+  legacy:
+    image: bare
+    environment: {<<: *both, SMTP_PASSWORD: }
+    secrets: [both]
+secrets:
+  db: {file: db.txt}
+  both: {file: both.txt}
+"""
+FILES = {
+    "compose.yaml": LAYOUT,
+    ".env": "USER_NAME=shop\nexport KEY=«key-of-web» # three\nSMTP_PASSWORD=mail-of-both\n",
+    "web.env": "DB_USER=shop\nDB_PASS=«'shop'» # four\n",
+    "both.txt": "file-of-both\n",
+}
+
+
+@pytest.mark.parametrize(("start", "line_end"), [("", "\n"), ("\ufeff", "\r\n")])
+def test_removal_changes_only_values_and_none_of_an_unmoved_service(tmp_path, start, line_end):
+    def saved(text):
+        marked = text.translate(dict.fromkeys(map(ord, "«»⟦⟧")))
+        return start + marked.replace("\n", line_end)
+
+    files = {name: saved(text) for name, text in FILES.items()}
+    shop = Adopted(tmp_path, {**files, "db.txt": "file-of-db\n"})
+    expected = {
+        "compose.yaml": LAYOUT.replace("«shared-token»", '""')
+        .replace("⟦shop⟧", "")
+        .replace("⟦it''s $$5⟧", "")
+        .replace("«shop»", "moved-to-strongroom")
+        .replace("«the-default»", "moved-to-strongroom"),
+        ".env": FILES[".env"].replace("«key-of-web»", "moved-to-strongroom"),
+        "web.env": FILES["web.env"].replace("«'shop'»", '""'),
+        "both.txt": FILES["both.txt"],
+    }
+    assert shop.values["shop-db"] == "file-of-db\n"
+    assert shop.values["shop-mysql-root-password"] == "it's $5"
+    assert shop.remove_originals() == {name: saved(text) for name, text in expected.items()}
+    later = expected["compose.yaml"].replace(
+        "  legacy:", "  later: {image: app, environment: {TOKEN: $KEY}}\n  legacy:"
+    )
+    (shop.directory / "compose.yaml").write_text(later)
+    again = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
+    assert (again.new, again.adoption) == ([], shop.plan.adoption)
+    assert [one.service for one in again.left if "no real value" in one.reason] == ["later"]
+
+
+SHARED = {
+    "compose.yaml": """\
+services:
+  db: {image: postgres, environment: {POSTGRES_PASSWORD: "${PASSWORD}"}}
+  legacy: {image: bare, environment: {DB_PASSWORD: "${PASSWORD}"}}
+""",
+    ".env": "PASSWORD=of-both-services\n",
+}
+
+
+def test_edits_that_would_change_a_service_are_undone(tmp_path):
+    shop = Adopted(tmp_path, SHARED)
+    wrong = removal.Removal({shop.directory / ".env": b"PASSWORD=\n"}, [shop.directory / ".env"])
+    with pytest.raises(InvalidRequest, match="nothing was changed"):
+        removal.carry_out(shop.project, wrong, [shop.override])
+    assert shop.files() == SHARED
+
+
+MOUNTS = """\
+services:
+  db:
+    image: postgres
+    env_file: .env
+    secrets: [outside, inside]
+  cache:
+    image: app
+    environment: {LICENCE: not-like-a-name, CACHE_TOKEN: no-credential}
+    secrets: [{source: inside, target: key}, {source: other, target: /etc/key}, variable]
+  tls: {image: bare, secrets: [other]}
+secrets:
+  outside: {external: true}
+  inside: {file: inside.txt}
+  other: {file: other.txt}
+  variable: {environment: POSTGRES_PASSWORD}
+"""
+
+
+def test_the_volume_never_collides_with_secrets_that_stay(tmp_path):
+    files = {"inside.txt": "first-file", "other.txt": "second-file", "compose.yaml": MOUNTS}
+    files[".env"] = "POSTGRES_PASSWORD=from-env-file\n"
+    shop = Adopted(tmp_path, files, include=("cache.LICENCE",), exclude=("CACHE_TOKEN",))
+    db, cache = shop.services["db"], shop.services["cache"]
+    assert environment_of(db) == {
+        "POSTGRES_PASSWORD": "",
+        "POSTGRES_PASSWORD_FILE": "/run/strongroom/shop-postgres-password",
+    }
+    assert [one["source"] for one in db["secrets"]] == ["outside", "inside"]
+    assert [one["target"] for one in cache["secrets"]] == ["/etc/key"]
+    assert environment_of(cache) == {"LICENCE": None, "CACHE_TOKEN": "no-credential"}
+    assert set(shop.left) == {("db", "outside"), ("db", "inside"), ("cache", "other")}
+    files[".env"] = 'POSTGRES_PASSWORD=""\n'
+    files["compose.yaml"] = MOUNTS.replace("not-like-a-name", '""')
+    assert shop.remove_originals() == files
+
+    (shop.directory / "other.txt").chmod(0o600)
+    private = make_plan(shop.resolved, Adoption("shop", "n1", "owner"), IMAGES.get).adoption.moves
+    assert private[-1].volume_options["mode"] == "0400"
