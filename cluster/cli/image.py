@@ -54,8 +54,8 @@ def add_commands(parser: Parser) -> None:
         help="sign an image with an SSH key, for the teams that you are in",
         description="For a name, `docker` finds the local image's id and repository digests, and "
         "all are signed. A digest is signed as it is, without an engine. `ssh-keygen` signs, and "
-        "asks for the key's passphrase. Register the key first: `strongroom operator signing-key "
-        "add`.",
+        "asks for the key's passphrase. Register the key first: "
+        "`strongroom operator signing-key add`.",
     )
     sign.add_argument("image", metavar="IMAGE", help=_IMAGE_HELP)
     sign.add_argument(

@@ -1,4 +1,4 @@
-"""`strongroom operator signing-key`: the public keys with which operators sign images."""
+"""`operator signing-key`: the public keys with which operators sign images."""
 
 from argparse import Namespace
 from typing import Final
