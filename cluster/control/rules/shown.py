@@ -311,7 +311,7 @@ def notification_failure_of(status: TaskStatusRecord) -> str:
     """Return why a task's programs or containers did not get its present files, or ""."""
     if status.on_change_error:
         return f"on-change failed: {status.on_change_error}"
-    return next((f"volume {one.name}: {one.error}" for one in status.volumes if one.error), "")
+    return "; ".join(f"volume {one.name}: {one.error}" for one in status.volumes if one.error)
 
 
 def failure_of(status: TaskStatusRecord) -> str:
