@@ -2,6 +2,7 @@
 
 Both bring up the same PostgreSQL, turn by turn, and remove it with its data. A rotation is timed
 from the operator's command to the new bytes, as a process in the running container reads them.
+Then the machine boots with a locked manager (`tests.bench.boot`), for each way to run the agent.
 """
 
 import os
@@ -12,10 +13,13 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
+from tests.bench import boot
 from tests.containers.example import (
     CLUSTER,
     EXAMPLE,
+    KEY,
     LAB,
+    ROOT,
     SECRET,
     begin,
     container,
@@ -24,6 +28,7 @@ from tests.containers.example import (
     ok,
     wait_until,
 )  # fmt: skip
+from tests.containers.machine import Machine
 
 ROUNDS: Final = 9
 FILES: Final = """
@@ -37,6 +42,7 @@ services:
 volumes: {db-data: {}}
 secrets: {db-password: {file: ./db-password}}
 """
+SPEC: Final = ROOT / "etc/docker/plugins/strongroom.spec"
 READY: Final = "ready to accept connections"
 WATCH: Final = f'old=$(<{SECRET}); while [[ $(<{SECRET}) == "$old" ]]; do :; done; date +%s.%N'
 ROTATE: Final = "date +%s.%N; strongroom secret rotate db-password --generate password"
@@ -57,11 +63,47 @@ def main() -> int:
         files.append(seconds_up("docker compose -f files.yml"))
     ok("docker compose up -d db\n")
     rotations = [seconds_of_a_rotation() for _ in range(ROUNDS)]
-    end()
     show("`up` to a ready PostgreSQL, driver: strongroom", own)
     show("`up` to a ready PostgreSQL, Docker's secrets from files", files)
     show("`secret rotate` to the file in the running container", rotations)
+    ok("docker compose down --volumes --timeout 2\n")
+    boots = measure_agent_in_container()
+    end()
+    SPEC.unlink(missing_ok=True)
+    local = boot.measure_boots(boot.VOLUMES)
+    show_boots("no other container", boot.measure_boots(0), local)
+    show_boots(f"{boot.VOLUMES} local volumes", local, local)
+    for what, found in (measure_agent_on_host() | boots).items():
+        show_boots(what, found, local)
     return 0
+
+
+def measure_agent_in_container() -> dict[str, boot.Boots]:
+    """Return the boots of the small cluster, with the file that it installs and without."""
+    what = "volumes, agent in a container"
+    found = {f"{boot.VOLUMES} {what}": boot.measure_boots(boot.VOLUMES, "db")}
+    ok(f"./small-cluster start --key /{KEY.relative_to(ROOT)}\n")
+    SPEC.unlink()
+    found[f"2 {what}, no {SPEC.name}"] = boot.measure_boots(2, "db", rounds=1)
+    return found
+
+
+def measure_agent_on_host() -> dict[str, boot.Boots]:
+    """Return the boots of a machine with a manager, and an agent that is passed its socket."""
+    machine = Machine()
+    machine.install()
+    machine.ok("strongroom secret create db-password --generate password")
+    machine.ok("strongroom service create db --secret db-password")
+    found = boot.measure_boots(boot.VOLUMES, "db")
+    machine.remove()
+    return {f"{boot.VOLUMES} volumes, agent on the host": found}
+
+
+def show_boots(what: str, boots: boot.Boots, local: boot.Boots) -> None:
+    """Print the rows of a set-up, and its delay against local volumes."""
+    later = statistics.median(boots.started) - statistics.median(local.started)
+    show(f"boot, {what}: an unrelated container starts ({later:+.2f} s)", boots.started)
+    show(f"boot, {what}: `docker ps` responds", boots.responded)
 
 
 def seconds_up(compose: str) -> float:
@@ -87,7 +129,7 @@ def seconds_of_a_rotation() -> float:
     seen, began = ok(
         f"docker exec {container('db')} bash -c '{WATCH}' >seen &\n"
         "sleep 1\n"
-        f"docker exec {CLUSTER}_operator_1 sh -c '{ROTATE}' >began\n"
+        f"docker exec {container('operator', CLUSTER)} sh -c '{ROTATE}' >began\n"
         "wait\n"
         "cat seen; head -n 1 began\n"
     ).split()
@@ -98,6 +140,7 @@ def show(what: str, seconds: Sequence[float]) -> None:
     """Print a row: median, lowest and highest."""
     middle = statistics.median(seconds)
     sys.stdout.write(f"{what}: {middle:.2f} s ({min(seconds):.2f} to {max(seconds):.2f})\n")
+    sys.stdout.flush()
 
 
 if __name__ == "__main__":
