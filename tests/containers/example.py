@@ -147,9 +147,16 @@ def begin() -> None:
     follow("an-application")
 
 
+def remove_cluster() -> None:
+    """Leave a machine without cluster and application, whose engine has forgotten the plugin."""
+    ok("docker compose down --volumes --timeout 0; rm -rf ~/.config")
+    ok("./small-cluster compose down --volumes --timeout 2")
+    subprocess.run(["power-cut"], timeout=30, check=False)
+    wait_until(lambda: enter("docker ps").returncode == 0, "the engine is back")
+
+
 def end() -> None:
     """Take everything away."""
-    ok("docker compose down --volumes --timeout 2\n")
-    ok("./small-cluster compose down --volumes --timeout 5\n")
+    remove_cluster()
     (ROOT / "etc/docker/plugins/strongroom.spec").unlink(missing_ok=True)
     shutil.rmtree(ROOT / HOME.lstrip("/"))

@@ -37,6 +37,7 @@ from tests.containers.example import (
     inside,
     ok,
     prepare,
+    remove_cluster,
     strongroom,
     typed,
     wait_until,
@@ -326,18 +327,13 @@ def test_upgrade_replaces_the_manager_only_with_a_key_that_unlocks_it() -> None:
     assert (container("web"), inside("web", admin)) == (web, "upgraded")
 
 
-def lose_the_machine() -> None:
-    ok("docker compose down --volumes --timeout 0; rm -rf ~/.config")
-    ok("./small-cluster compose down --volumes --timeout 2")
-
-
 @pytest.mark.usefixtures("example")
 def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
     old = inside("web", f"cat {SECRET}")
     strongroom("node update node1 --label-add room=cellar")
     assert re.search(r"verified:? +(yes|true)", follow("backup"), re.IGNORECASE)
     assert owner_and_mode(KEY.with_name("recovery.key")) == (READER, 0o600)
-    lose_the_machine()
+    remove_cluster()
     key = KEY.read_text()
     assert "never overwritten" in refused(f"{START} /mnt/usb/unlock.key")
     ok("\n".join(typed("restore")[:2]))
@@ -362,7 +358,7 @@ def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files() -> 
 @pytest.mark.usefixtures("example")
 def test_cluster_that_compose_alone_founded_gets_its_key_saved_and_an_agent_on_the_host() -> None:
     """With the commands of release 0.2.0."""
-    lose_the_machine()
+    remove_cluster()
     KEY.unlink()
     compose = "docker compose -p strongroom -f strongroom.yml"
     ok(f"{compose} up -d; docker wait $({compose} ps -aq bootstrap)")
