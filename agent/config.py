@@ -63,8 +63,9 @@ class AgentConfig:
     docker_plugin: Path | None = None
     """The socket of the Docker plugin, for volumes with secrets. None: a supervisor's, if any."""
     engine_socket: Path | None = None
-    """The container engine's own socket, with which the agent may restart containers whose secrets
-    changed. It is as good as root on this machine. None: it may not.
+    """The container engine's own socket, with which the agent starts the containers that it held
+    for lack of files, and restarts those whose secrets changed. It is as good as root on this
+    machine. None: it may not.
     """
 
     def __post_init__(self) -> None:

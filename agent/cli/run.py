@@ -57,7 +57,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--engine-socket",
         type=path_flag,
         metavar="SOCKET",
-        help="let volumes restart their containers over the engine's own socket, which is root's",
+        help="start held containers, and restart others, over the engine's own socket, which is "
+        "as good as root",
     )
     parser.add_argument(
         "--metrics-listen", metavar="HOST:PORT", help="metrics, on loopback only (default: none)"
