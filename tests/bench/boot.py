@@ -73,11 +73,16 @@ def measure_boots(count: int, service: str = "", rounds: int = ROUNDS) -> Boots:
     return boots
 
 
+def cut_power() -> None:
+    """End the engine with its containers; return when it responds again."""
+    subprocess.run(["power-cut"], check=False, capture_output=True)
+    wait_until(partial(succeeds, "ps"), "the engine", TIMEOUT_S)
+
+
 def measure_boot() -> tuple[float, float]:
     """Return the seconds until the unrelated container runs, and until `docker ps` responds."""
     began = time.time()
-    subprocess.run(["power-cut"], check=False, capture_output=True)
-    wait_until(partial(succeeds, "ps"), "the engine", TIMEOUT_S)
+    cut_power()
     responded = time.time()
     moment = docker("inspect", "--format", "{{.State.StartedAt}}", UNRELATED)
     started = datetime.fromisoformat(moment).timestamp()

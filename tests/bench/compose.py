@@ -70,6 +70,7 @@ def main() -> int:
     boots = measure_agent_in_container()
     end()
     SPEC.unlink(missing_ok=True)
+    boot.cut_power()  # or the engine waits for the plugin that it knew, at each new volume
     local = boot.measure_boots(boot.VOLUMES)
     show_boots("no other container", boot.measure_boots(0), local)
     show_boots(f"{boot.VOLUMES} local volumes", local, local)
