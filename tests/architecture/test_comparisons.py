@@ -19,6 +19,9 @@ PROOF = re.compile(
 )
 _BY_VALUE = ast.Eq | ast.NotEq | ast.In | ast.NotIn
 ALLOWED = {
+    "cluster/control/operations/image_signatures.py: digest in signature.digests": (
+        "public digests of images, in a search"
+    ),
     "cluster/backup/file.py: _read(read, aead.DIGEST_SIZE) != digest.digest()": (
         "tells accidents in a file, whose end is sealed too"
     ),
