@@ -38,9 +38,9 @@ def site(machine: Machine) -> Machine:
             f"docker commit -c {command} -c 'LABEL is={image}' {image} {image}; docker rm {image}"
         )
     machine.ok(
-        "strongroom operator add alice --role member --output /run/alice.token\n"
+        "strongroom operator add alice --role member --output alice.token\n"
         "strongroom operator enrol --context alice --manager 127.0.0.1:7444"
-        " --token-file /run/alice.token\n"
+        " --token-file alice.token\n"
         "strongroom team create release --member alice\n"
         "ssh-keygen -q -t ed25519 -N '' -f alice\n"
         "strongroom --context alice operator signing-key add alice.pub\n"
