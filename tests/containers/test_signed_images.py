@@ -172,8 +172,9 @@ def test_neither_a_leaving_signer_nor_a_restore_wipes_a_volume(site: Machine) ->
     site.start_manager()
     site.ok(
         "strongroom backup restore unsigned.backup --engine sqlite"
-        f" --unlock-key-file {site.unlock_key}\nstrongroom node admit {NODE}"
+        f" --unlock-key-file {site.unlock_key}"
     )
+    wait_until(lambda: site.run(f"strongroom node admit {NODE}").returncode == 0, "the node")
     wait_until(lambda: read(site, "web") != "second", "the files of the backup")
     assert read(site, "web") == "first"
     site.ok("printf third | strongroom secret rotate key -")
