@@ -73,8 +73,8 @@ class Admission:
             )
         else:
             then = (
-                "afterwards the agent starts the container; repeat your command if that is a one-off"
-                " or was not created"
+                "afterwards the agent starts the container; repeat your command if that is a"
+                " one-off or was not created"
             )
         return f"volume {volume.name} is held: {reason}; {then}"
 
