@@ -139,6 +139,16 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
     shop.up()
     assert "the backup lacks" in shop.refused(f"{remove} ../early.backup --application-works")
     assert "--application-works" in shop.refused(f"{remove} ../shop.backup")
+    (shop.directory / "token.txt").write_text("only-in-this-file")
+    assert "was changed" in shop.refused(f"{remove} ../shop.backup --application-works")
+    (shop.directory / "token.txt").write_text(TOKEN)
+    shop.ok(
+        "strongroom service update shop-worker --secret source=shop-token,target=token,version=1\n"
+        "printf second | strongroom secret rotate shop-token -\n"
+        "strongroom backup create ../rotated.backup"
+    )
+    assert "other bytes" in shop.refused(f"{remove} ../rotated.backup --application-works")
+    shop.ok("strongroom secret rollback shop-token")
 
     removed = json.loads(shop.ok(f"{remove} ../shop.backup --application-works --json"))
     left = [(one["where"], one["secrets"]) for one in removed["on_disk"] if one["secrets"]]
