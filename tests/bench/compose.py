@@ -69,8 +69,6 @@ def main() -> int:
     ok("docker compose down --volumes --timeout 2\n")
     boots = measure_agent_in_container()
     end()
-    SPEC.unlink(missing_ok=True)
-    boot.cut_power()  # or the engine waits for the plugin that it knew, at each new volume
     local = boot.measure_boots(boot.VOLUMES)
     show_boots("no other container", boot.measure_boots(0), local)
     show_boots(f"{boot.VOLUMES} local volumes", local, local)
