@@ -346,12 +346,13 @@ def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
 @pytest.mark.usefixtures("example")
 def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files() -> None:
     admin = "cat /run/secrets/admin-password"
+    ok("rm /mnt/backups/*; strongroom backup create /mnt/backups")  # with the new machine's node
     ok("printf newer | strongroom secret rotate admin-password")
     ok(f"docker rm -f {container('m1', CLUSTER)}; docker volume rm {CLUSTER}_m1-data")
     assert "strongroom node admit node1" in ok(typed("restore")[2])
     assert owner_and_mode(KEY.with_name("new.key")) == (READER, 0o600)
     assert inside("web", admin) == "newer"
-    strongroom("node admit node1")
+    wait_until(lambda: enter("strongroom node admit node1").returncode == 0, "the node has called")
     wait_until(lambda: inside("web", admin) == "upgraded", "the node has the backup's value")
 
 
