@@ -96,18 +96,18 @@ def test_refused_containers_start_after_each_unlock_and_no_others(shop):
 
 
 def test_misspelt_service_is_refused_and_shown_until_it_exists(shop):
-    refused = run(shop, "typo", "typo", service="cahce", wait="0")
-    assert "service cahce does not exist or is not placed on this node" in refused.stderr
+    refused = run(shop, "typo", "typo", service="cachet", wait="0")
+    assert "service cachet does not exist or is not placed on this node" in refused.stderr
     wait_until(lambda: "container typo on node n1 is held" in findings(shop), "the finding")
-    assert "container typo on node n1 is held" in shop.run("strongroom service ps cahce").stderr
+    assert "container typo on node n1 is held" in shop.run("strongroom service ps cachet").stderr
 
-    shop.ok("strongroom service create cahce --secret pw --constraint node.name==n2 --detach")
-    assert "container typo is held" in shop.ok("strongroom service ps cahce")
-    (row,) = shop.json("service ps cahce")
+    shop.ok("strongroom service create cachet --secret pw --constraint node.name==n2 --detach")
+    assert "container typo is held" in shop.ok("strongroom service ps cachet")
+    (row,) = shop.json("service ps cachet")
     assert (row["node"], row["held"][0]["container"]) == ("n1", "typo")
     assert starts(shop, "typo") == []
 
-    shop.ok("strongroom service rm cahce; strongroom service create cahce --secret pw")
+    shop.ok("strongroom service rm cachet; strongroom service create cachet --secret pw")
     wait_until(lambda: starts(shop, "typo") == ["[hunter2]"], "its start")
 
 
