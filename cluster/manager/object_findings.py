@@ -36,7 +36,7 @@ def failing_services(view: View, principal: Principal) -> Iterator[str]:
 def services_not_notified(view: View, principal: Principal) -> Iterator[str]:
     """Yield the services whose programs were not notified of new files."""
     counted = "tasks that run on with old files because on-change failed"
-    return _task_findings(view, principal, notification_failure_of, "runs with old files", counted)
+    return _task_findings(view, principal, notification_failure_of, "lacks current files", counted)
 
 
 def services_without_room(view: View, principal: Principal) -> Iterator[str]:

@@ -272,11 +272,11 @@ async def run_service(
         ),
         (
             {"on_change_error": "timeout"},
-            "runs with old files on node n1: on-change failed: timeout", "on-change failed", 1,
+            "lacks current files on node n1: on-change failed: timeout", "on-change failed", 1,
         ),
         (
             {"volumes": (TaskVolume(name="v", error="full"),)},
-            "runs with old files on node n1: volume v: full", "on-change failed", 1,
+            "lacks current files on node n1: volume v: full", "on-change failed", 1,
         ),
         (
             {"warning": "needs 2 MB"},
