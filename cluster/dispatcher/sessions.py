@@ -512,7 +512,8 @@ class AgentSession:
         if retained and view.suspensions.has_intact_peer:
             raise IntegrityError("a service of the node needs a damaged record")
         assigned = assignments_of(view, self.node_id, self.parts.assigned, without=retained)
-        assigned, retained = self._with_policies(assigned), self._with_policies(retained)
+        if retained or has_policies(view):
+            assigned, retained = self._with_policies(assigned), self._with_policies(retained)
         adapted = self._abilities.assigned(assigned, self.parts.store.cluster.service_ids)
         capabilities = self._abilities.capabilities
         adapted = self.parts.templates.refuse_unsupported(self.parts.store, adapted, capabilities)
