@@ -133,7 +133,7 @@ def test_program_of_a_removed_service_learns_nothing_of_the_next_of_its_name(
             second.kill()
         seen = len(program.text().splitlines())
         wait_until(lambda: len(program.text().splitlines()) > seen + 2, "red's goes on")
-        last = json.loads(program.text().splitlines()[-2])
+        last = json.loads([one for one in program.text().splitlines() if one[:1] == "{"][-2])
         assert last == {
             "value": "FileNotFoundError", "list": "FileNotFoundError",
             "files": "[]", "held": "[]", "runtime": "[]",

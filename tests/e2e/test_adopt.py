@@ -129,6 +129,7 @@ def test_apply_delivers_the_values_and_a_second_run_changes_nothing(place, run, 
     assert objects() == state[0]
 
 
+@pytest.mark.threat("T-125")
 @pytest.mark.control("T-125", without="cluster/cli/adopt/storing.py::is_owned")
 def test_a_name_is_not_ownership(place, run, tmp_path, monkeypatch):
     """Without the check, the password goes to a service that somebody else has prepared."""
@@ -157,6 +158,7 @@ def test_two_directories_of_one_name_share_nothing(place, run, tmp_path):
     assert "is for project docker" in run("compose", "adopt", first, "-p", "copy", "--apply")[1]
 
 
+@pytest.mark.threat("T-126")
 @pytest.mark.control("T-126", without="cluster/cli/adopt/project.py::run_program")
 def test_errors_quote_no_value(run, tmp_path, monkeypatch, capfd):
     """Without the capture of its errors, compose prints the password."""

@@ -8,6 +8,7 @@ which is proven once. All else is the agent's own code: plans, generations, swap
 import os
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -100,8 +101,9 @@ class DirectoryTable(MountTable):
         desired: Iterable[ServiceAssignment],
         values: Mapping[VersionKey, SealedValue],
         keys: NodeKeys,
+        incomplete: AbstractSet[str] = frozenset(),
     ) -> Outcome:
-        outcome = super().apply(desired, values, keys)
+        outcome = super().apply(desired, values, keys, incomplete)
         self._written()
         return outcome
 
@@ -113,7 +115,7 @@ class DirectoryTable(MountTable):
     def _new_mount(self, service: ServiceAssignment) -> ServiceMount:
         return self._directory(service.name)
 
-    def _adopt_one(self, name: str) -> None:
+    def _adopt_one(self, name: str, *, checks_images: bool) -> None:
         mount = self._directory(name)
         service = read_manifest(mount)
         if service is None:
