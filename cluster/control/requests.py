@@ -79,7 +79,7 @@ SUMMARY_CALLER = "many"
 SUMMARY_ACTION = "refusals.summary"
 
 R = TypeVar("R", bound=Record)
-_Key = tuple[str, str, str]
+_Key = tuple[str, str, str, str]
 JSON: TypeAlias = "bool | int | float | str | Sequence[JSON] | Mapping[str, JSON] | None"
 """The content of an answer; it never holds a secret value."""
 
@@ -196,7 +196,10 @@ class Refusals:
 
     def note(self, entry: AuditEntry) -> None:
         """Count a refusal. Memory is bounded by `TABLE_SIZE`."""
-        key = (entry.caller, entry.action, entry.resource.partition("/")[0])
+        # A refused signature's detail begins with one of a few codes. A damaged file must not hide
+        # the use of another's key.
+        code = entry.detail.partition(":")[0] if entry.action == Action.IMAGE_SIGN.value else ""
+        key = (entry.caller, entry.action, entry.resource.partition("/")[0], code)
         held = self._table.get(key)
         if held is not None:
             self._table[key] = msgspec.structs.replace(held, count=held.count + entry.count)
