@@ -558,7 +558,7 @@ def _tell_next_steps(
         "who was evicted or removed after the backup is in these lists too: admit only those that "
         "are still right, and evict compromised nodes again. Admitted nodes get the values of the "
         "backup, also passwords that were revoked since: first copy newer values that only the "
-        "nodes have, and see docs/how-to/backup.md#restore"
+        "nodes have, set later signing policies again, and see docs/how-to/backup.md#restore"
     )
     if not is_default:
         say(f"  strongroom context use {context}")

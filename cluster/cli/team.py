@@ -5,7 +5,7 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
 from strongroom.cluster.cli.connection import connect, path_of
-from strongroom.cluster.cli.output import ExitCode, print_result, print_rows
+from strongroom.cluster.cli.output import ExitCode, print_result, print_rows, warn
 from strongroom.cluster.cli.several import for_each, inspect
 from strongroom.cluster.protocol import answers
 
@@ -140,5 +140,11 @@ def _remove(args: Namespace) -> int:
     def remove(name: str) -> None:
         answer = connection.write("DELETE", path_of("teams", name), query=query)
         print_result(args, answer, f"team {name} removed", "name")
+        if count := answer.get("signing_policies"):
+            warn(
+                f"signing policies that still require team {name}: {count}; they admit no new "
+                "image until you create the team again or change them: see "
+                "`strongroom image policies`"
+            )
 
     return for_each(args.names, remove)

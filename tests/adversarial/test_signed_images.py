@@ -106,3 +106,4 @@ def test_policy_holds_from_its_first_agent_to_a_restore(tmp_path):  # noqa: PLR0
         root.ok("secret", "update", "password", "--signed-by", "release", "--yes")
         assert assigned_teams(cluster, node) == complete
         assert "older than the restore" not in findings(root)
+        assert "still require team release: 1" in root.run("team", "rm", "release").stderr

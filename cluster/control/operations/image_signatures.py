@@ -116,6 +116,8 @@ class ImageSignatures:
         except (MalformedSignature, ForeignSignature) as error:
             detail = f"{error.code}: {error.message.partition(';')[0]}"
             self._requests.note_refusal(principal, Action.IMAGE_SIGN, _SIGNATURES, detail)
+            if isinstance(error, ForeignSignature) and principal.role is Role.ADMIN:
+                raise ForeignSignature(_advice_without_team(principal)) from None
             raise
 
     def _accepted(

@@ -113,7 +113,10 @@ class Teams:
             if not keep_services:
                 nothing = msgspec.structs.replace(stored.record, members={}, groups={}, grants={})
                 check_team_change(view, stored.record, nothing)
-            return Decision([Remove(stored)], {"name": name})
+            answer: dict[str, JSON] = {"name": name}
+            if count := sum(name in one.record.teams for one in view.signing_policies.intact()):
+                answer["signing_policies"] = count
+            return Decision([Remove(stored)], answer)
 
         resource = Resource(Kind.TEAM.value, name[:64])
         return await self._requests.run_once(context, Action.TEAM_REMOVE, resource, decide)

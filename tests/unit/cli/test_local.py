@@ -415,3 +415,4 @@ def test_restore_prints_commands_that_reach_the_restored_cluster(
     switch = ["strongroom context use new"] if others else []
     assert commands == [*switch, "strongroom node admit n1"], done.err
     assert "first copy newer values" in done.err
+    assert "set later signing policies again" in done.err

@@ -90,6 +90,22 @@ async def test_malformed_and_foreign_signatures_are_refused_and_audited(lab, sig
     assert len(lab.view.image_signatures) == 0
 
 
+async def test_damaged_files_do_not_hide_a_foreign_signature_in_the_audit(lab, signing):
+    ritas = signing.signers["rita"].sign(OLD)
+    for document in ("no signature", signing.signers["sam"].sign(OLD), ritas.replace(OLD, NEW)):
+        with pytest.raises((MalformedSignature, ForeignSignature)):
+            await signing.signatures.add(signing.context("rita"), document)
+    counts = [(entry.detail.partition(":")[0], entry.count) for entry in lab.refusals.take()]
+    assert counts == [("malformed_signature", 2), ("foreign_signature", 1)]
+
+
+async def test_admin_is_told_to_add_a_signer_and_not_a_key(lab, signing):
+    with pytest.raises(ForeignSignature, match="admins are in none"):
+        await signing.signatures.add(lab.context(), signing.signers["rita"].sign(OLD))
+    (entry,) = lab.refusals.take()
+    assert entry.detail.startswith("foreign_signature")
+
+
 @pytest.mark.threat("T-120")
 async def test_only_its_signer_brings_a_withdrawn_signature_back(lab, signing):
     await signing.require("service", "db", "release")
@@ -166,7 +182,9 @@ async def test_status_names_policies_that_admit_nothing(lab, signing):
     assert "team release, which has signed none" in signing.findings(DEPLOYER)[0]
     await signing.sign("rita", OLD)
     assert signing.findings() == []
-    await signing.teams.remove(lab.context(), "release")
+    unused = await signing.teams.remove(lab.context(), "security")
+    required = await signing.teams.remove(lab.context(), "release")
+    assert [one.body.get("signing_policies") for one in (unused, required)] == [None, 1]
     left, removed = signing.findings()
     assert "rita has left" in left
     assert "team release, which was removed" in removed
