@@ -10,6 +10,7 @@ import asyncio
 import signal
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -36,6 +37,9 @@ START_S: Final = 15.0
 """How long it looks that often after a mount; a busy engine takes some seconds."""
 LOOK_EVERY_S: Final = 30.0
 """Containers also end without a call of the engine, for example while the agent is away."""
+_NO_ENGINE_SOCKET: Final = "the agent may not restart containers; start it with --engine-socket"
+_Run = tuple[str, Path]
+"""A container's id, and the root of its first process, which is another one after each start."""
 
 
 class Containers:
@@ -47,8 +51,13 @@ class Containers:
         engine: Engine | None,
         group: asyncio.TaskGroup,
         now_s: Callable[[], float],
+        find_held: Callable[[], None],
     ) -> None:
-        """`engine`: None if the agent may not restart containers."""
+        """`engine`: None if the agent may not restart containers.
+
+        `find_held`: called after a restart that failed, which may have left its container held.
+        """
+        self._find_held = find_held
         self._volumes = volumes
         self._engine = engine
         self._group = group
@@ -60,6 +69,8 @@ class Containers:
         self._errors: dict[str, str] = {}
         self._restarted: dict[str, set[str]] = {}
         """By volume name: the containers restarted for being stale since its last change."""
+        self._not_restarted: dict[str, set[_Run]] = {}
+        """By volume name: what ran at its last change, if the agent may not restart containers."""
         self._retry_at_s: dict[str, float] = {}
         self._look_at_s = 0.0
         self._changes_until_s = 0.0
@@ -139,7 +150,9 @@ class Containers:
         problem = describe_unread_files(
             unread, is_restarting=volume.restart and name in self._tasks
         )
-        errors = (self._volumes.faults.get(name), problem, self._errors.get(name))
+        missed = self._not_restarted.get(name)
+        refusal = _NO_ENGINE_SOCKET if missed and missed & self._find_runs(name) else ""
+        errors = (self._volumes.faults.get(name), problem, self._errors.get(name), refusal)
         running = sorted({*readers, *(one.container_id[:SHORT_ID] for one in unread)})
         images = self._images.get(name, running)
         return VolumeUse(name, tuple(sorted(readers)), "; ".join(filter(None, errors)), images)
@@ -203,16 +216,26 @@ class Containers:
 
     async def _restart(self, volume: Volume, stale: set[str] | None) -> str:
         """Restart the containers, or only `stale` ones; return what went wrong, or ""."""
+        runs = self._find_runs(volume.name)
         if self._engine is None:
-            return "the agent may not restart containers; start it with --engine-socket"
-        for container_id in {one.container_id for one in self._volumes.containers(volume.name)}:
+            self._not_restarted[volume.name] = runs
+            if runs:
+                log.warning("volume.not_notified", volume=volume.name, reason=_NO_ENGINE_SOCKET)
+            return ""
+        for container_id, root in dict(runs).items():
             if stale is not None and container_id not in stale:
                 continue
+            if (container_id, root) not in self._find_runs(volume.name):
+                continue  # stopped during an earlier restart; the engine would start it again
             try:
                 await self._engine.restart_container(container_id)
             except ClusterError as error:
+                self._find_held()
                 return f"container {container_id[:SHORT_ID]} was not restarted: {error.message}"
             if stale is not None:
                 self._restarted.setdefault(volume.name, set()).add(container_id)
             log.info("volume.container_restarted", volume=volume.name, container=container_id)
         return ""
+
+    def _find_runs(self, volume_name: str) -> set[_Run]:
+        return {(one.container_id, one.root) for one in self._volumes.containers(volume_name)}

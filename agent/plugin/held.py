@@ -182,7 +182,8 @@ class HeldContainers:
             self._holds.pop(container.id, None)
             return
         waits_for_owner = _NETWORK_ERROR in error and (is_known or owner_hold is not None)
-        if not (waits_for_owner or _is_about_volumes(error, container, volumes)):
+        subpaths = self._find_failed_subpaths(error, volumes)
+        if not (waits_for_owner or subpaths or _is_about_volumes(error, container, volumes)):
             if is_known and not self._holds[container.id].has_failed:
                 del self._holds[container.id]  # a person's start has failed, and told them why
             return
@@ -190,7 +191,10 @@ class HeldContainers:
         causes = [
             HeldContainer(container.name, volume.name, volume.service, reason)
             for volume in volumes
-            if (reason := await self._admission.find_refusal(volume))
+            if (
+                reason := await self._admission.find_refusal(volume)
+                or self._explain_missing_file(volume, subpaths.get(volume.name))
+            )
         ]
         if owner is not None and owner_hold is not None:
             reason = f"it uses the network of container {owner.name}, which is held"
@@ -218,6 +222,24 @@ class HeldContainers:
             return
         log.info("container.started", container=container.name)
         hold.causes = ()  # the next check removes it; those that use its network follow before
+
+    def _find_failed_subpaths(self, error: str, volumes: Iterable[Volume]) -> dict[str, str]:
+        """Return, by volume name, the file that the engine did not find after a Mount."""
+        files = {}
+        for volume in volumes:
+            if (path := self._volumes.path(volume.name)) is None:
+                continue
+            pattern = rf"cannot access path \S*/{path.name}/([\w.-]+): .*no such file"
+            if found := re.search(pattern, error, re.ASCII):
+                files[volume.name] = found[1]
+        return files
+
+    def _explain_missing_file(self, volume: Volume, subpath: str | None) -> str:
+        if subpath is None or subpath in self._volumes.held(volume.name):
+            return ""
+        return self._admission.explain_missing(volume) or (
+            f"service {volume.service} has no file {subpath}; add it, or correct the subpath"
+        )
 
     def _find_volumes(self, container: ListedContainer) -> list[Volume]:
         known: Mapping[str, Volume] = self._volumes.known

@@ -49,9 +49,11 @@ class DockerPlugin:
             config.run_dir, policies, engine, group, clock.monotonic_s, self.follow
         )
         self._volumes = Volumes(config, table, deliveries.may_serve, self._gate)
-        self._containers = Containers(self._volumes, engine, group, clock.monotonic_s)
         admission = Admission(self._volumes, deliveries, engine, self._gate)
         self._held = HeldContainers(self._volumes, admission, engine, clock.monotonic_s)
+        self._containers = Containers(
+            self._volumes, engine, group, clock.monotonic_s, self._held.note_engine
+        )
         self._server = PluginServer(
             self._volumes,
             self._containers,

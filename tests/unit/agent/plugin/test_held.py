@@ -190,3 +190,22 @@ async def test_start_that_fails_for_another_reason_is_not_repeated(config, manag
         lists = engine.lists
         await until(lambda: engine.lists > lists + 1)
         assert container.starts == 1
+
+
+async def test_container_is_held_until_the_file_of_its_subpath_arrives(
+    config, manager, engine
+) -> None:
+    async with running(config):
+        await create(config, wait="0")
+        await assign(manager, RED)
+        mounted = await call(config.docker_plugin, "VolumeDriver.Mount", Name="shop_red")
+        file = f"{mounted['Mountpoint']}/c"
+        error = f"cannot access path {file}: lstat {file}: no such file or directory"
+        container = engine.add("db", error=error)
+        for _ in range(2):
+            lists = engine.lists
+            await call(config.docker_plugin, "Plugin.Activate")
+            await until(lambda lists=lists: engine.lists > lists)
+        assert container.starts == 0
+        await assign(manager, {"id-red": service("red", ("a", 1), ("c", 1), uid=61001)})
+        await until(lambda: container.status == "running")
