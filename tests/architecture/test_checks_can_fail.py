@@ -43,6 +43,7 @@ def violating_tree(root, tmp_path_factory):
         assert count, f"{name} no longer has {pattern}"
         (place / name).write_text(text)
     for name, text in APPENDED.items():
+        (place / name).parent.mkdir(exist_ok=True)
         with (place / name).open("a") as file:
             file.write(text)
     for name in DELETED:
