@@ -38,7 +38,8 @@ class Machine:
 
     def run(self, script: str, stdin: str = "") -> Done:
         """Run lines of bash as root, until one fails."""
-        argv = ["on-host", "env", "-C", HOME, "bash", "-o", "pipefail", "-ec", script]
+        place = HOME if self.directory.exists() else "/"  # a power cut needs no cluster
+        argv = ["on-host", "env", "-C", place, "bash", "-o", "pipefail", "-ec", script]
         return subprocess.run(
             argv, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
         )

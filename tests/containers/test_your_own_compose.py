@@ -2,7 +2,7 @@
 
 The tests share one cluster, and run in their order.
 
-Comes last of this folder: its power cut ends the lab's containers too.
+Comes after the tests of the lab: its power cut ends the lab's containers too.
 """
 
 import json
