@@ -2,7 +2,7 @@
 
 import sys
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import redirect_stdout
 from pathlib import Path
 
@@ -12,9 +12,9 @@ from strongroom.cluster import durable
 from strongroom.cluster.cli.adopt.credentials import Resolved, resolve_project
 from strongroom.cluster.cli.adopt.engine import inspect_image, list_containers
 from strongroom.cluster.cli.adopt.moves import WORD_FIELDS, Adoption, Corrections, Move
-from strongroom.cluster.cli.adopt.originals import Original, find_originals
+from strongroom.cluster.cli.adopt.originals import Original, find_hidden_edits, find_originals
 from strongroom.cluster.cli.adopt.override import parse_override, render_override
-from strongroom.cluster.cli.adopt.places import find_places
+from strongroom.cluster.cli.adopt.places import Place, find_places
 from strongroom.cluster.cli.adopt.planning import Left, Plan, check_result, make_plan
 from strongroom.cluster.cli.adopt.project import (
     Project,
@@ -23,7 +23,7 @@ from strongroom.cluster.cli.adopt.project import (
     mapping,
     services_of,
 )
-from strongroom.cluster.cli.adopt.removal import carry_out, plan_removal
+from strongroom.cluster.cli.adopt.removal import carry_out, find_mounted_files, plan_removal
 from strongroom.cluster.cli.adopt.report import Report, list_notes, list_rows, print_report
 from strongroom.cluster.cli.adopt.storing import (
     Objects,
@@ -120,9 +120,10 @@ class _Run:
         overrides = [self._override]
         if proven != list(self._before.moves):
             overrides.append(render_override(replace(self._before, moves=tuple(proven))))
+        deleted = dict.fromkeys(one for path in removal.deleted for one in (path, path.resolve()))
         carry_out(self._project, removal, overrides)
         changed = [f"{self._project.display_path(path)} edited" for path in removal.edited]
-        changed += [f"{self._project.display_path(path)} deleted" for path in removal.deleted]
+        changed += [f"{self._project.display_path(path)} deleted" for path in deleted]
         steps = [
             "old disk blocks, snapshots and backups may have the values: rotate them to be sure"
         ]
@@ -261,14 +262,33 @@ class _Run:
         return f"put the line COMPOSE_FILE={files} into .env"
 
     def _later_steps(self) -> list[str]:
-        if not any(plan_removal(self._project, self._resolved, self._plan.adoption.moves)):
-            return []
-        return [
+        start = [
             *([] if self._project.reads_override else [self._how_to_use_override()]),
             f"run `{self._up}`, and try the application",
+        ]
+        if not any(plan_removal(self._project, self._resolved, self._plan.adoption.moves)):
+            return start if self._plan.new else []
+        return [
+            *start,
             "run `strongroom backup create`",
             "run this command with --remove-originals --backup FILE --unlock-key-file FILE",
         ]
+
+    def _list_lasting_notes(self, on_disk: Sequence[Place]) -> Iterator[str]:
+        """Yield the notes that every run repeats."""
+        project, moves = self._project, self._plan.adoption.moves
+        for move in moves:
+            if edited := find_hidden_edits(self._resolved, move):
+                yield (
+                    f"{move.service} ({', '.join(edited)}): changed since the move, but the copy "
+                    f"in {project.override.name} is what runs; see that it has the change too"
+                )
+        for path in map(project.display_path, find_mounted_files(project, self._resolved, moves)):
+            if any(place.where == path for place in on_disk):
+                yield (
+                    f"{path} is not edited or deleted, since a container mounts it or its "
+                    "directory; if no program reads the values there, remove them by hand"
+                )
 
     def _report(self, result: str, changed: Sequence[str], steps: Sequence[str]) -> int:
         plan, resolved = self._plan, self._resolved
@@ -279,6 +299,8 @@ class _Run:
             values.setdefault(one.service, []).append(
                 Original(f"{one.service}.{one.key}", one.value)
             )
+        on_disk = find_places(self._project, resolved, values)
+        notes = list(list_notes(resolved, moves, originals)) if plan.new else []
         report = Report(
             project=self._name,
             node=plan.adoption.node,
@@ -287,9 +309,9 @@ class _Run:
             services={move.service: move.name for move in moves},
             moved=list(list_rows(moves, {(one.service, one.key) for one in plan.new})),
             left=plan.left,
-            notes=list(list_notes(resolved, moves, originals)) if plan.new else [],
+            notes=[*notes, *self._list_lasting_notes(on_disk)],
             changed_files=changed,
-            on_disk=find_places(self._project, resolved, values),
+            on_disk=on_disk,
             next_steps=steps,
         )
         print_report(report, as_json=self._args.format == "json", quiet=self._args.quiet)

@@ -6,6 +6,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import count
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote, unquote
@@ -272,7 +273,9 @@ def _name_secrets(prefix: str, credentials: list[Credential], chosen: Mapping[st
     named: dict[str, str] = {}
     for one in sorted(credentials, key=lambda one: one.is_repetition):
         is_shared = len(values[object_name(one.stem)]) == 1
-        one.secret = object_name(prefix, *(() if is_shared else (one.service,)), one.stem)
+        parts = (prefix, *(() if is_shared else (one.service,)), one.stem)
+        names = (object_name(*parts, str(number) if number > 1 else "") for number in count(1))
+        one.secret = next(name for name in names if named.get(name, one.value) == one.value)
         if one.is_repetition:
             equal = [other for other in credentials if other.value == one.value and other.secret]
             equal.sort(key=lambda other: (other.is_repetition, other.service != one.service))
@@ -285,7 +288,14 @@ def _name_secrets(prefix: str, credentials: list[Credential], chosen: Mapping[st
         ):
             one.secret = chosen.get(selector, one.secret)
         if named.setdefault(one.secret.lower(), one.value) != one.value:
-            raise InvalidRequest(
-                f"{one.service}.{one.key} would share the secret {one.secret} with another value; "
-                f"add --secret-name {one.service}.{one.key}=NAME"
-            )
+            raise InvalidRequest(_describe_collision(one, credentials))
+
+
+def _describe_collision(one: Credential, credentials: Sequence[Credential]) -> str:
+    place = f"{one.service}.{one.key}"
+    if any(f"{o.service}.{o.key}" == place and o.value != one.value for o in credentials):
+        return f"{place} has several values, which cannot share a name; leave out its --secret-name"
+    return (
+        f"{place} would share the secret {one.secret} with another value; "
+        f"add --secret-name {place}=NAME"
+    )

@@ -1,11 +1,11 @@
 """The values of moved credentials that the project's own files still have."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from strongroom.cluster.cli.adopt.credentials import Resolved, read_compose_secret
-from strongroom.cluster.cli.adopt.moves import WORD_FIELDS, Move, extract
+from strongroom.cluster.cli.adopt.moves import WORD_FIELDS, Move, Text, extract
 from strongroom.cluster.cli.adopt.patterns import PLACEHOLDER
 from strongroom.cluster.cli.adopt.project import environment_of, mapping, words_of
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -23,6 +23,32 @@ def find_originals(resolved: Resolved, move: Move) -> list[Original]:
     """Return the originals of a moved service; none once they are removed."""
     found = (Original(*pair) for pair in _find_values(resolved, move))
     return list(dict.fromkeys(one for one in found if one.value not in {"", PLACEHOLDER}))
+
+
+def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
+    """Return the variables and fields that differ from the override's copy, apart from values."""
+    service = mapping(resolved.configuration, "services", move.service)
+    environment = environment_of(service)
+    edited = [
+        one.name
+        for one in move.variables
+        if (now := environment.get(one.name))
+        and now != PLACEHOLDER
+        and extract(one.text, now) is None
+    ]
+    return edited + [
+        key
+        for key in WORD_FIELDS
+        if getattr(move, key) is not None
+        and (words := words_of(service, key))
+        and not _are_same_words(move.words(key), words)
+    ]
+
+
+def _are_same_words(copy: Sequence[Text], words: Sequence[str]) -> bool:
+    """Compare them as one text: the word of a removed value may be gone."""
+    text = tuple(part for word in copy for part in word)
+    return len(words) <= len(copy) and extract(text, "".join(words)) is not None
 
 
 def _find_values(resolved: Resolved, move: Move) -> Iterator[tuple[str, str]]:

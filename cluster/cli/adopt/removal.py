@@ -63,6 +63,13 @@ def plan_removal(project: Project, resolved: Resolved, moved: Sequence[Move]) ->
     return Removal(edited, deleted)
 
 
+def find_mounted_files(project: Project, resolved: Resolved, moved: Sequence[Move]) -> list[Path]:
+    """Return the files with originals that stay, since a program may read them through a mount."""
+    users = _Users(project, resolved, {move.service: move for move in moved}, {})
+    files = {*variable_files(project, resolved), *users.moved_secret_files()}
+    return sorted(filter(users.is_mounted, files))
+
+
 def carry_out(project: Project, removal: Removal, overrides: Sequence[str]) -> None:
     """Change the files. Raises InvalidRequest, and changes nothing, if the project would differ.
 
@@ -130,6 +137,7 @@ class _Users:
         self._project, self._resolved, self._moves = project, resolved, moves
         self._moved_keys = {file.key for move in moves.values() for file in move.files}
         self._moved_keys -= set(self._find_used_secrets())
+        self._mounts = self._find_mounts()
         self.moved_secret_variables: set[str] = set()
         self._inserted: set[str] = set()
         """Variables that compose inserts into something that stays."""
@@ -148,6 +156,8 @@ class _Users:
 
     def editable_in(self, path: Path) -> Callable[[str], bool]:
         """Return the test whether only moved services use a variable of this file."""
+        if self.is_mounted(path):
+            return lambda _: False
         services = services_of(self._resolved.written).items()
         readers = [
             (name, environment_of(service))
@@ -163,33 +173,43 @@ class _Users:
             )
         )
 
+    def is_mounted(self, path: Path) -> bool:
+        """Return whether a container still gets this file, by itself or with its directory."""
+        return any(map(path.resolve().is_relative_to, self._mounts))
+
+    def moved_secret_files(self) -> list[Path]:
+        """Return the files of the `secrets:` that every service now gets from Strongroom."""
+        files = {secret_file_of(self._resolved.configuration, key) for key in self._moved_keys}
+        return sorted(path for path in files if path and path.is_file())
+
     def unused_secret_files(self) -> list[Path]:
         """Return the files of moved `secrets:` that nothing else mounts or reads."""
+        read = (*self._project.files, *variable_files(self._project, self._resolved))
+        return [
+            path
+            for path in self.moved_secret_files()
+            if not self.is_mounted(path) and path.resolve() not in map(Path.resolve, read)
+        ]
+
+    def _find_mounts(self) -> list[Path]:
         configuration = self._resolved.configuration
         used = [
             secret_file_of(configuration, key)
             for key in mapping(configuration, "secrets")
             if key not in self._moved_keys
         ]
-        used += [*self._project.files, *variable_files(self._project, self._resolved)]
         used += [
             Path(text)
             for keys, text in walk_texts(configuration)
             if keys[2:] in {("volumes", "source"), ("driver_opts", "device")}
             or (keys[0], keys[-1]) == ("configs", "file")
         ]
-        # A mount of the whole machine, as monitors have, is no use of this file.
-        inside = [
+        # A mount of the whole machine, as monitors have, is no use of a file of the project.
+        return [
             one.resolve()
             for one in used
             if one and _is_inside(one, self._project) and one.is_absolute()
         ]
-        files = {secret_file_of(configuration, key) for key in self._moved_keys}
-        return sorted(
-            path
-            for path in files
-            if path and path.is_file() and not any(map(path.resolve().is_relative_to, inside))
-        )
 
     def _find_used_secrets(self) -> Iterator[str]:
         for name, service in services_of(self._resolved.configuration).items():

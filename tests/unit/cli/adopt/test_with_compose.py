@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.cli.adopt import removal
+from strongroom.cluster.cli.adopt import originals, removal
 from strongroom.cluster.cli.adopt.credentials import resolve_project
 from strongroom.cluster.cli.adopt.engine import Image
 from strongroom.cluster.cli.adopt.moves import Adoption, Corrections
@@ -246,3 +246,64 @@ def test_the_volume_never_collides_with_secrets_that_stay(tmp_path):
     (shop.directory / "other.txt").chmod(0o600)
     private = make_plan(shop.resolved, Adoption("shop", "n1", "owner"), IMAGES.get).adoption.moves
     assert private[-1].volume_options["mode"] == "0400"
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        "volumes: ['./app.env:/app/.env']",
+        "volumes: ['.:/app']",
+        "configs: [settings]",
+        "secrets: [{source: settings, target: /app/.env}]",
+    ],
+)
+def test_an_env_file_that_a_container_mounts_is_not_edited(tmp_path, use):
+    compose = f"""\
+services:
+  app: {{image: app, env_file: app.env, environment: {{API_KEY: "literal-key"}}}}
+  cron: {{image: bare, {use}}}
+configs: {{settings: {{file: app.env}}}}
+secrets: {{settings: {{file: app.env}}}}
+"""
+    unused = [key for key in ("configs:", "secrets:") if key not in use]
+    compose = "".join(one for one in compose.splitlines(True) if one.split()[0] not in unused)
+    files = {"compose.yaml": compose, "app.env": "API_TOKEN=read-by-cron\n"}
+    shop = Adopted(tmp_path, files)
+    assert shop.remove_originals() == files | {"compose.yaml": compose.replace("literal-key", "")}
+    mounted = removal.find_mounted_files(shop.project, shop.resolved, shop.plan.adoption.moves)
+    assert mounted == [shop.directory / "app.env"]
+
+
+def test_two_passwords_of_one_command_become_two_secrets(tmp_path):
+    compose = """\
+services:
+  cache:
+    image: app
+    environment: {CACHE_PASSWORD: first-value}
+    command: --requirepass first-value --password second-value --password third-value
+"""
+    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    printed = shop.run("cache", *shop.services["cache"]["entrypoint"])
+    assert printed == "--requirepass|first-value|--password|second-value|--password|third-value|"
+    named = Adoption("shop", "n1", "owner", Corrections(names={"cache.command": "one"}))
+    with pytest.raises(InvalidRequest, match="has several values"):
+        make_plan(shop.resolved, named, IMAGES.get)
+
+
+def test_later_edits_that_the_override_hides_are_named(tmp_path):
+    compose = """\
+services:
+  web:
+    image: app
+    environment: {URL: "db://shop:${PASSWORD}@old/shop", API_TOKEN: a-literal}
+    command: serve --password ${PASSWORD} --on old
+    healthcheck: {test: check old}
+"""
+    shop = Adopted(tmp_path, {"compose.yaml": compose, ".env": "PASSWORD=of-the-shop\n"})
+    (move,) = shop.plan.adoption.moves
+    assert originals.find_hidden_edits(shop.resolved, move) == []
+    removed = shop.remove_originals()["compose.yaml"]
+    assert originals.find_hidden_edits(resolve_project(shop.project), move) == []
+    (shop.directory / "compose.yaml").write_text(removed.replace("old", "new"))
+    edits = originals.find_hidden_edits(resolve_project(shop.project), move)
+    assert edits == ["URL", "command", "healthcheck"]
