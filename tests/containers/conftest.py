@@ -4,7 +4,6 @@ Elsewhere nothing here is collected: an engine is not a thing that a test starts
 """
 
 import os
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -35,12 +34,11 @@ def lab() -> ContainerLab:
 
 
 @pytest.fixture(scope="module")
-def machine() -> Iterator[Machine]:
+def machine() -> Machine:
     """Return the engine's machine with a new cluster on it, and no container."""
     made = Machine()
     made.install()
-    yield made
-    made.remove()
+    return made
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

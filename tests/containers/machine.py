@@ -22,6 +22,12 @@ PLUGIN_SOCKET = "/run/docker/plugins/strongroom.sock"
 HOME = "/srv/machine"
 """Where commands are typed, as programs on the machine see it."""
 TIMEOUT_S = 300
+_WIPE = """#!/bin/bash
+shopt -s dotglob
+cd /var/lib || exit
+rm -rf --one-file-system docker/{containers,volumes,network} host/{strongroom*,home/*}
+"""
+"""Runs in the engine's root."""
 Done = subprocess.CompletedProcess[str]
 
 
@@ -79,21 +85,16 @@ class Machine:
         self.start_agent()
 
     def remove(self) -> None:
-        """Take away every container and volume of the engine, the cluster and its files."""
-        _docker("ps -aq", "rm -f")
-        _docker("volume ls -q", "volume rm -f")
-        _docker("network ls -q --filter type=custom", "network rm")
-        if not self.directory.exists():
-            return
-        (ROOT / "etc/on-boot").unlink(missing_ok=True)
-        self.stop_agent()
-        self.stop_manager()
-        self.ok(
-            "findmnt -rno TARGET | awk '/^.run.strongroom/' | sort -r | xargs -r umount -l\n"
-            f"rm -rf /run/strongroom* /run/token {PLUGIN_SOCKET} /var/lib/strongroom*\n"
-            "find /var/lib/home -mindepth 1 -delete"
-        )
-        shutil.rmtree(self.directory)
+        """Take away every container and volume of the engine, the cluster and its files.
+
+        By a boot: an engine waits 15 s at each request for a plugin that has gone.
+        """
+        boot = ROOT / "etc/on-boot"
+        boot.write_text(_WIPE)
+        boot.chmod(0o755)
+        self.power_cut()
+        boot.unlink()
+        shutil.rmtree(self.directory, ignore_errors=True)
         self.unlock_key.unlink(missing_ok=True)
 
     def start_manager(self) -> None:
@@ -155,8 +156,3 @@ def _daemon(name: str, program: str) -> str:
     """Return a command that notes its process id and keeps its output."""
     script = shlex.quote(f"echo $$ >/run/{name}.pid; exec {program}")
     return f"sh -c {script} </dev/null >>.{name}.log 2>&1"
-
-
-def _docker(listing: str, action: str) -> None:
-    script = f"docker {listing} | xargs -r docker {action}"
-    subprocess.run(["sh", "-c", script], capture_output=True, timeout=TIMEOUT_S, check=False)
