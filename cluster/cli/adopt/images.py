@@ -56,13 +56,13 @@ _COPIES: Final = {
         "/run/s6/container_environment, which is on disk unless /run is a tmpfs"
     ),
 }
-_PUBLIC_REGISTRY: Final = re.compile(r"^[^/]*[.:][^/]*/(?=.*/)|^docker\.io/")
+_PUBLIC_REGISTRY: Final = re.compile(r"^[^/]*[.:][^/]*/(?=.*/)")
 
 
 def repository_of(image: str) -> str:
-    """Return `postgres` for `docker.io/library/postgres:17@sha256:...`.
+    """Return `postgres` for `registry.example/library/postgres:17@sha256:...`.
 
-    A single name at another registry stays as it is: it is somebody's own image.
+    A single name at a registry stays as it is: it may be somebody's own image.
     """
     name = re.sub(r":[^/]*$", "", image.partition("@")[0])
     return _PUBLIC_REGISTRY.sub("", name).removeprefix("library/")

@@ -54,8 +54,12 @@ def test_a_value_is_found_as_files_escape_it(written):
 @pytest.mark.parametrize(
     ("image", "variable", "setting"),
     [
-        ("docker.io/library/postgres:17@sha256:00", "POSTGRES_PASSWORD", "POSTGRES_PASSWORD_FILE"),
-        ("lscr.io/linuxserver/mariadb", "MYSQL_PASSWORD", "FILE__MYSQL_PASSWORD"),
+        (
+            "registry.example/library/postgres:17@sha256:00",
+            "POSTGRES_PASSWORD",
+            "POSTGRES_PASSWORD_FILE",
+        ),
+        ("registry.example/linuxserver/mariadb", "MYSQL_PASSWORD", "FILE__MYSQL_PASSWORD"),
         ("grafana/grafana:12", "GF_SMTP_PASSWORD", "GF_SMTP_PASSWORD__FILE"),
         ("postgres", "PGPASSWORD", None),
         ("somebody/postgres", "POSTGRES_PASSWORD", None),
