@@ -125,7 +125,7 @@ def _both() -> list[str]:
 
 
 def _listing(lab: Lab) -> list[str]:
-    return lab.exec_words(TWITTER, "ls", "-l", "/run/secrets/..data/")
+    return ["ls", "-l", f"{lab.mount_of(TWITTER)}/..data/"]  # `exec` refuses a part of the files
 
 
 LEND = Step(
