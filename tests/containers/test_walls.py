@@ -19,7 +19,7 @@ SERVER_CODE = (
     "strongroom.cluster.seal",
     "strongroom.cluster.cli",
 )
-SERVER_PACKAGES = ("fastapi", "uvicorn", "grpc", "pydantic")
+SERVER_PACKAGES = ("fastapi", "uvicorn", "pydantic")
 
 
 @pytest.mark.parametrize("name", SERVICES)
