@@ -98,8 +98,12 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Exempt tests from `--reruns`, and skip what needs root for anyone else."""
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Honour EXTENDED=no, exempt tests from `--reruns`, and skip what needs root for others."""
+    if os.environ.get("EXTENDED") == "no":
+        extended = {item for item in items if item.get_closest_marker("extended") is not None}
+        config.hook.pytest_deselected(items=list(extended))
+        items[:] = [item for item in items if item not in extended]
     for item in items:
         if item.nodeid.startswith(NEVER_RERUN) and item.config.pluginmanager.has_plugin(
             "rerunfailures"

@@ -21,6 +21,7 @@ OTHERS = {
         "import pytest\n@pytest.mark.xfail(reason='why')\n"
         "def test_it() -> None:\n    assert False\n"
     ),
+    "extended": "import pytest\n@pytest.mark.extended\ndef test_it() -> None: ...\n",
     "draw": (
         "def test_it(entropy) -> None:\n"
         "    print('drew', entropy.token(8).hex(), entropy.uniform(0, 1))\n"
@@ -32,7 +33,8 @@ def run(root: Path, directory: Path, **environment: str) -> tuple[int, str]:
     """Run a file for each of them under our conftest; return pytest's exit code and output."""
     for name, source in {**SKIPS, **OTHERS}.items():
         (directory / f"test_{name}.py").write_text(source)
-    inherited = {k: v for k, v in os.environ.items() if k not in {"CI", "SEED", "PYTEST_ADDOPTS"}}
+    ours = {"CI", "EXTENDED", "SEED", "PYTEST_ADDOPTS"}
+    inherited = {name: value for name, value in os.environ.items() if name not in ours}
     result = subprocess.run(
         [
             sys.executable, "-m", "pytest", "-p", "tests.conftest", "-p", "no:cacheprovider",
@@ -54,7 +56,7 @@ def by_person(root: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[int
 
 @pytest.fixture(scope="module")
 def in_ci(root: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[int, str]:
-    return run(root, tmp_path_factory.mktemp("ci"), SEED="7", CI="true")
+    return run(root, tmp_path_factory.mktemp("ci"), SEED="7", CI="true", EXTENDED="no")
 
 
 def outcomes(output: str, name: str) -> set[str]:
@@ -76,6 +78,13 @@ def test_skip_passes_for_a_person_and_fails_in_ci(
 
 def test_expected_failure_is_no_skip(in_ci: tuple[int, str]) -> None:
     assert outcomes(in_ci[1], "expected") == {"XFAIL"}, in_ci[1]
+
+
+def test_extended_tests_run_unless_they_are_left_out(
+    by_person: tuple[int, str], in_ci: tuple[int, str]
+) -> None:
+    assert outcomes(by_person[1], "extended") == {"PASSED"}, by_person[1]
+    assert outcomes(in_ci[1], "extended") == set(), in_ci[1]
 
 
 def test_seed_replays_the_draws(
