@@ -5,6 +5,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from lab.compose.driver import ContainerLab
 from tests.support.stray_keys import CANARY, plant_keys
 
@@ -40,6 +42,7 @@ def run(*words: str, directory: str = ".") -> str:
     return done.stdout
 
 
+@pytest.mark.threat("T-127")
 def test_builder_gets_the_source_and_no_key() -> None:
     """docker-compose 1.29 reads .dockerignore with code of its own."""
     checkout = Path(os.environ["STRONGROOM_LAB"])

@@ -57,6 +57,7 @@ def owner_and_mode(path: Path) -> tuple[int, int]:
     return path.stat().st_uid, path.stat().st_mode & 0o777
 
 
+@pytest.mark.threat("T-127")
 def test_wrong_place_for_the_key_is_refused_before_anything_exists() -> None:
     prepare()
     ok('ln -s "$PWD" ~/link; ln -s "$PWD/new" ~/file-link; ln -s ~/unmounted ~/dangling')
@@ -233,6 +234,7 @@ def test_volume_that_containers_would_not_see_is_refused() -> None:
 
 
 @pytest.mark.usefixtures("example")
+@pytest.mark.threat("T-127")
 def test_second_start_changes_nothing_and_the_key_is_in_one_place() -> None:
     key, running = KEY.read_text(), ok("docker ps -q")
     done = enter(f"{START} /mnt/usb/unlock.key")
