@@ -10,6 +10,7 @@ import os
 import pty
 import re
 import select
+import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -356,6 +357,46 @@ def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files() -> 
     assert inside("web", admin) == "newer"
     wait_until(lambda: enter("strongroom node admit node1").returncode == 0, "the node has called")
     wait_until(lambda: inside("web", admin) == "upgraded", "the node has the backup's value")
+
+
+def unpack_release(commit: str) -> str:
+    """Put a release's checkout beside today's; return its example as the machine names it."""
+    release = LAB.with_name(f"release-{commit}")
+    release.mkdir()
+    archive = subprocess.run(["git", "archive", commit], capture_output=True, check=True).stdout
+    subprocess.run(["tar", "-x", "-C", release], input=archive, check=True)
+    shutil.copytree(LAB / ".wheels", release / ".wheels")
+    etcd = ".tools/etcd-bookworm/usr/bin"
+    shutil.copytree(etcd, release / etcd)
+    shutil.copy(LAB / EXAMPLE / ".env", release / EXAMPLE)
+    return f"/{(release / EXAMPLE).relative_to(ROOT)}"
+
+
+@pytest.mark.extended
+@pytest.mark.usefixtures("example")
+def test_cluster_of_the_images_of_0_2_0_is_upgraded_with_its_present_key() -> None:
+    remove_cluster()
+    compose = f"cd {unpack_release('402e434')}; docker compose -p strongroom -f strongroom.yml"
+    ok(f"{compose} build --quiet; {compose} up -d; docker wait $({compose} ps -aq bootstrap)")
+    operator = f"docker exec -i {container('operator', CLUSTER)} strongroom"
+    assert "0.1.0" in ok(f"{operator} --version")  # as 0.2.0 calls itself
+    ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")
+    ok("docker volume create -d strongroom old")
+    ok(f"docker run -d --name kept -v old:/files --entrypoint sleep {IMAGE} 600")
+    ok(f"{operator} key unlock rotate first --output /tmp/key")
+    ok(f"umask 077; docker exec {container('operator', CLUSTER)} cat /tmp/key >~/present.key")
+
+    manager, done = container("m1", CLUSTER), enter(f"{START} ~/first.key")
+    assert "if that key was replaced" in done.stderr
+    assert "is saved" not in done.stdout
+    assert (done.returncode, container("m1", CLUSTER)) == (1, manager)
+
+    ok("\n".join(typed("upgrade")).replace("/mnt/usb/unlock.key", "~/present.key"))
+    assert json.loads(strongroom("status --format json"))["format"] == 3
+    assert ok("docker exec kept cat /files/old") == "old"
+    ok("printf new | strongroom secret rotate old")
+    assert ok("docker exec kept cat /files/old") == "new"
+    ok("docker rm -f kept; docker volume rm old")
 
 
 @pytest.mark.usefixtures("example")
