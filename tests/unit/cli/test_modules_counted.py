@@ -1,7 +1,7 @@
 """How many modules the commands load: a count that no machine changes, where times do.
 
 The bounds are what it takes now; those of the standard library have room for another Python. A
-change that needs more must say why here.
+change that needs more must say why here. Every command loads `dev_paths`, for its default paths.
 """
 
 import json
@@ -55,12 +55,12 @@ def keeps_to(found: Counter[str], *, ours: int, others: int, standard: int) -> N
 def test_a_list_of_secrets(manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     # Two of them read addresses and make text safe for a terminal, for both programs.
-    keeps_to(loaded("cluster", "secret", "ls", "-q"), ours=27, others=9, standard=57)
+    keeps_to(loaded("cluster", "secret", "ls", "-q"), ours=28, others=9, standard=57)
 
 
 @pytest.mark.parametrize(
     ("package", "ours", "standard"),
-    [("cluster", 8, 43), ("agent", 10, 43)],
+    [("cluster", 9, 43), ("agent", 11, 43)],
     ids=["operator", "agent"],
 )
 def test_help(package: str, ours: int, standard: int) -> None:
@@ -70,7 +70,7 @@ def test_help(package: str, ours: int, standard: int) -> None:
 def test_a_get_that_nobody_answers() -> None:
     found = loaded("agent", "get", "db", "--socket", "/nothing")
     # Three of them make the error safe for a terminal.
-    keeps_to(found, ours=11, others=0, standard=13)
+    keeps_to(found, ours=12, others=0, standard=13)
 
 
 def test_what_is_counted_is_there() -> None:

@@ -1,0 +1,27 @@
+"""Where both programs find the cluster of `strongroom dev`.
+
+`strongroom dev` sets STRONGROOM_DEV to its directory. While that variable is set, every default
+socket and directory lies below it, so that no command reaches the machine's real manager or agent
+by default. Imports only `os`, because every command loads it.
+"""
+
+import os
+
+VARIABLE = "STRONGROOM_DEV"
+SERVICE_VARIABLE = "STRONGROOM_DEV_SERVICE"
+"""The service of a program that `exec` started without a mount namespace."""
+CONTEXT = "strongroom-dev"
+CONTEXTS = "var/contexts"
+PROGRAMS = "bin"
+SECRETS = "secrets"
+
+
+def get_dev_directory() -> str:
+    """Return the directory of the dev cluster that this process runs in, or ""."""
+    directory = os.environ.get(VARIABLE, "")
+    return directory if directory.startswith("/") else ""
+
+
+def get_default_path(path: str) -> str:
+    """Return an absolute default path, moved below the dev cluster's directory if there is one."""
+    return get_dev_directory() + path
