@@ -1,11 +1,14 @@
 """`strongroom ui`: serves a page on loopback that shows the cluster to this operator."""
 
+import os
 import sys
 from argparse import ArgumentTypeError, Namespace
+from collections.abc import Mapping
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, count
 from strongroom.cluster.cli.output import ExitCode, print_json, say, warn
+from strongroom.cluster.protocol.errors import InvalidRequest
 
 LAST_PORT: Final = 65_535
 
@@ -20,16 +23,14 @@ def add_commands(parser: Parser) -> None:
     parser.add_argument(
         "--port",
         type=_port,
-        default=0,
         metavar="N",
-        help="the port on loopback (default: a free one)",
+        help="the port on loopback (default: $STRONGROOM_UI_PORT, else a free one)",
     )
     parser.add_argument(
         "--listen",
-        default="",
         metavar="ADDRESS",
         help="in a container: the address whose port is published on the machine's 127.0.0.1 "
-        "(default: loopback)",
+        "(default: $STRONGROOM_UI_LISTEN, else loopback)",
     )
     parser.add_argument(
         "--picture", action="store_true", help="open the live picture first, for a projector"
@@ -45,9 +46,24 @@ def _port(text: str) -> int:
     return port
 
 
+def default_place(environment: Mapping[str, str]) -> tuple[str, int]:
+    """Return the defaults of --listen and --port. Raises InvalidRequest.
+
+    A container sets them for every page in it, also for those that other commands start.
+    """
+    try:
+        port = _port(environment.get("STRONGROOM_UI_PORT") or "0")
+    except ArgumentTypeError as error:
+        raise InvalidRequest(f"STRONGROOM_UI_PORT {error}") from None
+    return environment.get("STRONGROOM_UI_LISTEN", ""), port
+
+
 def _serve(args: Namespace) -> int:
     from strongroom.cluster.ui.server import Server
 
+    listen, port = default_place(os.environ)
+    args.listen = listen if args.listen is None else args.listen
+    args.port = port if args.port is None else args.port
     server = Server(args)
     if args.format == "json":
         print_json({"address": server.address})

@@ -1,12 +1,27 @@
 """`strongroom ui` before it serves: wrong flags and unusable credentials end it at once."""
 
+import pytest
+
 from strongroom.cluster.cli.context_files import Context, ContextFiles
+from strongroom.cluster.cli.ui import default_place
 from tests.unit.cli.conftest import Run
 
 
 def test_wrong_port_is_refused(run: Run) -> None:
     done = run("ui", "--port", "65536")
     assert (done.code, "takes a port up to 65535" in done.err) == (2, True)
+
+
+def test_page_leaves_loopback_only_if_the_environment_says_so() -> None:
+    assert default_place({}) == default_place({"STRONGROOM_UI_PORT": ""}) == ("", 0)
+    variables = {"STRONGROOM_UI_LISTEN": "127.0.0.2", "STRONGROOM_UI_PORT": "8000"}
+    assert default_place(variables) == ("127.0.0.2", 8000)
+
+
+def test_wrong_port_in_the_environment_is_named(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("STRONGROOM_UI_PORT", "http")
+    done = run("ui")
+    assert (done.code, "STRONGROOM_UI_PORT takes a whole number" in done.err) == (2, True)
 
 
 def test_without_usable_credentials_there_is_no_page(
