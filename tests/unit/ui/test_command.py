@@ -21,7 +21,7 @@ def test_page_leaves_loopback_only_if_the_environment_says_so() -> None:
 def test_wrong_port_in_the_environment_is_named(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("STRONGROOM_UI_PORT", "http")
     done = run("ui")
-    assert (done.code, "STRONGROOM_UI_PORT takes a whole number" in done.err) == (2, True)
+    assert (done.code, "STRONGROOM_UI_PORT takes a whole number" in done.err) == (1, True)
 
 
 def test_without_usable_credentials_there_is_no_page(
