@@ -2,6 +2,8 @@
 # Make .venv from requirements-dev.lock and this checkout. Does nothing when it is up to date.
 set -euo pipefail
 
+"$(dirname "$0")/require_linux.sh"
+
 python=${1:-python3}
 venv=.venv
 lock=requirements-dev.lock
@@ -18,11 +20,12 @@ if ! "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))'; then
     exit 1
 fi
 
-if ! "$python" -c 'import os; os.memfd_create' 2>/dev/null; then
-    say "this $("$python" --version) was built for a C library older than 2.27, as conda's are, and lacks" \
-        "os.memfd_create; name another one with PYTHON=/path/to/python"
+if ! "$python" -c 'import ctypes, sqlite3, ssl, zlib' 2>/dev/null; then
+    say "$python was built without one of the modules ctypes, sqlite3, ssl and zlib;" \
+        "name another one with PYTHON=/path/to/python"
     exit 1
 fi
+
 interpreter() { "$1" -c 'import sys; print(sys.version, sys.base_prefix)' 2>/dev/null; }
 has_pip() { "$venv/bin/python" -c 'import pip._internal.cli.main' 2>/dev/null; } # not where making it was interrupted
 
@@ -38,12 +41,12 @@ stamp=$venv/.strongroom-$key
 [[ -e $stamp ]] && "$venv/bin/python" -c '' 2>/dev/null && exit 0
 
 if ! "$python" -c 'import ensurepip, venv' 2>/dev/null; then
-    package=python3-venv
+    package=$("$python" -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])')
     if ! command -v apt-get >/dev/null; then
         say "$python lacks the modules venv and ensurepip; install them with your package manager"
         exit 1
     elif [[ $(id -u) != 0 ]]; then
-        say "$python lacks the modules venv and ensurepip; run: sudo apt-get install $package"
+        say "$python lacks the modules venv and ensurepip; run: sudo apt-get update && sudo apt-get install $package"
         exit 1
     fi
     say "installing $package"

@@ -15,18 +15,32 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run a command and return its exit code: 0, 1 for a failure, 2 for wrong usage, or its own."""
     words = list(sys.argv[1:] if argv is None else argv)
     match words:
+        case _ if sys.platform != "linux":
+            return _dispatch(words)
         case ["get", name] if _is_no_flag(name):
             code = print_value(DEFAULT_SOCKET, name)
         case ["get", name, "--socket", socket] if _is_no_flag(name) and _is_no_flag(socket):
             code = print_value(socket, name)
         case _:
-            from strongroom.agent.cli.verbs import dispatch
-
-            return dispatch(words)
+            return _dispatch(words)
     if argv is None:
         # Skip the interpreter's shutdown to save time: all output is written, no file is open.
         os._exit(code)
     return code
+
+
+def _dispatch(words: list[str]) -> int:
+    from strongroom.agent.cli.verbs import dispatch
+
+    try:
+        return dispatch(words)
+    except ImportError as error:
+        from strongroom.agent.cli.output import fail
+        from strongroom.cluster.protocol.platform import explain_missing_module
+
+        if reason := explain_missing_module(error):
+            return fail(reason)
+        raise
 
 
 def _is_no_flag(word: str) -> bool:

@@ -108,7 +108,11 @@ def _near(word: str) -> str:
 
 
 def load_verb(name: str) -> Verb:
-    """Import the module of one of `VERBS`. Exits if this build does not contain it."""
+    """Import the module of one of `VERBS`. Exits if this build or system cannot run it."""
+    if sys.platform != "linux":
+        from strongroom.cluster.protocol.platform import NOT_LINUX
+
+        sys.exit(fail(NOT_LINUX))
     module = f"strongroom.agent.cli.{name}"
     try:
         return cast("Verb", importlib.import_module(module))

@@ -25,6 +25,7 @@ from strongroom.agent.plugin.stale_files import (
 )
 from strongroom.agent.plugin.volumes import Volume, Volumes
 from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.system_calls import send_pidfd_signal
 from strongroom.cluster.protocol.wire import VolumeReport, VolumeUse
 
 log = structlog.get_logger(__name__)
@@ -210,7 +211,7 @@ class Containers:
                 waiting.add(short)
                 continue
             with suppress(ProcessLookupError):
-                signal.pidfd_send_signal(container.pidfd, number)
+                send_pidfd_signal(container.pidfd, number)
                 signalled.add(short)
         return waiting
 

@@ -27,6 +27,7 @@ from strongroom.agent import linux
 from strongroom.agent.workload.call import MAX_LINE_BYTES, PROTOCOL_VERSION, short_address
 from strongroom.cluster.protocol import memory
 from strongroom.cluster.protocol.postgresql_login import split_login
+from strongroom.cluster.protocol.system_calls import open_pidfd
 from strongroom.cluster.system import Clock
 
 RING_BYTES: Final = 524_288
@@ -168,7 +169,7 @@ class Captured:
 def _finishes(child: int, progress: int) -> bool:
     """Wait until a child has ended, without reaping it; return False if it stalls or does not."""
     try:
-        handle = os.pidfd_open(child)
+        handle = open_pidfd(child)
     except ProcessLookupError:
         return True
     clock = Clock()

@@ -17,6 +17,7 @@ import structlog
 from strongroom.agent.programs.processes import programs_of
 from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.agent.session.assignments import version_key
+from strongroom.cluster.protocol.system_calls import send_pidfd_signal
 from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment
 
 log = structlog.get_logger(__name__)
@@ -189,7 +190,7 @@ def _signal(service: ServiceAssignment, mount_path: Path) -> str:
         running += 1
         if number in _ENDING or program.handles(number):
             with suppress(ProcessLookupError, PermissionError):
-                signal.pidfd_send_signal(program.pidfd, number)
+                send_pidfd_signal(program.pidfd, number)
                 signalled += 1
     level = log.info if signalled or not running else log.warning
     level("on_change.signalled", service=service.name, signal=number.name, processes=signalled)

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.agent import linux
+from strongroom.cluster.protocol.system_calls import open_pidfd
 
 _CONTAINER: Final = re.compile(r"[0-9a-f]{64}")
 """A container's id, in the name of its cgroup."""
@@ -122,7 +123,7 @@ def open_namespace(device: int, uid: int) -> int | None:
 
 @contextmanager
 def _opened(pid: int) -> Iterator[int]:
-    pidfd = os.pidfd_open(pid)
+    pidfd = open_pidfd(pid)
     try:
         yield pidfd
     finally:

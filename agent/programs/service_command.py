@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.protocol.errors import TooManyRequests
+from strongroom.cluster.protocol.system_calls import open_pidfd, send_pidfd_signal
 
 MAX_CONCURRENT: Final = 8
 """Slots, each of which one command holds for `SLOT_S` at most."""
@@ -176,14 +177,14 @@ def _kill_children(pid: int) -> bool:
     killed = False
     with suppress(OSError):
         for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-            pidfd = os.pidfd_open(int(child))
+            pidfd = open_pidfd(int(child))
             try:
                 # Checked after the pidfd was opened, so a process with a reused pid is not killed.
                 lines = Path(f"/proc/{child}/status").read_text().splitlines()
                 if f"PPid:\t{pid}" in lines:
                     (pids,) = (line for line in lines if line.startswith("NSpid:"))
                     is_init = pids.endswith("\t1")
-                    signal.pidfd_send_signal(pidfd, signal.SIGKILL if is_init else signal.SIGTERM)
+                    send_pidfd_signal(pidfd, signal.SIGKILL if is_init else signal.SIGTERM)
                     killed = True
             finally:
                 os.close(pidfd)

@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.errors import (
     Unauthenticated,
     Unavailable,
 )
-from strongroom.cluster.protocol.https_client import LOCKED_ADVICE
+from strongroom.cluster.protocol.platform import explain_missing_module
 
 _EXIT_CODES: Final[tuple[tuple[type[ClusterError], ExitCode], ...]] = (
     (Unauthenticated, ExitCode.NOT_PERMITTED),
@@ -36,6 +36,11 @@ def explain(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> ExitC
 
 def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> tuple[str, ExitCode]:
     """Return what went wrong and what to do next, with the exit code."""
+    if isinstance(error, ImportError) and (reason := explain_missing_module(error)):
+        return reason, ExitCode.FAILED
+    # Only now: it imports `ssl`, which may be the missing module.
+    from strongroom.cluster.protocol.https_client import LOCKED_ADVICE
+
     match error:
         case ExceptionGroup(exceptions=[single]):
             # A TaskGroup wraps the exception that ended it.

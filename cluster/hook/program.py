@@ -20,6 +20,7 @@ from typing import Final
 from strongroom.cluster.hook import launch
 from strongroom.cluster.protocol.errors import HookFailed, InvariantViolation
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.system_calls import create_memory_file
 
 _END_S: Final = 5.0
 _HOOK: Final = "the hook"
@@ -43,7 +44,7 @@ async def run_client(
     path = shutil.which(program, path=launch.PATH)
     if path is None:
         raise HookFailed(f"this manager has no program {program}; install the database's client")
-    file = os.memfd_create("login")
+    file = create_memory_file("login")
     try:
         os.fchmod(file, 0o600)  # clients ignore a file that others could read
         os.write(file, login)

@@ -46,6 +46,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     Unavailable,
 )
+from strongroom.cluster.protocol.system_calls import create_memory_file
 from strongroom.cluster.seal.keyring import Keyring, unwrap_with_either
 from strongroom.cluster.seal.unlock import SealFileContents
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
@@ -286,7 +287,7 @@ async def _answered(engine: Engine) -> None:
 
 
 def _in_memory(name: str, content: bytes) -> int:
-    fd = os.memfd_create(name, os.MFD_CLOEXEC)
+    fd = create_memory_file(name)
     with os.fdopen(os.dup(fd), "wb") as file:
         file.write(content)
     return fd

@@ -36,6 +36,7 @@ from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.unlocking import unlock_by_itself
 from strongroom.cluster.protocol import memory
 from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.system_calls import require_memory_files
 from strongroom.cluster.system import Clock, Entropy
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ def run(config: Config) -> int:
     """Run a manager until a signal stops it or it fails, and return its exit code."""
     configure_logs(config.log_format)
     harden()
+    require_memory_files()
     gc.freeze()  # code and route tables live as long as the process: the collector can skip them
     gc.set_threshold(*COLLECT_AT)
     config = replace(config, data_dir=config.data_dir.absolute(), run_dir=config.run_dir.absolute())

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from strongroom.cluster.protocol.errors import InvalidRequest, Unauthenticated
 from strongroom.cluster.protocol.identity import Caller, SpiffeId, manager_identity
+from strongroom.cluster.protocol.system_calls import create_memory_file
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -85,7 +86,7 @@ def _trust(context: ssl.SSLContext, authorities_der: Sequence[bytes]) -> None:
 def load_chain(context: ssl.SSLContext, chain_pem: bytes, key_pem: bytes) -> None:
     """Load chain and key through anonymous memory, so that the key is never in a file."""
     content = key_pem.rstrip() + b"\n" + chain_pem
-    descriptor = os.memfd_create("tls", os.MFD_CLOEXEC)
+    descriptor = create_memory_file("tls")
     try:
         os.pwrite(descriptor, content, 0)
         context.load_cert_chain(f"/proc/self/fd/{descriptor}")

@@ -28,6 +28,7 @@ from strongroom.cluster.protocol.errors import (
     Unauthenticated,
 )
 from strongroom.cluster.protocol.https_client import request
+from strongroom.cluster.protocol.system_calls import require_memory_files
 
 FORMAT = 1
 CERTIFICATES_LIMIT = 8
@@ -129,8 +130,10 @@ class ProvenCluster:
         """Fetch the trust bundle from an unverified server, and verify it.
 
         Raises PermissionDenied if the cluster's root does not have this digest, InvalidRequest for
-        a port that takes known certificates only.
+        a port that takes known certificates only, or if this process could not use a certificate.
         """
+        # Every join, enrolment and sign-on begins here, so no token is spent in vain.
+        require_memory_files()
         context = unverified_context()
         try:
             answer = request(addresses, "GET", "/v1/ca", context=context, timeout_s=TIMEOUT_S)

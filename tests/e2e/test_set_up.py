@@ -1,6 +1,5 @@
 """Setting up a checkout, where an earlier try was cut short."""
 
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -13,8 +12,7 @@ ROOT = Path(__file__).parents[2]
 @pytest.mark.slow
 def test_environment_without_pip_is_made_again(tmp_path):
     """Ctrl-C while it was made left one; each later try then failed for want of pip."""
-    script = tmp_path / "setup_venv.sh"
-    shutil.copy(ROOT / "tools" / "setup_venv.sh", script)
+    script = ROOT / "tools" / "setup_venv.sh"
     for empty in ("requirements-dev.lock", "strongroom/__init__.py", "pyproject.toml"):
         (tmp_path / empty).parent.mkdir(exist_ok=True)
         (tmp_path / empty).touch()

@@ -16,6 +16,8 @@ from importlib import import_module
 from multiprocessing import connection
 from pathlib import Path
 
+from strongroom.cluster.protocol.system_calls import create_memory_file
+
 MAINS = {
     "strongroom": "strongroom.cluster.cli.main",
     "strongroom-agent": "strongroom.agent.cli.main",
@@ -72,7 +74,7 @@ def run_preloaded(argv, env, directory, typed, timeout):
 
     Its streams are files in memory. Raises subprocess.TimeoutExpired.
     """
-    streams = [os.memfd_create(name) for name in ("stdin", "stdout", "stderr")]
+    streams = [create_memory_file(name) for name in ("stdin", "stdout", "stderr")]
     try:
         with open(streams[0], "wb", closefd=False) as stdin:
             stdin.write(typed)

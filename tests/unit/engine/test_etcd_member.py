@@ -33,6 +33,7 @@ from strongroom.cluster.engine.etcd_member import (
 )
 from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.protocol.system_calls import create_memory_file
 from tests.support.etcd_cluster import (
     PeerCa,
     RunningMember,
@@ -278,7 +279,7 @@ async def test_a_run_directory_with_a_long_path_is_usable(tmp_path: Path) -> Non
 
 async def test_an_identity_in_memory_is_inherited(tmp_path: Path) -> None:
     settings = member_settings(tmp_path, PeerCa(), need_etcd(), "m1", free_address())
-    memory = os.memfd_create("engine-identity")
+    memory = create_memory_file("engine-identity")
     os.write(memory, settings.peer_pem.read_bytes())
     settings.peer_pem.unlink()
     inherited = replace(settings, peer_pem=Path(f"/proc/self/fd/{memory}"), inherit=(memory,))

@@ -10,6 +10,7 @@ import pytest
 
 from strongroom.agent.programs.processes import programs_of
 from strongroom.agent.programs.service_command import ServiceCommands
+from strongroom.cluster.protocol.system_calls import send_pidfd_signal
 from tests.support.mounts import reachable_directory
 from tests.support.node import PYTHON, Node, finished, running_node, start_agent_command
 from tests.support.running import PATIENCE_S
@@ -132,7 +133,7 @@ async def test_daemon_of_a_unit_of_its_own_counts_by_its_first_process(node: Nod
         for program in programs_of(files.stat().st_dev, uid):
             found += 1
             assert (program.own_namespace, program.handles(signal.SIGHUP)) == (False, True)
-            signal.pidfd_send_signal(program.pidfd, signal.SIGHUP)
+            send_pidfd_signal(program.pidfd, signal.SIGHUP)
         assert found == 1
         assert await daemon.stdout.readline() == b"reloaded\n"
     finally:
@@ -158,7 +159,7 @@ async def test_program_that_waits_for_a_signal_handles_it(node: Node) -> None:
         await asyncio.sleep(0.1)  # until it waits: before that the signal is blocked for all to see
         for program in programs_of(device, uid):
             assert program.handles(signal.SIGHUP)
-            signal.pidfd_send_signal(program.pidfd, signal.SIGHUP)
+            send_pidfd_signal(program.pidfd, signal.SIGHUP)
         assert await waiting.stdout.readline() == b"reloaded\n"
         assert await waiting.wait() == 0
 

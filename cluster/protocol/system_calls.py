@@ -1,0 +1,80 @@
+"""System calls that some builds of Python leave out: memfd_create, pidfd_open, pidfd_send_signal.
+
+Python includes a wrapper only if the headers of the machine that built it had the call. conda's and
+uv's Pythons are built against old headers, although the kernel that runs them has all three. Each
+function uses Python's wrapper where there is one, and otherwise the C library through ctypes.
+
+For both programs; standard library only. Sources: the manual pages of the three calls.
+"""
+
+import errno
+import os
+
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+_MFD_CLOEXEC = 1
+# The same numbers on every architecture: the unified table since Linux 5.1.
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
+
+
+def create_memory_file(name: str) -> int:
+    """Return the descriptor of a new file that exists only in memory and is closed on exec."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name, _MFD_CLOEXEC)
+    return _call_libc("memfd_create", os.fsencode(name), _MFD_CLOEXEC)
+
+
+def open_pidfd(pid: int) -> int:
+    """Return a pidfd, which is closed on exec. Raises ProcessLookupError."""
+    if hasattr(os, "pidfd_open"):
+        return os.pidfd_open(pid)
+    return _call_libc("syscall", _PIDFD_OPEN, pid, 0)
+
+
+def send_pidfd_signal(pidfd: int, number: int) -> None:
+    """Send a signal to the process of a pidfd. Raises ProcessLookupError once it was reaped."""
+    import signal  # noqa: PLC0415  # most commands never send one, and start faster without it
+
+    if hasattr(signal, "pidfd_send_signal"):
+        signal.pidfd_send_signal(pidfd, number)
+    else:
+        _call_libc("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
+
+
+def require_memory_files() -> None:
+    """Raise InvalidRequest unless a file in memory can be opened by a path, as TLS keys are.
+
+    Call it before a token is spent or a cluster is created: the certificate would be useless.
+    """
+    consequence = "so it cannot load a TLS key without writing it to a disk"
+    try:
+        descriptor = create_memory_file("probe")
+    except OSError as error:
+        raise InvalidRequest(
+            f"this process cannot call memfd_create ({error.strerror}), {consequence}; use Linux "
+            "3.17 and glibc 2.27 or later, and allow the call in the seccomp profile"
+        ) from None
+    try:
+        os.close(os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY))
+    except OSError as error:
+        raise InvalidRequest(
+            f"this process cannot open /proc/self/fd ({error.strerror}), {consequence}; mount "
+            "/proc with `mount -t proc proc /proc`"
+        ) from None
+    finally:
+        os.close(descriptor)
+
+
+def _call_libc(function: str, *arguments: int | bytes | None) -> int:
+    import ctypes  # noqa: PLC0415  # most Pythons never need it, and start faster without it
+
+    call = getattr(ctypes.CDLL(None, use_errno=True), function, None)
+    if call is None:
+        raise OSError(errno.ENOSYS, f"the C library has no {function}")
+    # syscall(2) reads every argument as a long.
+    wide = [ctypes.c_long(value) if isinstance(value, int) else value for value in arguments]
+    result: int = call(*wide)
+    if result < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return result
