@@ -35,8 +35,7 @@ fi
 
 if [[ $(id -u) == 0 && ! -s $root ]] && command -v mmdebstrap >/dev/null; then
     echo "making $root" >&2
-    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 2>/dev/null |
-        grep -m 1 -E '/debian/?$' || true)
+    mirror=$(tools/debian_mirror.sh)
     # shellcheck disable=SC2086  # no mirror known: mmdebstrap's own
     mmdebstrap --quiet --format=tar --variant=minbase --include=docker.io,iptables,iproute2,busybox-static \
         --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/doc/*' \

@@ -3,10 +3,14 @@
 # so that a set-up step which only this machine has shows. What is tested is the last commit.
 #
 #   tools/test_fresh.sh [COMMAND...]     one command instead of the README's
-#   SUITE=trixie tools/test_fresh.sh     another Debian
+#   SUITE=forky tools/test_fresh.sh      another Debian
+#   SUITE=noble MIRROR="deb ADDRESS noble main universe" tools/test_fresh.sh
+#                                        Ubuntu; this machine needs the package ubuntu-keyring
 #
 # It all happens in a mount and pid namespace of its own: mounts and processes left over end with it.
 set -euo pipefail
+
+"$(dirname "$0")/require_linux.sh"
 
 suite=${SUITE:-bookworm}
 cache=build/cache/debian-$suite.tar
@@ -15,11 +19,11 @@ max_age_days=7
 say() { printf '%s\n' "$*" >&2; }
 
 if [[ $(id -u) != 0 ]]; then
-    say "test-fresh makes a Debian root and needs to be root; run: sudo make test-fresh"
+    say "this test makes a Debian root and needs to be root; run it with sudo"
     exit 1
 fi
 if ! command -v mmdebstrap >/dev/null; then
-    say "test-fresh needs mmdebstrap; run: apt-get install -y mmdebstrap"
+    say "this test needs mmdebstrap; run: apt-get install -y mmdebstrap"
     exit 1
 fi
 if [[ -n $(git status --porcelain --untracked-files=no) ]]; then
@@ -31,11 +35,9 @@ trap 'rm -rf --one-file-system "$root"' EXIT
 
 make_root() {
     if [[ -z $(find "$cache" -mtime "-$max_age_days" 2>/dev/null) ]]; then
-        say "making a minimal Debian $suite"
+        say "making a minimal root of $suite"
         mkdir -p "$(dirname "$cache")"
-        local mirror
-        mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 2>/dev/null |
-            grep -m 1 -E '/debian/?$' || true)
+        local mirror=${MIRROR:-$(tools/debian_mirror.sh)}
         # Its mounts are its own: what runs beside it on this machine cannot keep them busy.
         unshare --mount --propagation private \
             mmdebstrap --quiet --format=tar --variant=minbase --include=python3,make,git,ca-certificates \
@@ -64,7 +66,7 @@ environment() { # the assignments that `env -i` gets, one a line
     printf '%s\n' HOME=/root LANG=C.UTF-8 PIP_CERT=/etc/ssl/certs/ca-certificates.crt \
         PIP_ROOT_USER_ACTION=ignore
     env | grep -iE '^(https?_proxy|no_proxy|all_proxy)=' || true
-    env | grep '^PYTEST_ADDOPTS=' || true
+    env | grep -E '^(CI|PYTEST_ADDOPTS)=' || true
     env | grep -E '^PIP_(DEFAULT_TIMEOUT|RETRIES|TRUSTED_HOST|INDEX_URL|EXTRA_INDEX_URL)=' |
         grep -v 'file:' || true
     local option value
@@ -80,7 +82,7 @@ readme_commands() { # the commands a reader types in the checkout: the README's 
 
 run_inside() {
     local command=$1
-    say "== $command, in a fresh Debian $suite"
+    say "== $command, in a fresh root of $suite"
     local variables
     mapfile -t variables < <(environment)
     # shellcheck disable=SC2016

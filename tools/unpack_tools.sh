@@ -1,102 +1,125 @@
 #!/usr/bin/env bash
-# Unpack Debian's etcd (two suites) and libfaketime into .tools, without installing anything.
-# Also OpenSSH's client, if the host has no ssh-keygen: tests sign images with it.
-# With --compose, also docker compose 2, which slow tests compare .env files with; it needs no engine for that.
-# With --registry, also a container registry, which cosign needs in the slow tests.
+# Unpack the programs that the lab and the tests need into .tools, from this distribution's own packages:
+# etcd, unless a supported one is on PATH; libfaketime; OpenSSH's client, unless ssh-keygen is on PATH.
 #
-# Installing etcd-server would start an open etcd under systemd; unpacking needs no root and enables nothing.
-# apt gets a root of its own, so the host's package lists are neither needed nor touched. Signatures are
-# checked against Debian's archive keyring, as always.
+#   --etcd-only    nothing but etcd, for the lab
+#   --other-etcd   on Debian, also the etcd of other releases, for the tests of versions and upgrades
+#   --compose      on Debian, also docker compose 2, which slow tests compare .env files with
+#   --registry     on Debian, also a container registry, which cosign needs in the slow tests
+#
+# Nothing is installed: etcd's package would start an etcd that is open to every user, and installing needs root.
+# A program that cannot be had is reported with the command that installs it, and the script succeeds: the lab then
+# runs on SQLite, and the tests that need the program are skipped. Where CI is set, the script fails instead.
 set -euo pipefail
 
+scripts=$(dirname "$0")
+"$scripts/require_linux.sh"
+# shellcheck source=tools/packages.sh
+. "$scripts/packages.sh"
+
 tools=.tools
-etcd_suites=(bookworm trixie)
-with_compose=false
-with_registry=false
-[[ " $* " != *" --compose "* ]] || with_compose=true
-[[ " $* " != *" --registry "* ]] || with_registry=true
-keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+other_etcd_suites=(bookworm trixie)
+flags=" $* "
+manager=$(find_package_manager)
+distribution=$(read_os_release ID)
+release=$(read_os_release VERSION_CODENAME)
+release=${release:-${distribution:-linux}}
+incomplete=false
 
 say() { printf '%s\n' "$*" >&2; }
-
-host_suite() { # Debian's own name; elsewhere the oldest suite, whose C library asks for least
-    local ID="" VERSION_CODENAME=""
-    [[ ! -r /etc/os-release ]] || . /etc/os-release
-    if [[ $ID == debian && -n $VERSION_CODENAME ]]; then echo "$VERSION_CODENAME"; else echo bookworm; fi
-}
-
-runs_etcd() { "$1/usr/bin/etcd" --version >/dev/null 2>&1; }
-
-have_all() {
-    local suite
-    for suite in "${etcd_suites[@]}"; do runs_etcd "$tools/etcd-$suite" || return 1; done
-    command -v ssh-keygen >/dev/null || [[ -d $tools/openssh ]] || return 1
-    ! $with_registry || [[ -d $tools/registry ]] || return 1
-    [[ -d $tools/faketime ]] && { ! $with_compose || [[ -d $tools/compose ]]; }
-}
-
-have_all && exit 0
-
-if ! command -v apt-get >/dev/null || ! command -v dpkg >/dev/null || [[ ! -r $keyring ]]; then
-    if command -v etcd >/dev/null; then
-        say "this is not Debian: using $(command -v etcd); tests that need libfaketime cannot run"
-        exit 0
-    fi
-    say "etcd is needed, and this is not Debian (no apt-get or no $keyring);"
-    say "put etcd 3.4 or 3.5 on PATH, or install the package debian-archive-keyring"
-    exit 1
-fi
+has_flag() { [[ $flags == *" $1 "* ]]; }
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 chmod 0755 "$work" # apt's unprivileged downloader must get in
 
-mirror() {
-    apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 2>/dev/null |
-        grep -E '/debian/?$' | head -n 1 || true
-}
-
-suite_apt() { # suite, program, arguments: apt with a root of its own for one suite
-    local root=$work/$1 program=$2
-    shift 2
-    "$program" -qq -o Dir::State="$root" -o Dir::State::status="$root/status" -o Dir::Cache="$root" \
-        -o Dir::Etc::sourcelist="$root/sources.list" -o Dir::Etc::sourceparts=/dev/null \
-        -o Acquire::Languages=none -o Acquire::Retries=3 "$@"
-}
-
-prepare_suite() {
-    local root=$work/$1
-    [[ -d $root ]] && return
-    mkdir -p "$root/lists/partial" "$root/archives/partial" "$root/deb"
-    : >"$root/status"
-    printf 'deb [signed-by=%s] %s %s main\n' "$keyring" "$uri" "$1" >"$root/sources.list"
-    suite_apt "$1" apt-get update
-    if [[ $(id -u) == 0 ]] && id _apt >/dev/null 2>&1; then chown _apt "$root/deb"; fi
-}
-
-unpack() { # suite, package, directory under .tools
-    [[ ! -d $tools/$3 ]] || return 0
-    say "unpacking $2 of $1 into $tools/$3"
-    prepare_suite "$1"
-    (cd "$work/$1/deb" && suite_apt "$1" apt-get download "$2")
-    mkdir "$work/$3"
-    dpkg -x "$work/$1/deb/$2"_*.deb "$work/$3"
+unpack() { # directory under .tools, package, and a Debian suite if not this machine's
+    local name=$1 package=$2 suite=${3:-}
+    [[ ! -d $tools/$name ]] || return 0
+    [[ -n $manager && (-z $suite || $distribution == debian) ]] || return 1
+    # This machine's sources may name many repositories; one suite of one mirror is quicker to read.
+    if [[ -z $suite && $distribution == debian && -n $("$scripts/debian_mirror.sh") ]]; then suite=$release; fi
+    say "unpacking $package of ${suite:-$release} into $tools/$name"
+    mkdir "$work/$name"
+    if ! "fetch_with_$manager" "$package" "$work/$name" "$suite" 2>>"$work/errors"; then
+        tail -n 3 "$work/errors" | sed 's/^/  /' >&2
+        : >"$work/errors"
+        return 1
+    fi
     mkdir -p "$tools"
-    mv -T "$work/$3" "$tools/$3"
+    # Another `make` may have been quicker.
+    mv -T "$work/$name" "$tools/$name" 2>/dev/null || [[ -d $tools/$name ]]
 }
 
-uri=$(mirror)
-if [[ -z $uri ]]; then
-    say "apt's sources name no Debian mirror; add one to /etc/apt/sources.list"
+report_missing() { # what is missing and what follows, next step
+    incomplete=true
+    say "$1"
+    [[ -z ${2:-} ]] || say "  $2"
+}
+
+advise_package() { # package
+    if [[ -n $manager ]]; then
+        echo "to install it, run: $(print_install_command "$manager" "$1")"
+    else
+        echo "to install it, use this system's package manager"
+    fi
+}
+
+print_etcd_version() { "$1" --version 2>/dev/null | sed -n 's/^etcd Version: //p' | grep . || echo "(it does not run)"; }
+
+provide_etcd() {
+    local package=etcd place=$tools/etcd-$release advice on_path
+    "$scripts/find_etcd.sh" >/dev/null && return 0
+    if on_path=$(command -v etcd); then say "not using $on_path: managers refuse etcd $(print_etcd_version "$on_path")"; fi
+    [[ $manager != apt ]] || package=etcd-server
+    advice=$(advise_package "$package")
+    [[ $manager != apt ]] || advice+=" && sudo systemctl disable --now etcd"
+    if unpack "etcd-$release" "$package"; then
+        if [[ -e $place/usr/sbin/etcd && ! -e $place/usr/bin/etcd ]]; then # openSUSE's place for it
+            mkdir -p "$place/usr/bin"
+            ln -s ../sbin/etcd "$place/usr/bin/etcd"
+        fi
+        "$scripts/find_etcd.sh" >/dev/null && return 0
+        advice="managers refuse this distribution's etcd $(print_etcd_version "$place/usr/bin/etcd");"
+        advice+=" put a release of etcd 3.5 or 3.6 on PATH, or remove $place to download the package again"
+    fi
+    report_missing "no etcd: the lab runs with one manager on SQLite, and tests that need etcd are skipped" "$advice"
+}
+
+provide_faketime() { # it is loaded into our own processes, so it must match this machine's C library
+    [[ -z $(compgen -G "/usr/lib*/*faketime/libfaketimeMT.so.1" || compgen -G "/usr/lib/*/faketime/*MT.so.1") ]] || return 0
+    unpack faketime libfaketime ||
+        report_missing "no libfaketime: tests that move the clock are skipped" "$(advise_package libfaketime)"
+}
+
+provide_ssh_keygen() {
+    local package
+    command -v ssh-keygen >/dev/null && return 0
+    case $manager in
+    apt) package=openssh-client ;;
+    zypper) package=openssh-common ;;
+    *) package=openssh ;;
+    esac
+    unpack openssh "$package" ||
+        report_missing "no ssh-keygen: tests that sign images are skipped" "$(advise_package "$package")"
+}
+
+provide_from_debian() { # directory under .tools, package, suite
+    unpack "$@" || report_missing "no $2 of Debian $3: tests that need it are skipped"
+}
+
+provide_etcd
+if ! has_flag --etcd-only; then
+    provide_faketime
+    provide_ssh_keygen
+fi
+if has_flag --other-etcd; then
+    for suite in "${other_etcd_suites[@]}"; do provide_from_debian "etcd-$suite" etcd-server "$suite"; done
+fi
+if has_flag --registry; then provide_from_debian registry docker-registry bookworm; fi
+if has_flag --compose; then provide_from_debian compose docker-compose trixie; fi
+
+if $incomplete && [[ -n ${CI:-} ]]; then
+    say "CI is set, so a missing program is a failure"
     exit 1
 fi
-for suite in "${etcd_suites[@]}"; do
-    runs_etcd "$tools/etcd-$suite" || rm -rf "$tools/etcd-$suite"
-    unpack "$suite" etcd-server "etcd-$suite"
-    runs_etcd "$tools/etcd-$suite" || { say "the etcd of $suite does not run on this machine"; exit 1; }
-done
-# libfaketime is loaded into our own processes, so it must match the host's C library.
-unpack "$(host_suite)" libfaketime faketime
-command -v ssh-keygen >/dev/null || unpack "$(host_suite)" openssh-client openssh
-if $with_registry; then unpack bookworm docker-registry registry; fi
-if $with_compose; then unpack trixie docker-compose compose; fi

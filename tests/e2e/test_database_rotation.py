@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 
-from tests.faults.cluster import FAKETIME
 from tests.stories.clock import clock_environment
 from tests.support.database import (
     MANAGERS,
@@ -23,6 +22,7 @@ from tests.support.database import (
     redis_admits,
     redis_says,
 )
+from tests.support.faketime import need_faketime
 from tests.support.postgresql import PostgreSQL, postgresql
 from tests.support.running import RunningCluster, empty_cluster, wait_until
 
@@ -185,8 +185,7 @@ def create_secret_and_service(cluster: RunningCluster, server: PostgreSQL) -> No
 @pytest.mark.slow
 def test_template_login_is_never_refused_over_scheduled_rotations() -> None:
     """Only the manager's calendar is moved; the schedule starts each rotation and each retire."""
-    if not FAKETIME.exists():
-        pytest.skip("libfaketime is not in .tools; run `make tools`")
+    need_faketime()
     with postgresql() as server, empty_cluster("sqlite") as cluster:
         set_up_existing_database(server)
         login = {"address": f"127.0.0.1:{server.port}", "user": "strongroom", "account": "web"}

@@ -3,24 +3,17 @@
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from pathlib import Path
-from typing import Final
 
 import pytest
 
+from tests.support.faketime import need_faketime
 from tests.support.running import AgentProcess, Process, RunningCluster, running_cluster, wait_until
-
-FAKETIME: Final = (
-    Path(__file__).parents[2]
-    / ".tools/faketime/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1"
-)
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
     """Three managers on etcd and three agents."""
-    if not FAKETIME.exists():
-        pytest.skip("libfaketime is not in .tools; run `make tools`")
+    need_faketime()
     with running_cluster(managers=3, agents=3, engine="etcd") as running:
         yield running
 
@@ -28,7 +21,7 @@ def cluster() -> Iterator[RunningCluster]:
 def _time_passes(process: Process, offset: str) -> None:
     """Let a process see another date from its next start on; etcd, its child, does not."""
     process.env |= {
-        "LD_PRELOAD": str(FAKETIME),
+        "LD_PRELOAD": str(need_faketime()),
         "FAKETIME": offset,
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
     }

@@ -20,6 +20,7 @@ from typing import Any, Final, Self
 from strongroom.agent import linux
 from strongroom.cluster.protocol.errors import ClusterError
 from tests.faults.disks import LoopDisk
+from tests.support.faketime import need_faketime
 from tests.support.netns import Network
 from tests.support.running import (
     SCRIPTS,
@@ -32,8 +33,6 @@ from tests.support.running import (
 
 PREFIX: Final = "srf-"
 ROOT: Final = Path(tempfile.gettempdir())
-TOOLS: Final = Path(__file__).resolve().parents[2] / ".tools"
-FAKETIME: Final = TOOLS / "faketime/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1"
 LOOK_S: Final = 0.25
 SERVING_S: Final = 300.0
 """How long managers may take to serve once all faults are healed."""
@@ -46,7 +45,7 @@ def clock_environment(clock: Path) -> dict[str, str]:
     """Return what makes a process read its calendar time with the offset in `clock`."""
     clock.write_text("+0")
     return {
-        "LD_PRELOAD": str(FAKETIME),
+        "LD_PRELOAD": str(need_faketime()),
         "FAKETIME_TIMESTAMP_FILE": str(clock),
         "FAKETIME_CACHE_DURATION": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.etcd_cluster import need_etcd
+from tests.support.faketime import need_faketime
 
 MINUTES = os.environ.get("FAULT_MINUTES", "3")
 SEED = os.environ.get("FAULT_SEED", "11")
@@ -20,6 +21,7 @@ def test_everything_holds_under_faults(tmp_path: Path) -> None:
     """Linearizable histories, ordered watches, receipts before deliveries, converged agents, whole
     chains, through every kind of fault that the seed draws."""
     need_etcd()
+    need_faketime()
     if os.geteuid() != 0:
         pytest.skip("namespaces and disks need root")
     argv = [sys.executable, "-m", "tests.faults", "--minutes", MINUTES, "--seed", SEED]

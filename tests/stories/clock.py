@@ -5,7 +5,7 @@ import select
 import time
 from pathlib import Path
 
-from tests.faults.cluster import FAKETIME
+from tests.support.faketime import need_faketime
 
 _FILE = "FAKETIME_TIMESTAMP_FILE"
 
@@ -14,7 +14,7 @@ def clock_environment(file: Path) -> dict[str, str]:
     """Return the variables with which a process reads the offset in `file` at every call."""
     file.write_text("+0")
     return {
-        "LD_PRELOAD": str(FAKETIME),
+        "LD_PRELOAD": str(need_faketime()),
         _FILE: str(file),
         "FAKETIME_NO_CACHE": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",

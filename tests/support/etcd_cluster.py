@@ -2,11 +2,13 @@
 
 import asyncio
 import contextlib
+import functools
 import ipaddress
 import os
 import shutil
 import signal
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -18,7 +20,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from strongroom.cluster.engine.etcd import EtcdEngine
-from strongroom.cluster.engine.etcd_member import PEER_NAME, EtcdMember, MemberSettings
+from strongroom.cluster.engine.etcd_member import (
+    PEER_NAME,
+    EtcdMember,
+    MemberSettings,
+    check_version,
+)
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.frozen import freeze_process
@@ -29,17 +36,25 @@ START_PATIENCE_S = 60.0
 
 
 def etcd_binaries() -> list[Path]:
-    """Return every etcd program at hand: those `make tools` unpacked, else the one on PATH."""
-    unpacked = sorted(TOOLS.glob("etcd-*/usr/bin/etcd"))
-    on_path = shutil.which("etcd")
-    return unpacked or ([Path(on_path)] if on_path else [])
+    """Return every etcd that managers accept, in the order of tools/find_etcd.sh: the one on PATH,
+    then those that `make tools` unpacked."""
+    on_path = shutil.which("etcd") or shutil.which("/usr/sbin/etcd")
+    found = [*([Path(on_path)] if on_path else []), *sorted(TOOLS.glob("etcd-*/usr/bin/etcd"))]
+    return [program for program in dict.fromkeys(found) if _is_accepted(program)]
+
+
+@functools.cache
+def _is_accepted(program: Path) -> bool:
+    # In a thread, because the caller may be in an event loop already.
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(asyncio.run, check_version(program)).exception() is None
 
 
 def need_etcd() -> Path:
     """Return one etcd program, or skip the test (conftest fails skips in CI)."""
     found = etcd_binaries()
     if not found:
-        pytest.skip("no etcd program; run `make tools`")
+        pytest.skip("no etcd; `make tools` says how to get it")
     return found[0]
 
 
@@ -50,7 +65,7 @@ def binary_params() -> list[object]:
     """
     found = etcd_binaries()
     if not found:
-        skip = pytest.mark.skip(reason="no etcd program; run `make tools`")
+        skip = pytest.mark.skip(reason="no etcd; `make tools` says how to get it")
         return [pytest.param(Path("etcd"), id="etcd", marks=skip)]
     return [
         pytest.param(program, id=_version_name(program), marks=[pytest.mark.slow] if at else [])

@@ -7,6 +7,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import pytest
+
 VECTORS = json.loads((Path(__file__).parents[1] / "vectors/image_signatures.json").read_text())
 """Public keys and signatures that cosign and ssh-keygen wrote."""
 
@@ -47,9 +49,16 @@ class SshSigner:
         return text + _ssh_keygen("-Y", "sign", "-f", str(self.path), *options, given=text)
 
 
+def need_ssh_keygen() -> str:
+    """Return the program, or skip the test."""
+    return shutil.which("ssh-keygen") or pytest.skip(
+        "no ssh-keygen; `make tools` says how to get it"
+    )
+
+
 def _ssh_keygen(*arguments: str, given: str = "") -> str:
     return subprocess.run(
-        ["ssh-keygen", *arguments],
+        [need_ssh_keygen(), *arguments],
         input=given.encode(),
         capture_output=True,
         check=True,

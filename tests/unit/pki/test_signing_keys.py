@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.protocol.errors import MalformedSigningKey
-from tests.support.signing import VECTORS, SshSigner
+from tests.support.signing import VECTORS, SshSigner, need_ssh_keygen
 
 PEM = VECTORS["cosign"]["public_key"]
 LINE = VECTORS["ssh"]["ed25519"]["public_key"]
@@ -39,7 +39,7 @@ def test_the_fingerprint_is_that_of_ssh_keygen(tmp_path, kind, bits, algorithm):
 
 def test_a_key_has_one_form_however_it_is_written(tmp_path):
     (tmp_path / "cosign.pub").write_text(PEM)
-    convert = ["ssh-keygen", "-i", "-m", "PKCS8", "-f", tmp_path / "cosign.pub"]
+    convert = [need_ssh_keygen(), "-i", "-m", "PKCS8", "-f", tmp_path / "cosign.pub"]
     line = subprocess.run(convert, capture_output=True, text=True, check=True).stdout
     key = parse_signing_key(PEM)
     for text in (line, f"\ufeff {line.strip()} Jürgen's key\r\n", PEM.replace("\n", "\r\n")):
