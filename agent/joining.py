@@ -138,7 +138,9 @@ def _read(answer: bytes) -> tuple[_Reply, TrustBundle]:
     try:
         reply = msgspec.json.decode(answer, type=_Reply)
     except UNDECODABLE:
-        raise errors.MalformedMessage("the answer cannot be read; is it a manager's?") from None
+        raise errors.MalformedMessage(
+            "the response cannot be read; check that the address is a manager's join address"
+        ) from None
     return reply, TrustBundle.from_dict(reply.bundle)
 
 

@@ -30,21 +30,27 @@ _NAMED = 3
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags of `doctor`."""
-    parser.add_argument("--format", choices=("table", "json"), default="table")
+    parser.add_argument(
+        "--format",
+        choices=("table", "json"),
+        default="table",
+        help="output format (default: table)",
+    )
     parser.add_argument(
         "--volume",
         type=path_flag,
         action="append",
         default=[],
         metavar="DIR",
-        help="also check this given volume (repeatable)",
+        help="also check this tmpfs volume, as used with `run --mounts given`; repeatable",
     )
     parser.add_argument(
         "--service-ids",
         type=_range,
         default=IdRange(),
         metavar="FIRST-LAST",
-        help="the ids for services, from `strongroom service ids` (default: 20000-59999)",
+        help="the range of uids and gids for services, from `strongroom service ids` (default: "
+        "20000-59999)",
     )
 
 

@@ -7,8 +7,12 @@ from strongroom.agent.cli.workload import DEFAULT_SOCKET, print_value
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags of `get`."""
-    parser.add_argument("name", metavar="NAME", help="a secret's name, or the target of its file")
-    parser.add_argument("-n", "--newline", action="store_true", help="end with a newline")
+    parser.add_argument(
+        "name", metavar="NAME", help="the secret's name, or its target (file name) in this service"
+    )
+    parser.add_argument(
+        "-n", "--newline", action="store_true", help="print a newline after the value"
+    )
     add_socket_argument(parser)
 
 

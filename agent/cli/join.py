@@ -30,15 +30,22 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         required=True,
         type=flag(join_address),
         metavar="HOST:7444",
-        help="a manager's join listener (repeatable; the first that answers is used)",
+        help="a manager's join address; repeatable: the first manager that responds is used",
     )
     parser.add_argument(
         "--token-file",
         metavar="FILE",
-        help="file with the join token (default or -: standard input)",
+        help="file with the join token; - or omitted: standard input",
     )
     parser.add_argument("--name", help="the node's name (default: the host name)")
-    parser.add_argument("--data-dir", type=path_flag, default=DEFAULT_DATA_DIRECTORY, metavar="DIR")
+    parser.add_argument(
+        "--data-dir",
+        type=path_flag,
+        default=DEFAULT_DATA_DIRECTORY,
+        metavar="DIR",
+        help="directory for the node's key and certificate; pass the same directory to `run` "
+        "(default: %(default)s)",
+    )
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -63,7 +70,7 @@ def run(arguments: argparse.Namespace) -> int:
         return fail(f"{error.filename or arguments.data_dir}: {error.strerror}")
     if arguments.name not in {None, identity.name}:
         return fail(
-            f"this machine is node {identity.name} already, as after cloning it; to join as "
+            f"this machine is already node {identity.name} (was it cloned?); to join as "
             f"{arguments.name}, stop its agent, delete {arguments.data_dir}, and join again"
         )
     note(

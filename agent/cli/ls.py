@@ -10,8 +10,13 @@ from strongroom.agent.cli.workload import CallFailed, ask
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags of `ls`."""
-    parser.add_argument("--format", choices=("table", "json"), default="table")
-    parser.add_argument("-q", "--quiet", action="store_true", help="names only")
+    parser.add_argument(
+        "--format",
+        choices=("table", "json"),
+        default="table",
+        help="output format (default: table)",
+    )
+    parser.add_argument("-q", "--quiet", action="store_true", help="print names only")
     add_socket_argument(parser)
 
 

@@ -15,30 +15,51 @@ if TYPE_CHECKING:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags of `run`. They override the configuration file."""
-    parser.add_argument("--config", type=path_flag, metavar="FILE", help="settings in TOML")
-    parser.add_argument("--data-dir", type=path_flag, metavar="DIR", help="the node's identity")
     parser.add_argument(
-        "--run-dir", type=path_flag, metavar="DIR", help="sockets and kernel mounts"
+        "--config",
+        type=path_flag,
+        metavar="FILE",
+        help="TOML configuration file; flags override its settings",
     )
-    parser.add_argument("--mounts", choices=("kernel", "given"), help="who mounts the tmpfs")
+    parser.add_argument(
+        "--data-dir",
+        type=path_flag,
+        metavar="DIR",
+        help="directory with the node's key and certificate (default: /var/lib/strongroom-agent)",
+    )
+    parser.add_argument(
+        "--run-dir",
+        type=path_flag,
+        metavar="DIR",
+        help="directory for the agent's sockets and tmpfs mounts (default: /run/strongroom-agent)",
+    )
+    parser.add_argument(
+        "--mounts",
+        choices=("kernel", "given"),
+        help="kernel: the agent mounts a tmpfs for each service; given: it writes into existing "
+        "tmpfs volumes under --given-root (default: kernel)",
+    )
     parser.add_argument(
         "--given-root",
         type=path_flag,
         metavar="DIR",
-        help="directory of the services' given volumes",
+        help="with --mounts given: the directory in which each service's volume is mounted as "
+        "DIR/SERVICE",
     )
     parser.add_argument(
         "--socket-root",
         type=path_flag,
         metavar="DIR",
-        help="directory of the volumes for their sockets",
+        help="with --mounts given: a service that has a directory DIR/SERVICE gets its workload "
+        "socket there",
     )
     parser.add_argument(
         "--manager",
         action="append",
         type=flag(api_address),
         metavar="HOST:PORT",
-        help="a manager's session listener (repeatable; default: the addresses from the managers)",
+        help="a manager's API address; repeatable (default: the addresses that the managers "
+        "advertise)",
     )
     parser.add_argument(
         "--service-ids",
@@ -51,17 +72,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         nargs="?",
         const=Path("/run/docker/plugins/strongroom.sock"),
         metavar="SOCKET",
-        help="serve volumes with secrets to a container engine (without SOCKET: where it looks)",
+        help="act as a Docker volume plugin that provides secrets to containers (default SOCKET: "
+        "strongroom.sock in Docker's plugin directory)",
     )
     parser.add_argument(
         "--engine-socket",
         type=path_flag,
         metavar="SOCKET",
-        help="start held containers, and restart others, over the engine's own socket, which is "
-        "as good as root",
+        help="Docker's API socket; lets the agent start containers that were waiting for their "
+        "secrets, and restart containers whose secrets changed; access to this socket is "
+        "equivalent to root",
     )
     parser.add_argument(
-        "--metrics-listen", metavar="HOST:PORT", help="metrics, on loopback only (default: none)"
+        "--metrics-listen", metavar="HOST:PORT", help="loopback address for metrics (default: none)"
     )
 
 

@@ -35,14 +35,25 @@ class _Place:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags of `spiffe`."""
     source = parser.add_mutually_exclusive_group(required=True)
-    source.add_argument("--service", metavar="NAME", help="a service on this node; needs root")
+    source.add_argument(
+        "--service",
+        metavar="NAME",
+        help="the service on this node to serve the API for; needs root",
+    )
     source.add_argument(
         "--files",
         type=path_flag,
         metavar="DIR",
-        help="the service's files, when this runs inside the service; needs --socket",
+        help="directory with the service's files, if this command runs inside the service; needs "
+        "--socket",
     )
-    parser.add_argument("--run-dir", type=path_flag, default=DEFAULT_RUN_DIRECTORY, metavar="DIR")
+    parser.add_argument(
+        "--run-dir",
+        type=path_flag,
+        default=DEFAULT_RUN_DIRECTORY,
+        metavar="DIR",
+        help="the agent's --run-dir (default: %(default)s)",
+    )
     parser.add_argument(
         "--socket",
         type=path_flag,

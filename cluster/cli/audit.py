@@ -64,20 +64,32 @@ def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom audit`."""
     verbs = verbs_of(parser)
 
-    tail = verbs.add_parser("tail", help="show the newest entries, and follow them")
-    tail.add_argument("-n", "--lines", type=positive, default=20, metavar="N", help="default: 20")
-    tail.add_argument("-f", "--follow", action="store_true", help="continue with new entries")
+    tail = verbs.add_parser(
+        "tail", help="show the newest audit entries, and optionally follow new ones"
+    )
+    tail.add_argument(
+        "-n",
+        "--lines",
+        type=positive,
+        default=20,
+        metavar="N",
+        help="number of entries to show (default: 20)",
+    )
+    tail.add_argument(
+        "-f", "--follow", action="store_true", help="keep running and print new entries"
+    )
     _add_filters(tail)
     add_connection_or_admin_socket(tail)
     tail.set_defaults(run=_tail)
 
     query = verbs.add_parser(
         "query",
-        help="show the entries that match, the oldest first",
-        description="Searches the entries in the store. For exported ones use `audit export "
-        "--archive`. The search itself is recorded in the audit log.",
+        help="search the audit log; shows the oldest match first",
+        description="Searches the entries in the store. To read entries that were already "
+        "archived, use `audit export --archive`. The search itself is recorded in the "
+        "audit log.",
     )
-    query.add_argument("--limit", type=positive, metavar="N", help="show the first N only")
+    query.add_argument("--limit", type=positive, metavar="N", help="show only the first N entries")
     _add_filters(query)
     add_connection_or_admin_socket(query)
     query.set_defaults(run=_query)
@@ -85,9 +97,9 @@ def add_commands(parser: Parser) -> None:
     verify = verbs.add_parser(
         "verify",
         help="recompute every audit chain and compare the store with it",
-        description="Exit 0: they match. Exit 1: they do not; see "
-        "docs/how-to/audit.md#integrity. With --checkpoint, also compares the chains with a "
-        "signed checkpoint.",
+        description="Exits with 0 if the audit chains and the store match, and with 1 if they do "
+        "not; see docs/how-to/audit.md#integrity. With --checkpoint, also compares "
+        "the chains with a signed checkpoint.",
     )
     _add_checkpoint_flags(verify)
     add_connection_or_admin_socket(verify)
@@ -98,13 +110,19 @@ def add_commands(parser: Parser) -> None:
     export = verbs.add_parser(
         "export",
         help="write entries as JSON lines to a new file",
-        description="Writes the entries in the store, and a checkpoint of the chains, signed by a "
-        "manager, to FILE.checkpoint. With --archive, writes one export file of this machine's "
-        "manager instead. FILE must not exist; - is standard output, without a checkpoint.",
+        description="Writes the audit entries in the store to FILE, and a signed checkpoint of "
+        "the audit chains to FILE.checkpoint. With --archive, writes the entries of "
+        "one archived export file of this machine's manager instead.",
     )
-    export.add_argument("file", metavar="FILE")
     export.add_argument(
-        "--archive", metavar="NAME", help="write this export file, from `audit archives`"
+        "file",
+        metavar="FILE",
+        help="the file to write, which must not exist; - is standard output, without a checkpoint",
+    )
+    export.add_argument(
+        "--archive",
+        metavar="NAME",
+        help="write the entries of this export file, as listed by `audit archives`",
     )
     # Not named `admin_socket`: `connect` would read the entries in the store over that socket.
     export.add_argument(
@@ -121,33 +139,48 @@ def add_commands(parser: Parser) -> None:
     archives = verbs.add_parser(
         "archives",
         help="verify and list the export files of this machine's manager",
-        description="Verifies every link of each file, and compares it with the file before and "
-        "with the checkpoint in the store. Exit 1 if a file is damaged or missing.",
+        description="Verifies every hash link in each file, and checks that the file continues "
+        "the previous one and matches the checkpoint in the store. Exits with 1 if a "
+        "file is damaged or missing.",
     )
     add_admin_socket(archives)
-    archives.add_argument("--format", choices=("table", "json"), default="table")
+    archives.add_argument(
+        "--format",
+        choices=("table", "json"),
+        default="table",
+        help="output format (default: table)",
+    )
     archives.add_argument("-q", "--quiet", action="store_true", help="print names only")
     archives.set_defaults(run=_archives)
 
 
 def _add_filters(verb: Parser) -> None:
     for flag, help_text in (
-        ("--since", "only entries since then: 1h30m, 7d, 2026-01-31T12:00 (local time or +01:00)"),
-        ("--until", "only entries before then"),
+        (
+            "--since",
+            (
+                "only entries since this time: 1h30m, 7d, 2026-01-31T12:00 (local time, or with an "
+                "offset such as +01:00)"
+            ),
+        ),
+        ("--until", "only entries before this time; same formats as --since"),
     ):
         verb.add_argument(flag, type=_moment, metavar="TIME", help=help_text)
     verb.add_argument(
         "--caller",
         metavar="WHO",
-        help="only this identity, whole or its end: operator/alice; for deliveries also node/NAME",
+        help="only requests by this identity, given in full or by its last parts, such as "
+        "operator/alice; node/NAME also matches deliveries to that node",
     )
     verb.add_argument(
-        "--action", metavar="ACTION", help="only this action: secret.rotate, or secret for all"
+        "--action",
+        metavar="ACTION",
+        help="only this action, such as secret.rotate; `secret` matches all actions on secrets",
     )
     verb.add_argument(
         "--resource",
         metavar="WHAT",
-        help="only this object, with its deliveries: secret/db, or secret for all",
+        help="only this object and its deliveries, such as secret/db; `secret` matches all secrets",
     )
     verb.add_argument("--request-id", metavar="ID", help="only the request with this id")
     verb.add_argument("--refused", action="store_true", help="only refused requests")
@@ -386,7 +419,10 @@ def _add_checkpoint(verbs: Verbs) -> None:
         "Later, `strongroom audit verify --checkpoint FILE` compares the cluster with it.",
     )
     verb.add_argument(
-        "--output", metavar="FILE", default="-", help="a new file (default: standard output)"
+        "--output",
+        metavar="FILE",
+        default="-",
+        help="write to this new file (default: standard output)",
     )
     add_connection(verb)
     verb.set_defaults(run=_checkpoint)
@@ -402,7 +438,7 @@ def _add_checkpoint_flags(verify: Parser) -> None:
     verify.add_argument(
         "--offline",
         action="store_true",
-        help="only check the signature of the --checkpoint file, without a manager",
+        help="only check the signature of the --checkpoint file, without contacting a manager",
     )
 
 

@@ -77,10 +77,10 @@ def add_commands(parser: Parser) -> None:
     create = verbs.add_parser(
         "create",
         help="write a backup of the whole cluster to a new file",
-        description="From any manager, while all continue to serve. The backup contains every "
-        "secret, node and service and the audit at one moment, as ciphertext. Each unlock "
-        "key of that moment opens it, and so does each recovery key that existed. Operators with "
-        "the role backup may use this command.",
+        description="Works through any manager, without downtime. The backup is an encrypted "
+        "snapshot of all secrets, nodes, services and the audit log. Any unlock key "
+        "or recovery key that exists when the backup is created can decrypt it. "
+        "Operators with the role backup may use this command.",
     )
     create.add_argument(
         "file",
@@ -93,8 +93,8 @@ def add_commands(parser: Parser) -> None:
     create.add_argument(
         "--since",
         metavar="BACKUP",
-        help="write an increment: only what changed since this backup or increment; a restore "
-        "needs both",
+        help="write an incremental backup: only what changed since this backup or increment; a "
+        "restore needs both files",
     )
     add_connection_or_admin_socket(create)
     create.set_defaults(run=_create)
@@ -102,9 +102,9 @@ def add_commands(parser: Parser) -> None:
     verify = verbs.add_parser(
         "verify",
         help="check that a backup can be restored, without a cluster",
-        description="With a key it opens every record and audit link and compares them, as a "
-        "restore does. Without one it only detects a damaged file. Needs no manager and no "
-        "context, and changes nothing.",
+        description="With a key, decrypts and cross-checks every record and audit link, as a "
+        "restore does. Without a key, only detects a damaged file. Needs no manager "
+        "and no context, and changes nothing.",
     )
     _add_files(verify)
     add_opening_key(verify)
@@ -112,17 +112,23 @@ def add_commands(parser: Parser) -> None:
     verify.set_defaults(run=_verify)
 
     ls = verbs.add_parser("ls", help="list the backups in a directory, the newest first")
-    ls.add_argument("directory", nargs="?", metavar="DIR", default=".", help="default: this one")
+    ls.add_argument(
+        "directory",
+        nargs="?",
+        metavar="DIR",
+        default=".",
+        help="the directory with the backups (default: the current directory)",
+    )
     _add_format(ls)
     ls.set_defaults(run=_list)
 
     restore = verbs.add_parser(
         "restore",
-        help="make a cluster from a backup, with this machine's empty manager as its first",
-        description="Run it as root on a manager with an empty data directory. You become the only "
-        "operator. Nothing is delivered to the nodes of the backup, and no other operator or "
-        "manager is admitted: the command lists them, and how to admit them again. An error leaves "
-        "the manager empty.",
+        help="restore a cluster from a backup onto this machine's empty manager",
+        description="Run it as root on a manager with an empty data directory. You become the "
+        "only operator. The nodes in the backup receive nothing until you admit them, "
+        "and its other operators and managers have no access. The command prints how "
+        "to admit them again. After an error, the manager is still empty.",
     )
     _add_files(restore)
     add_opening_key(restore)
@@ -135,25 +141,35 @@ def add_commands(parser: Parser) -> None:
         "--engine",
         choices=("sqlite", "etcd"),
         required=True,
-        help="sqlite: one manager, nothing to install; etcd: several managers",
+        help="the storage engine: sqlite for a single manager, with nothing to install; etcd for "
+        "several managers",
     )
     restore.add_argument(
-        "--operator", default="admin", metavar="NAME", help="your name (default: admin)"
+        "--operator",
+        default="admin",
+        metavar="NAME",
+        help="your operator name in the restored cluster (default: admin)",
     )
-    restore.add_argument("--context", metavar="NAME", help="name of the context to write")
+    restore.add_argument(
+        "--context",
+        metavar="NAME",
+        help="name of the context (saved address and credentials) to create",
+    )
     add_admin_socket(restore)
     restore.set_defaults(run=_restore)
 
     lost = verbs.add_parser(
         "lost",
-        help="after a restore, list secrets of which nodes have versions that the store lacks",
-        description="Nodes report what they have when they connect. Such a secret may have changed "
-        "at the third party since the backup.",
+        help="after a restore, list secrets whose versions on the nodes are missing from the "
+        "backup",
+        description="Nodes report their versions when they connect. A listed secret may have "
+        "changed in the external system, such as a database, since the backup.",
     )
     lost.add_argument(
         "--rotate",
         action="store_true",
-        help="rotate those that have a schedule; the others are listed until you rotate them",
+        help="rotate the listed secrets that have a rotation schedule; the others stay listed "
+        "until you rotate them yourself",
     )
     add_connection(lost)
     lost.set_defaults(run=_lost)
@@ -167,31 +183,36 @@ def add_opening_key(parser: Parser, *, required: bool = False) -> None:
     keys.add_argument(
         "--unlock-key-file",
         metavar="FILE",
-        help="open it with an unlock key; - is standard input or a prompt",
+        help="decrypt the backup with the unlock key in this file; - is standard input or a prompt",
     )
     keys.add_argument(
         "--recovery-key-file",
         metavar="FILE",
-        help="open it with a recovery key; - is standard input or a prompt",
+        help="decrypt the backup with the recovery key in this file; - is standard input or a "
+        "prompt",
     )
 
 
 def _add_format(parser: Parser) -> None:
     parser.add_argument(
-        "--format", choices=("table", "json"), default="table", help="default: table"
+        "--format",
+        choices=("table", "json"),
+        default="table",
+        help="output format (default: table)",
     )
     parser.set_defaults(quiet=False)
 
 
 def _add_key_verbs(verbs: Verbs) -> None:
-    key = verbs.add_parser("key", help="manage recovery keys, which open backups")
+    key = verbs.add_parser("key", help="manage recovery keys, which decrypt backups")
     verbs = verbs_of(key, "key_verb")
     create = verbs.add_parser(
         "create",
-        help="create a recovery key, which opens all later backups",
-        description="For the day when the unlock key is lost too. The key is generated on this "
-        "machine and shown or written once; the cluster gets only what it needs to seal backups "
-        "to it. Keep it offline, away from the backups.",
+        help="create a recovery key, which decrypts all later backups",
+        description="A recovery key lets you restore a backup when the unlock key is lost. The "
+        "key is generated on this machine and shown or written only once. The cluster "
+        "receives only the part that encrypts backups. Store the key offline, away "
+        "from the backups.",
     )
     create.add_argument("--output", metavar="FILE", help="write the key to a new file (0600)")
     add_connection(create)
@@ -204,10 +225,10 @@ def _add_key_verbs(verbs: Verbs) -> None:
     rm = verbs.add_parser(
         "rm",
         help="remove a recovery key",
-        description="It does not open later backups. It still opens earlier ones: delete those if "
-        "the key is in the wrong hands.",
+        description="The key cannot decrypt later backups, but still decrypts earlier ones. If "
+        "the key was stolen, delete those backups.",
     )
-    rm.add_argument("id", metavar="ID")
+    rm.add_argument("id", metavar="ID", help="the recovery key's id, from `backup key ls`")
     add_connection(rm)
     rm.set_defaults(run=_remove_key)
 
@@ -218,7 +239,7 @@ def _add_files(parser: Parser) -> None:
         "files",
         nargs="+",
         metavar="FILE",
-        help="a whole backup; then its increments, if any, the oldest first; - is standard input",
+        help="a full backup, followed by its increments, if any, oldest first; - is standard input",
     )
 
 
@@ -274,7 +295,8 @@ def _complete(parts: Iterator["Part"]) -> Iterator["Part"]:
         yield from parts
     except (IntegrityError, InvalidRequest):
         raise Unavailable(
-            "the backup did not arrive complete; see the manager's log, or run the command again"
+            "the backup was not received completely; see the manager's log, or run the command "
+            "again"
         ) from None
 
 
@@ -311,7 +333,9 @@ def _new_file(name: str) -> Iterator[tuple[BinaryIO, str]]:
 
     if name == "-":
         if sys.stdout.isatty():
-            raise InvalidRequest("a backup is no text; name a file, or redirect standard output")
+            raise InvalidRequest(
+                "a backup is binary data; name a file, or redirect standard output"
+            )
         yield sys.stdout.buffer, name
         sys.stdout.buffer.flush()
         return
@@ -389,7 +413,7 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
     print_object(args, shown)
     if key is None:
         warn(
-            "the file is complete, but its records were not opened; name a key with "
+            "the file is complete, but its records were not decrypted; to verify them, pass "
             "--unlock-key-file or --recovery-key-file"
         )
     return ExitCode.DONE
@@ -469,8 +493,8 @@ def _restore(args: Namespace) -> int:
     recovery = args.recovery_key_file is not None
     if recovery != (args.new_unlock_key_file is not None):
         raise InvalidRequest(
-            "--recovery-key-file and --new-unlock-key-file belong together: the restored cluster "
-            "then gets a new unlock key"
+            "--recovery-key-file and --new-unlock-key-file must be used together: the restored "
+            "cluster then gets a new unlock key"
         )
     key_source = args.recovery_key_file or args.unlock_key_file or "-"
     check_standard_input(*args.files, key_source)
@@ -503,7 +527,7 @@ def _restore(args: Namespace) -> int:
         if recovery:
             warn(
                 f"if `strongroom status --admin-socket {args.admin_socket}` still shows the state "
-                f"empty, the key in {args.new_unlock_key_file} is of no use: delete the file "
+                f"empty, the key in {args.new_unlock_key_file} is not in use: delete the file "
                 "before you try again"
             )
         raise
@@ -555,10 +579,11 @@ def _tell_next_steps(
     if args.new_unlock_key_file is not None:
         say(f"the new unlock key is in {args.new_unlock_key_file}: move it off this machine")
     warn(
-        "who was evicted or removed after the backup is in these lists too: admit only those that "
-        "are still right, and evict compromised nodes again. Admitted nodes get the values of the "
-        "backup, also passwords that were revoked since: first copy newer values that only the "
-        "nodes have, set later signing policies again, and see docs/how-to/backup.md#restore"
+        "the commands below may include nodes and operators that were evicted or removed after "
+        "the backup. Do not admit those, and evict compromised nodes again. Admitted nodes "
+        "receive the values in the backup, including passwords that have been revoked since. "
+        "Before you admit nodes, copy any newer values that only the nodes have, and set newer "
+        "signing policies again; see docs/how-to/backup.md#restore"
     )
     if not is_default:
         say(f"  strongroom context use {context}")
@@ -589,7 +614,10 @@ def _lost(args: Namespace) -> int:
     found = answers.rows(answer, "lost")
     print_rows(args, found, _LOST, "secret")
     if not found:
-        warn("no connected node had a version that is missing here; others tell when they connect")
+        warn(
+            "no connected node had a version that is missing from the store; other nodes report "
+            "their versions when they connect"
+        )
     return ExitCode.DONE
 
 
@@ -607,7 +635,7 @@ def _create_key(args: Namespace) -> int:
     try:
         answer = connection.write("POST", "/v1/recovery-keys", key.for_cluster())
     except ClusterError:
-        warn("see `strongroom backup key ls`: unless it lists the new key, destroy the key")
+        warn("run `strongroom backup key ls`; if it does not list the new key, destroy the key")
         raise
     in_file = args.output not in {None, "-"}
     if in_file:

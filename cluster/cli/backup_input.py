@@ -44,7 +44,7 @@ def backup_files(names: Sequence[str]) -> Iterator[list[Path]]:
 def _copy_stream(stream: BinaryIO, name: str, stack: ExitStack) -> Path:
     """Return a temporary copy, whose file name is `name`: messages show it."""
     if stream.isatty():
-        raise InvalidRequest("a backup is no text; name a file, or redirect standard input")
+        raise InvalidRequest("a backup is binary data; name a file, or redirect standard input")
     if stream.read(len(MAGIC)) != MAGIC:
         raise InvalidRequest(f"{name} is not a backup; `strongroom backup create -` writes one")
     try:

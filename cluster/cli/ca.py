@@ -53,21 +53,26 @@ def add_commands(parser: Parser) -> None:
     ls.set_defaults(run=_list)
     rotate = verbs.add_parser(
         "rotate",
-        help="replace an authority, for when its key may have been copied",
-        description="Everyone gets certificates of the new authority, and then trusts it alone; "
-        "no request fails meanwhile. The workload authority takes some minutes, or up to three "
-        "times --service-ttl of `strongroom init` if a node is away or has an agent of an earlier "
-        "release. The control authority waits for every node and operator: an operator renews by "
-        "any command, and who does not come back has to be removed. If the command is interrupted, "
-        "the managers continue; run it again to follow.",
+        help="replace a certificate authority, for example after its key may have leaked",
+        description="Every certificate is reissued by the new authority, and then the old "
+        "authority is no longer trusted. No request fails during the rotation. "
+        "Rotating the workload authority takes a few minutes, or up to three times "
+        "the --service-ttl of `strongroom init` if a node is down or runs an agent of "
+        "an earlier release. Rotating the control authority waits until every node "
+        "and operator has renewed its certificate. Operators renew by running any "
+        "command. Remove nodes and operators that will not return. If this command is "
+        "interrupted, the rotation continues; run the command again to watch its "
+        "progress.",
     )
     rotate.add_argument(
         "authority",
         choices=("control", "workload"),
-        help="control: signs the certificates of managers, nodes and operators; workload: those of "
-        "services",
+        help="control signs the certificates of managers, nodes and operators; workload signs the "
+        "certificates of services",
     )
-    rotate.add_argument("--detach", action="store_true", help="do not wait for the end")
+    rotate.add_argument(
+        "--detach", action="store_true", help="do not wait until the rotation has finished"
+    )
     add_connection(rotate)
     rotate.set_defaults(run=_rotate)
 

@@ -23,7 +23,9 @@ examples:
 def add_commands(parser: Parser) -> None:
     """Add the shell's name."""
     parser.epilog = _EPILOG
-    parser.add_argument("shell", choices=tuple(_SCRIPTS), help="the shell that completes commands")
+    parser.add_argument(
+        "shell", choices=tuple(_SCRIPTS), help="the shell to print the completion script for"
+    )
     parser.set_defaults(run=_print)
 
 

@@ -59,13 +59,15 @@ def add_commands(parser: Parser) -> None:
     """Add `adopt`, and the calls of compose."""
     from strongroom.cluster.cli.adopt.flags import add_adopt
 
-    parser.add_argument("--project-name", default="", metavar="NAME", help="the compose project")
+    parser.add_argument(
+        "--project-name", default="", metavar="NAME", help="the name of the compose project"
+    )
     verbs = verbs_of(parser)
     add_adopt(verbs)
     metadata = verbs.add_parser("metadata", help="print the options that a compose file may set")
     metadata.set_defaults(run=_print_metadata)
     for name, help_text, options, act in (
-        ("up", "declare the service and wait until its files are here", _UP, _up),
+        ("up", "create or update the service, and wait until its files are on this node", _UP, _up),
         ("down", "remove the service if `up` created it", _DOWN, _down),
     ):
         verb = verbs.add_parser(name, help=help_text)
@@ -74,7 +76,9 @@ def add_commands(parser: Parser) -> None:
             verb.add_argument(
                 f"--{option}", action="append", default=[], metavar="VALUE", help=description
             )
-        verb.add_argument("compose_service", metavar="SERVICE", help="its name in the compose file")
+        verb.add_argument(
+            "compose_service", metavar="SERVICE", help="the service's name in the compose file"
+        )
         verb.set_defaults(run=_told, act=act)
 
 

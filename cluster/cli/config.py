@@ -45,24 +45,31 @@ def add_commands(parser: Parser) -> None:
     create = verbs.add_parser(
         "create",
         help="store a new config",
-        description="The content is read from FILE or from standard input. It cannot change later: "
-        "for new content, create a new config. Put confidential content into a secret.",
+        description="The content is read from FILE or from standard input. It cannot be changed "
+        "later: for new content, create a new config. Put confidential content into a "
+        "secret.",
     )
-    create.add_argument("name", metavar="NAME")
-    create.add_argument("file", metavar="FILE", nargs="?", help="file with the content, or -")
+    create.add_argument("name", metavar="NAME", help="a name for the new config")
+    create.add_argument(
+        "file",
+        metavar="FILE",
+        nargs="?",
+        help="file with the content; - or omitted: standard input",
+    )
     add_labels(create)
     create.add_argument(
         "--template",
         dest="template_driver",
         action="store_const",
         const=_DRIVER,
-        help='insert secrets of the service on its nodes, where the content has {{ secret "NAME" }}'
-        ' or, written for a format, {{ secret "NAME" | json }}',
+        help='treat the content as a template: each node replaces {{ secret "NAME" }} with that '
+        'secret of the service; {{ secret "NAME" | json }} also escapes the value for a '
+        "file format",
     )
     create.add_argument(
         "--template-driver",
         choices=(_DRIVER,),
-        help="the same as --template, as Docker Swarm has it",
+        help="the same as --template, for compatibility with Docker Swarm",
     )
     create.set_defaults(run=_create)
 
@@ -71,19 +78,19 @@ def add_commands(parser: Parser) -> None:
     ls.set_defaults(run=_list)
 
     looked = verbs.add_parser("inspect", help="show a config, optionally with its content")
-    looked.add_argument("names", metavar="NAME", nargs="+")
+    looked.add_argument("names", metavar="NAME", nargs="+", help="one or more config names")
     shown = looked.add_mutually_exclusive_group()
     shown.add_argument("--content", action="store_true", help="print only the content, unchanged")
     shown.add_argument("--pretty", action="store_true", help="print the content below the fields")
     looked.set_defaults(run=_inspect)
 
     label = verbs.add_parser("label", help="set and remove labels")
-    label.add_argument("name", metavar="NAME")
+    label.add_argument("name", metavar="NAME", help="the config's name")
     add_label_change(label, "config")
     label.set_defaults(run=_label)
 
     rm = verbs.add_parser("rm", help="remove configs that no service refers to")
-    rm.add_argument("names", metavar="NAME", nargs="+")
+    rm.add_argument("names", metavar="NAME", nargs="+", help="one or more config names")
     rm.set_defaults(run=_remove)
     for verb in (create, ls, looked, label, rm):
         add_connection(verb)

@@ -53,7 +53,7 @@ def add_commands(parser: Parser) -> None:
         verb = verbs.add_parser(name, help=help_text)
         verb.set_defaults(run=run)
         if name in {"use", "rm"}:
-            verb.add_argument("name", metavar="NAME")
+            verb.add_argument("name", metavar="NAME", help="the context's name")
             if name == "use":
                 verb.add_argument(
                     "--manager",
@@ -61,20 +61,31 @@ def add_commands(parser: Parser) -> None:
                     action="append",
                     default=[],
                     metavar="HOST:PORT",
-                    help="an address that is tried first from now on: a manager's new one, or one "
-                    "that only leads there from here (repeatable)",
+                    help="try this manager address first from now on; use it when a manager has "
+                    "moved or is reached through NAT; repeatable",
                 )
             continue
         if name == "show":
-            verb.add_argument("name", metavar="NAME", nargs="?", help="default: the one in use")
-        verb.add_argument("--format", choices=("table", "json"), default="table")
+            verb.add_argument(
+                "name",
+                metavar="NAME",
+                nargs="?",
+                help="the context's name (default: the current context)",
+            )
+        verb.add_argument(
+            "--format",
+            choices=("table", "json"),
+            default="table",
+            help="output format (default: table)",
+        )
         verb.add_argument("-q", "--quiet", action="store_true", help="print names only")
     export = verbs.add_parser(
         "export",
-        help="write the files that Docker's clients need to reach the managers",
-        description="Writes ca.pem, cert.pem, key.pem and env.sh, as a client bundle of Docker "
-        "Datacenter has them. key.pem is your key: whoever reads it acts as you. The certificate "
-        "is not renewed in the files; run the command again before it ends.",
+        help="write the TLS files that Docker clients need to connect to the managers",
+        description="Writes ca.pem, cert.pem, key.pem and env.sh, like a Docker Datacenter client "
+        "bundle. key.pem is your private key: anyone who reads it can act as you. The "
+        "exported certificate is not renewed, so run the command again before it "
+        "expires.",
     )
     export.add_argument(
         "--docker", type=path_flag, required=True, metavar="DIR", help="the directory to write to"

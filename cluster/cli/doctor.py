@@ -26,15 +26,30 @@ _LEVELS = {"weak": Strength.WEAK, "unhealthy": Strength.INSECURE}
 
 def add_commands(parser: Parser) -> None:
     """Add the flags of `strongroom doctor`."""
-    parser.add_argument("--config", metavar="FILE", help="the manager's TOML file")
-    parser.add_argument("--data-dir", metavar="DIR", help="default: /var/lib/strongroom")
-    parser.add_argument("--run-dir", metavar="DIR", help="default: /run/strongroom")
+    parser.add_argument("--config", metavar="FILE", help="the manager's TOML configuration file")
     parser.add_argument(
-        "--unlock-key-file", metavar="FILE", help="the manager's, if it unlocks automatically"
+        "--data-dir",
+        metavar="DIR",
+        help="the manager's data directory (default: /var/lib/strongroom)",
+    )
+    parser.add_argument(
+        "--run-dir",
+        metavar="DIR",
+        help="the manager's directory for sockets (default: /run/strongroom)",
+    )
+    parser.add_argument(
+        "--unlock-key-file",
+        metavar="FILE",
+        help="the file from which the manager reads its unlock key, if it unlocks automatically",
     )
     add_admin_socket(parser)
     parser.set_defaults(admin_socket=None)
-    parser.add_argument("--format", choices=("table", "json"), default="table")
+    parser.add_argument(
+        "--format",
+        choices=("table", "json"),
+        default="table",
+        help="output format (default: table)",
+    )
     parser.set_defaults(run=_doctor)
 
 

@@ -26,12 +26,14 @@ PAUSE_S: Final = 0.5
 
 def add_commands(parser: Parser) -> None:
     """Add the flags of `strongroom events`."""
-    parser.add_argument("-f", "--follow", action="store_true", help="continue with new events")
+    parser.add_argument(
+        "-f", "--follow", action="store_true", help="keep running and print new events"
+    )
     parser.add_argument(
         "--since",
         metavar="REVISION",
-        help="only events after this revision (default: all that are kept; with --follow only "
-        "new ones)",
+        help="only events after this revision (default: all retained events; with --follow, only "
+        "new events)",
     )
     parser.add_argument(
         "--filter",
@@ -39,13 +41,13 @@ def add_commands(parser: Parser) -> None:
         action="append",
         default=[],
         metavar="KEY=VALUE",
-        help="only events with this type, action or name; repeatable: one filter of each key must "
-        "match",
+        help="only events with this type, action or name; repeatable: filters with the same key "
+        "are alternatives, and all keys must match",
     )
     parser.epilog = (
-        "Types: secret, config, service, node, manager, operator.\n"
-        "Actions: create, update, remove.\n"
-        "--format json prints one object per line; its field revision is a value for --since."
+        "Types: secret, config, service, node, manager, operator.\nActions: create, update, "
+        "remove.\n--format json prints one object per line; pass its revision field to --since to "
+        "continue from there."
     )
     add_connection(parser)
     parser.set_defaults(run=_events)

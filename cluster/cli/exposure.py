@@ -69,10 +69,11 @@ def add_where(verbs: Verbs) -> None:
     where = verbs.add_parser(
         "where",
         help="show which nodes may have received a secret, and when",
-        description="Shows every node that may have received the secret, also if the secret was "
-        "removed. A row is written before the value is sent. DROPPED is the node's own report.",
+        description="Shows every node that may have received the secret, even if the secret has "
+        "been removed. A delivery is recorded before the value is sent. The column "
+        "DROPPED is what the node itself reported.",
     )
-    where.add_argument("name", metavar="NAME")
+    where.add_argument("name", metavar="NAME", help="the secret's name")
     where.add_argument("--version", type=positive, metavar="N", help="show only this version")
     add_connection(where)
     where.set_defaults(run=_where)
@@ -83,25 +84,28 @@ def add_node_verbs(verbs: Verbs) -> None:
     exposure = verbs.add_parser(
         "exposure",
         help="show the secrets that a node may have received",
-        description="Also shows which of them are still in use. Takes the name or id of a node, "
-        "also of an evicted one.",
+        description="Also shows which of these secrets are still in use. Works for evicted nodes "
+        "too.",
     )
-    exposure.add_argument("name", metavar="NAME")
+    exposure.add_argument("name", metavar="NAME", help="the node's name or id")
     add_connection_or_admin_socket(exposure)
     exposure.set_defaults(run=_exposure)
 
     evict = verbs.add_parser(
         "evict",
         help="remove a node; with --rotate also rotate its secrets",
-        description="Removes the node as `node rm` does. --rotate also rotates the secrets that it "
-        "may have received: those with a schedule at once and without an overlap, and it waits "
-        "until their hooks have revoked the old versions. The others, and pinned versions, are "
-        "listed in `secret ls` and `status` until you replace them. Can be repeated on an evicted "
-        "node.",
+        description="Removes the node, like `node rm`. --rotate also rotates the secrets that the "
+        "node may have received. Secrets with a rotation schedule are rotated "
+        "immediately, without an overlap, and the command waits until their hooks "
+        "have revoked the old versions. Other secrets and pinned versions are flagged "
+        "in `secret ls` and `status` until you replace them. You can run the command "
+        "again for a node that is already evicted.",
     )
-    evict.add_argument("name", metavar="NAME")
+    evict.add_argument("name", metavar="NAME", help="the node's name or id")
     evict.add_argument(
-        "--rotate", action="store_true", help="rotate its secrets, or mark them as to be rotated"
+        "--rotate",
+        action="store_true",
+        help="rotate the node's secrets that have a schedule, and flag the others for rotation",
     )
     add_waiting(evict)
     add_connection_or_admin_socket(evict)

@@ -28,7 +28,7 @@ def add_commands(parser: Parser) -> None:
     verbs = verbs_of(parser)
     ls = verbs.add_parser(
         "ls",
-        help="list the hooks of the manager that answers, and the problem of each",
+        help="list the hooks of the manager that you are connected to, with any problems",
         description="Each manager has its own hook directory; "
         "see docs/how-to/scheduled-rotation.md#write-a-hook.",
     )
@@ -37,16 +37,17 @@ def add_commands(parser: Parser) -> None:
     test = verbs.add_parser(
         "test",
         help="test a hook on every manager, without changing a credential",
-        description="At a database, looks for a set-up in which a rotation would lock anybody out, "
-        "tries the steps with a temporary user, and removes it. Redis may have to save its users "
-        "as they are. A hook of your own gets the action `test`, without values.",
+        description="For a database hook, checks that a rotation would not lock anyone out, tries "
+        "the rotation steps with a temporary user, and removes that user. Redis may "
+        "have to save its current users. A custom hook is called with the action "
+        "`test` and no secret values.",
     )
-    test.add_argument("name", metavar="NAME")
+    test.add_argument("name", metavar="NAME", help="the hook's name, from `hook ls`")
     test.add_argument(
         "--secret",
         default="",
         metavar="SECRET",
-        help="what a hook of your own is tested for (default: a secret that has the hook)",
+        help="the secret to test a custom hook with (default: any secret that uses the hook)",
     )
     add_connection(test)
     test.set_defaults(run=_test)

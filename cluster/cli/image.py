@@ -29,7 +29,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.image_digests import digest_of
 
 WITHDRAWALS_PER_REQUEST: Final = 50
-_IMAGE_HELP: Final = "the name of an image in this machine's engine, or [NAME@]sha256:HEX"
+_IMAGE_HELP: Final = "the name of a local Docker image, or [NAME@]sha256:HEX"
 _COLUMNS: Final = (
     ("ID", "id"),
     ("NAMES", "names"),
@@ -51,11 +51,12 @@ def add_commands(parser: Parser) -> None:
     verbs = verbs_of(parser)
     sign = verbs.add_parser(
         "sign",
-        help="sign an image with an SSH key, for the teams that you are in",
-        description="For a name, `docker` finds the local image's id and repository digests, and "
-        "all are signed. A digest is signed as it is, without an engine. `ssh-keygen` signs, and "
-        "asks for the key's passphrase. Register the key first: "
-        "`strongroom operator signing-key add`.",
+        help="sign an image with an SSH key, on behalf of your teams",
+        description="Given an image name, signs the local image's id and all its repository "
+        "digests, as `docker` reports them. Given a digest, signs that digest and "
+        "does not need Docker. `ssh-keygen` creates the signature and asks for the "
+        "key's passphrase. Register the key first with `strongroom operator "
+        "signing-key add`.",
     )
     sign.add_argument("image", metavar="IMAGE", help=_IMAGE_HELP)
     sign.add_argument(
@@ -68,14 +69,17 @@ def add_commands(parser: Parser) -> None:
     add = verbs.add_parser(
         "add",
         help="submit a signature that you made with cosign or ssh-keygen",
-        description="Takes the bundle of cosign 3's `cosign sign --key KEY --bundle FILE`, or the "
-        "FILE.sig of `ssh-keygen -Y sign -n strongroom-image` beside its FILE of digests. "
-        "Attestations, keyless bundles and the output of cosign 2 are refused.",
+        description="Accepts the bundle written by `cosign sign --key KEY --bundle FILE` (cosign "
+        "3), or the FILE.sig written by `ssh-keygen -Y sign -n strongroom-image`. "
+        "FILE, the list of digests, must be next to FILE.sig. Attestations, keyless "
+        "bundles and the output of cosign 2 are refused.",
     )
-    add.add_argument("file", metavar="FILE", help="the signature; -: standard input")
+    add.add_argument("file", metavar="FILE", help="the signature file; - is standard input")
 
-    ls = verbs.add_parser("ls", help="list the signatures that count")
-    ls.add_argument("image", metavar="IMAGE", nargs="?", help=f"only of this image: {_IMAGE_HELP}")
+    ls = verbs.add_parser("ls", help="list the signatures that are in effect")
+    ls.add_argument(
+        "image", metavar="IMAGE", nargs="?", help=f"only signatures of this image: {_IMAGE_HELP}"
+    )
     ls.add_argument("--signer", metavar="NAME", help="only the signatures of this operator")
     ls.add_argument("--withdrawn", action="store_true", help="also list withdrawn signatures")
 
@@ -83,33 +87,38 @@ def add_commands(parser: Parser) -> None:
         "check",
         help="check whether a service's volumes would be mounted for an image",
         description="Exits with 0 if the image is admitted, and with 1 if a team's signature is "
-        "missing. Run it after the pull and before `docker compose up`, which stops the old "
-        "container before the new one is refused.",
+        "missing. Run it after pulling the image and before `docker compose up`, "
+        "because compose stops the old container before the new one is refused.",
     )
     check.add_argument(
         "images", metavar="IMAGE", nargs="+", help=f"{_IMAGE_HELP}; or all digests of one image"
     )
-    check.add_argument("--service", required=True, metavar="NAME", help="the service")
+    check.add_argument(
+        "--service", required=True, metavar="NAME", help="the service that would use the image"
+    )
 
     withdraw = verbs.add_parser(
         "withdraw",
         help="withdraw signatures; containers that relied on them lose their files",
-        description="Shows the signatures and the affected containers, then asks. Signers withdraw "
-        "their own signatures, admins anybody's. A signature must match everything that you give.",
+        description="Shows the signatures and the affected containers, then asks for "
+        "confirmation. Signers can withdraw their own signatures; admins can withdraw "
+        "any. A signature is withdrawn only if it matches all the filters that you "
+        "give.",
     )
     withdraw.add_argument("image", metavar="IMAGE", nargs="?", help=_IMAGE_HELP)
     withdraw.add_argument(
         "--id", action="append", default=[], help="a signature's id from `image ls`; repeatable"
     )
-    withdraw.add_argument("--signer", metavar="NAME", help="the signatures of this operator")
-    withdraw.add_argument("--key", metavar="FINGERPRINT", help="the signatures of this key")
+    withdraw.add_argument("--signer", metavar="NAME", help="only signatures by this operator")
+    withdraw.add_argument("--key", metavar="FINGERPRINT", help="only signatures made with this key")
     add_consent(withdraw, "the withdrawal")
 
     policies = verbs.add_parser(
         "policies",
         help="list the services and secrets that require signed images",
         description="Admins change a policy with --signed-by and --signed-by-rm of `service "
-        "update` and `secret update`. It stays for the name when its service or secret is removed.",
+        "update` and `secret update`. A policy outlives its service or secret: it "
+        "applies to a new one with the same name.",
     )
     for verb, run in (
         (sign, _sign),

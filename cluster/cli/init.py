@@ -38,7 +38,8 @@ def add_commands(parser: Parser) -> None:
         "--engine",
         choices=("sqlite", "etcd"),
         required=True,
-        help="sqlite: one manager, nothing to install; etcd: several managers",
+        help="the storage engine: sqlite for a single manager, with nothing to install; etcd for "
+        "several managers",
     )
     parser.add_argument(
         "--trust-domain",
@@ -77,7 +78,11 @@ def add_commands(parser: Parser) -> None:
         metavar="FIRST-LAST",
         help="range for the uids and gids of services (default: 20000-59999)",
     )
-    parser.add_argument("--context", metavar="NAME", help="name of the context to write")
+    parser.add_argument(
+        "--context",
+        metavar="NAME",
+        help="name of the context (saved address and credentials) to create",
+    )
     add_admin_socket(parser)
     parser.set_defaults(run=_init)
 
@@ -88,18 +93,18 @@ def _init(args: Namespace) -> int:
         args.unlock_key_file = None
     if args.unlock_key_file is None and not printed and not sys.stdout.isatty():
         raise InvalidRequest(
-            "the unlock key is printed on a terminal only, and standard output is none; write it "
+            "standard output is not a terminal, so the unlock key will not be printed; write it "
             "to a new file with --unlock-key-file FILE"
         )
     if args.node_ttl < SHORT_NODE_TTL_S:
         warn(
-            "node certificates of less than an hour expire during a short outage of the managers; "
-            "nodes then have to prove their old key to return"
+            "node certificates that last less than an hour can expire during a short outage of "
+            "the managers; nodes must then use their old key to get a new certificate"
         )
     if args.service_ttl < SHORT_SERVICE_TTL_S:
         warn(
-            "service certificates of less than ten minutes expire during a short outage of the "
-            "managers; services then refuse each other's connections"
+            "service certificates that last less than ten minutes can expire during a short "
+            "outage of the managers; services then refuse each other's connections"
         )
     files = ContextFiles(read_settings())
     name = new_name(files, args.context)
@@ -120,7 +125,7 @@ def _init(args: Namespace) -> int:
         if args.unlock_key_file:
             warn(
                 f"if `strongroom status --admin-socket {args.admin_socket}` still shows the state "
-                f"empty, the key in {args.unlock_key_file} is of no use: delete the file before "
+                f"empty, the key in {args.unlock_key_file} is not in use: delete the file before "
                 "you try again"
             )
         raise
@@ -139,8 +144,8 @@ def _advise_to_move_the_key(context: Context, managers: Sequence[str]) -> None:
     own = context.operator
     enrol = f"strongroom operator enrol --manager {managers[0]} --token-file NAME.token"
     say(
-        f"context {context.name} contains your admin key, which anyone who can read this disk can "
-        "use; replace it by one on another machine:"
+        f"context {context.name} contains your admin key, and anyone who can read this disk can "
+        "use it. To replace it with a key on another machine:"
     )
     say("  here:       strongroom operator add NAME --role admin --output NAME.token")
     say(f"  elsewhere:  {enrol} && strongroom operator rm {own}")
@@ -151,7 +156,7 @@ def _require_empty(socket_path: str) -> None:
     state = admin_socket.call(socket_path, "GET", "/admin/status").get("state")
     if state != "empty":
         raise Conflict(
-            f"this manager belongs to a cluster already (state: {state}); to create another one, "
+            f"this manager already belongs to a cluster (state: {state}); to create another one, "
             "start the manager with an empty data directory"
         )
 

@@ -12,16 +12,18 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 def add_commands(parser: Parser) -> None:
     """Add the flags of `strongroom join`."""
-    parser.epilog = "If it is interrupted, run the same command again."
+    parser.epilog = "If the join is interrupted, run the same command again."
     add_join_addresses(parser)
     parser.add_argument(
         "--token-file",
         metavar="FILE",
-        help="the manager's join token, from `token create --role manager` (default: standard "
+        help="file with the join token from `token create --role manager` (default: standard "
         "input)",
     )
     parser.add_argument(
-        "--unlock-key-file", metavar="FILE", help="an unlock key of the cluster (default: a prompt)"
+        "--unlock-key-file",
+        metavar="FILE",
+        help="file with an unlock key of the cluster (default: a prompt)",
     )
     add_admin_socket(parser)
     parser.set_defaults(run=_join)

@@ -45,22 +45,27 @@ def add_commands(parser: Parser) -> None:
     verbs = verbs_of(parser)
     rotate = verbs.add_parser(
         "rotate",
-        help="start a new key epoch and seal every record again under its key",
-        description="Managers continue to serve meanwhile. If it is interrupted, run it again. "
-        "With --root, an old root key, from an old seal file or backup, opens nothing in later "
-        "copies of the store. That waits for every manager: start and unlock those that are down, "
-        "or remove them.",
+        help="create a new encryption key (a key epoch) and re-encrypt every record with it",
+        description="Managers keep serving during the rotation. If the command is interrupted, "
+        "run it again. With --root, the root key is replaced too, so that the root "
+        "key in an old seal file or backup cannot decrypt later copies of the store. "
+        "--root waits for every manager: start and unlock managers that are down, or "
+        "remove them.",
     )
     rotate.add_argument(
-        "--root", action="store_true", help="replace the root key too, for when somebody leaves"
+        "--root",
+        action="store_true",
+        help="replace the root key too, for example when an administrator leaves",
     )
     rotate.add_argument(
         "--again",
         action="store_true",
-        help="with --root, also within an hour after the last time",
+        help="with --root: rotate even if the last root key rotation was less than an hour ago",
     )
     rotate.add_argument(
-        "--detach", action="store_true", help="with --root, do not wait for the end"
+        "--detach",
+        action="store_true",
+        help="with --root: do not wait until the rotation has finished",
     )
     add_connection_or_admin_socket(rotate)
     rotate.set_defaults(run=_rotate)
@@ -165,27 +170,28 @@ def _add_unlock_verbs(parser: Parser) -> None:
     add = verbs.add_parser(
         "add",
         help="create an unlock key for another person",
-        description="Each unlock key opens every manager, and all backups from now on. This "
-        "machine creates the key and shows or writes it once; the cluster cannot open anything "
-        "with what it gets.",
+        description="Each unlock key unlocks every manager and decrypts all later backups. The "
+        "key is generated on this machine and shown or written only once. The cluster "
+        "receives only a part that cannot decrypt anything.",
     )
     _add_new_key(add)
     add.set_defaults(run=_add)
 
     ls = verbs.add_parser(
         "ls",
-        help="list the unlock keys and the managers that they open",
-        description="A manager that was down during a change still opens with the keys of before, "
-        "until it is unlocked again.",
+        help="list the unlock keys and the managers that they unlock",
+        description="A manager that was down when the keys changed still accepts the previous "
+        "keys, until it is next unlocked.",
     )
     add_connection(ls)
     ls.set_defaults(run=_list)
 
     rotate = verbs.add_parser(
         "rotate",
-        help="replace a person's unlock key by a new one",
-        description="The old key stops working at once, on a manager that is down when it is back. "
-        "Put the new key also where a manager reads it at its start.",
+        help="replace a person's unlock key with a new one",
+        description="The old key stops working immediately. A manager that is down accepts it "
+        "until that manager is running and unlocked again. If a manager unlocks "
+        "automatically, give it the new key too.",
     )
     _add_new_key(rotate)
     rotate.set_defaults(run=_rotate_unlock_key)
@@ -193,18 +199,19 @@ def _add_unlock_verbs(parser: Parser) -> None:
     rm = verbs.add_parser(
         "rm",
         help="remove a person's unlock key",
-        description="It stops working at once, on a manager that is down when it is back. Copies "
-        "from before stay open to it: the command says what ends that.",
+        description="The key stops working immediately. A manager that is down accepts it until "
+        "that manager is running and unlocked again. The key still decrypts earlier "
+        "backups and disk copies; the command prints how to limit that risk.",
     )
-    rm.add_argument("name", metavar="NAME")
+    rm.add_argument("name", metavar="NAME", help="the key's name, from `key unlock ls`")
     add_connection(rm)
     rm.set_defaults(run=_remove)
 
     verify = verbs.add_parser(
         "verify",
-        help="check that a kept copy of an unlock key is valid",
-        description="Without a restart, and without sending the key. Exits with 1 if it is not "
-        "valid.",
+        help="check that your copy of an unlock key is still valid",
+        description="Restarts no manager and does not send the key. Exits with 1 if the key is "
+        "not valid.",
     )
     verify.add_argument(
         "--unlock-key-file",
@@ -216,7 +223,9 @@ def _add_unlock_verbs(parser: Parser) -> None:
 
 
 def _add_new_key(parser: Parser) -> None:
-    parser.add_argument("name", metavar="NAME", help="the person or place that keeps the key")
+    parser.add_argument(
+        "name", metavar="NAME", help="a name for the key: the person or system that holds it"
+    )
     parser.add_argument(
         "--output", metavar="FILE", help="write the key to a new file (0600); - is standard output"
     )

@@ -81,24 +81,36 @@ _COLUMNS = (
 
 _SETTINGS = (
     ("name", "NAME", "this manager's name"),
-    ("advertise", "HOST", "the host name or address under which others reach this manager"),
-    ("data-dir", "DIR", "directory for seal file and engine data (default: /var/lib/strongroom)"),
+    ("advertise", "HOST", "the host name or address at which other machines reach this manager"),
+    ("data-dir", "DIR", "directory for the seal file and the store (default: /var/lib/strongroom)"),
     ("run-dir", "DIR", "directory for sockets (default: /run/strongroom)"),
     ("api-listen", "HOST:PORT", "address for operators and agents (default: 0.0.0.0:7443)"),
     ("join-listen", "HOST:PORT", "address for join requests (default: 0.0.0.0:7444)"),
-    ("peer-listen", "HOST:PORT", "address for other managers' engines (default: 0.0.0.0:7445)"),
+    (
+        "peer-listen",
+        "HOST:PORT",
+        "address for etcd traffic between managers (default: 0.0.0.0:7445)",
+    ),
     ("metrics-listen", "HOST:PORT", "loopback address for metrics and health (default: none)"),
     ("etcd", "PATH", "the etcd program (default: the one on PATH)"),
-    ("unlock-key-file", "FILE", "unlock automatically with the key in this file; this is weak"),
-    ("unlock-command", "COMMAND", "unlock automatically with the key that this prints"),
+    (
+        "unlock-key-file",
+        "FILE",
+        "unlock automatically with the key in this file; less secure, and `status` warns of it",
+    ),
+    ("unlock-command", "COMMAND", "unlock automatically with the key that this command prints"),
     ("hook-directory", "DIR", "directory of rotation hooks (default: none)"),
-    ("hook-timeout-s", "SECONDS", "how long one call of a hook may take (default: 30)"),
-    ("audit-keep-days", "DAYS", "how long audit export files are kept (default: for ever)"),
+    ("hook-timeout-s", "SECONDS", "timeout for one call of a hook (default: 30)"),
+    ("audit-keep-days", "DAYS", "how long audit export files are retained (default: forever)"),
     ("backup-every", "TIME", "time between scheduled backups, such as 24h (default: none)"),
     ("backup-directory", "DIR", "directory for scheduled backups"),
-    ("backup-keep", "COUNT", "how many of them are kept (default: 7)"),
-    ("backup-command", "COMMAND", "gets each of them on standard input, to store it elsewhere"),
-    ("log-format", "FORMAT", "json or text"),
+    ("backup-keep", "COUNT", "number of scheduled backups to retain (default: 7)"),
+    (
+        "backup-command",
+        "COMMAND",
+        "command that receives each scheduled backup on standard input, to store it elsewhere",
+    ),
+    ("log-format", "FORMAT", "log format: json or text (default: json)"),
 )
 
 
@@ -111,7 +123,9 @@ def add_commands(parser: Parser) -> None:
         description="The manager starts locked. Then run `strongroom init`, `strongroom join` or "
         "`strongroom unlock` as root.",
     )
-    run.add_argument("--config", metavar="FILE", help="TOML file; flags override it")
+    run.add_argument(
+        "--config", metavar="FILE", help="TOML configuration file; flags override its settings"
+    )
     for name, metavar, help_text in _SETTINGS:
         run.add_argument(f"--{name}", metavar=metavar, help=help_text)
     run.set_defaults(run=_run)
@@ -123,26 +137,27 @@ def add_commands(parser: Parser) -> None:
     rm = verbs.add_parser(
         "rm",
         help="remove a manager, running or lost",
-        description="Revokes the manager's certificate at once and removes its engine member; then "
-        "its name is free. Refused if the remaining managers would have no majority.",
+        description="Revokes the manager's certificate immediately and removes it from etcd. Its "
+        "name can then be used again. Refused if the remaining managers would have no "
+        "majority.",
         epilog="To replace a lost manager, remove it, then add a new one with `strongroom join`.",
     )
-    rm.add_argument("name", metavar="NAME", help="its name or id, from `manager ls`")
+    rm.add_argument("name", metavar="NAME", help="the manager's name or id, from `manager ls`")
     rm.add_argument(
         "--timeout",
         type=duration,
         default=REMOVAL_TIMEOUT_S,
         metavar="TIME",
-        help="how long to wait for the removal; then exit 4, and the removal continues "
-        "(default: 60s)",
+        help="how long to wait for the removal; after the timeout the command exits with 4 and "
+        "the removal continues (default: 60s)",
     )
     rm.add_argument("--detach", action="store_true", help="do not wait for the removal")
     add_connection_or_admin_socket(rm)
     rm.set_defaults(run=remove)
 
     for name in ("promote", "demote"):
-        verb = verbs.add_parser(name, help="refused: managers and nodes do not change roles")
-        verb.add_argument("name", metavar="NAME")
+        verb = verbs.add_parser(name, help="not supported: managers and nodes cannot change roles")
+        verb.add_argument("name", metavar="NAME", help="the manager's or node's name")
         verb.set_defaults(run=_refuse_role)
 
 

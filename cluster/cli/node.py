@@ -44,33 +44,38 @@ def add_commands(parser: Parser) -> None:
         ("inspect", _inspect, "show a node"),
         ("drain", _drain, "move a node's tasks to other nodes and place no new ones on it"),
         ("activate", _activate, "allow tasks on a drained node again"),
-        ("admit", _admit, "after a restore, admit nodes; their files get the backup's values"),
+        (
+            "admit",
+            _admit,
+            "admit nodes after a restore; their files are reset to the values in the backup",
+        ),
     ):
         verb = verbs.add_parser(name, help=help_text)
-        verb.add_argument("names", metavar="NAME", nargs="+")
+        verb.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
         add_connection(verb)
         verb.set_defaults(run=run)
 
     rm = verbs.add_parser(
         "rm",
         help="remove nodes: they wipe their files and cannot reconnect",
-        description="The node's agent wipes its secrets at once, and the node can return only by a "
-        "new join. To empty a node first, run `node drain`. For a ready node with tasks, this "
-        "command asks on a terminal; elsewhere it does not.",
+        description="The node's agent wipes its secrets immediately, and the node must join again "
+        "to return. To move its tasks away first, run `node drain`. If the node is "
+        "ready and has tasks, the command asks for confirmation, but only on a "
+        "terminal.",
     )
-    rm.add_argument("names", metavar="NAME", nargs="+")
-    rm.add_argument("-f", "--force", action="store_true", help="do not ask")
+    rm.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
+    rm.add_argument("-f", "--force", action="store_true", help="do not ask for confirmation")
     add_connection_or_admin_socket(rm)
     rm.set_defaults(run=_remove)
 
     add_node_verbs(verbs)
 
     for name, help_text in (
-        ("update", "change labels and availability"),
+        ("update", "change a node's labels and availability"),
         ("label", "the same as `node update`"),
     ):
         verb = verbs.add_parser(name, help=help_text)
-        verb.add_argument("name", metavar="NAME")
+        verb.add_argument("name", metavar="NAME", help="the node's name")
         add_labels(verb, "--label-add")
         verb.add_argument(
             "--label-rm", action="append", default=[], metavar="KEY", help="remove a label"
@@ -78,7 +83,7 @@ def add_commands(parser: Parser) -> None:
         verb.add_argument(
             "--availability",
             choices=("active", "drain"),
-            help="as `node activate` and `node drain`",
+            help="the same as `node activate` or `node drain`",
         )
         add_connection(verb)
         verb.set_defaults(run=_update)

@@ -39,15 +39,23 @@ def add_commands(parser: Parser) -> None:
     add = verbs.add_parser(
         "add",
         help="add an operator and create their one-time token",
-        description="An admin may do everything, a deployer may manage objects that have all of "
-        "the deployer's labels, a member may do what their teams grant, an auditor may only read, "
-        "and backup may only create backups. No role can read secret values.",
+        description="Roles: an admin may do everything. A deployer may manage objects that have "
+        "all of the deployer's labels. A member may do what their teams grant. An "
+        "auditor may only read. The role backup may only create backups. No role can "
+        "read secret values.",
     )
-    add.add_argument("name", metavar="NAME")
+    add.add_argument("name", metavar="NAME", help="a name for the new operator")
     add.add_argument(
-        "--role", choices=("admin", "deployer", "member", "auditor", "backup"), required=True
+        "--role",
+        choices=("admin", "deployer", "member", "auditor", "backup"),
+        required=True,
+        help="what the operator may do; the roles are described above",
     )
-    add_labels(add, help_text="a label of a deployer's scope")
+    add_labels(
+        add,
+        help_text="for a deployer: a label that objects must have for the deployer to manage "
+        "them; repeatable",
+    )
     add.add_argument("--output", metavar="FILE", help="write the token to a new file (0600)")
     add_connection_or_admin_socket(add)
     add.set_defaults(run=_add)
@@ -59,27 +67,28 @@ def add_commands(parser: Parser) -> None:
     rm = verbs.add_parser(
         "rm",
         help="remove an operator and revoke their certificate at once",
-        description="Services, schedules and join tokens that the operator created stay valid. The "
-        "command lists the tokens.",
+        description="Services, schedules and join tokens that the operator created stay valid. "
+        "The command lists those tokens.",
     )
-    rm.add_argument("names", metavar="NAME", nargs="+")
+    rm.add_argument("names", metavar="NAME", nargs="+", help="one or more operator names")
     add_connection_or_admin_socket(rm)
     rm.set_defaults(run=_remove)
 
     admit = verbs.add_parser(
         "admit",
-        help="let a removed operator sign on again",
-        description="Needed once for everybody who was removed, and after a restore.",
+        help="allow a removed operator to log in through single sign-on again",
+        description="Run it once for each removed operator who may return. It is also needed "
+        "after a restore.",
     )
-    admit.add_argument("names", metavar="NAME", nargs="+")
+    admit.add_argument("names", metavar="NAME", nargs="+", help="one or more operator names")
     add_connection(admit)
     admit.set_defaults(run=_admit)
 
     login = verbs.add_parser(
         "login",
-        help="sign on at the identity provider, and become an operator on this machine for hours",
-        description="Opens the provider's page in a browser. The key is made on this machine and "
-        "stays here.",
+        help="log in through the identity provider; the login is valid for a limited time",
+        description="Opens the provider's login page in a browser. Your private key is generated "
+        "on this machine and never leaves it.",
     )
     login.add_argument(
         "--manager",
@@ -87,13 +96,17 @@ def add_commands(parser: Parser) -> None:
         default=[],
         type=flag(_login_address),
         metavar="ADDRESS",
-        help="where to sign on for the first time, as `strongroom sign-on show` prints it; "
-        "repeatable",
+        help="a manager's address, as `strongroom sign-on show` prints it; needed for the first "
+        "login; repeatable",
     )
     login.add_argument(
-        "--device", action="store_true", help="show a code for the browser of another machine"
+        "--device", action="store_true", help="show a code to enter in a browser on another machine"
     )
-    login.add_argument("--no-browser", action="store_true", help="only print the page's address")
+    login.add_argument(
+        "--no-browser",
+        action="store_true",
+        help="print the login page's address instead of opening a browser",
+    )
     _add_context_name(login)
     login.set_defaults(run=_login)
 
@@ -107,7 +120,7 @@ def add_commands(parser: Parser) -> None:
     enrol.add_argument(
         "--token-file",
         metavar="FILE",
-        help="the token from `operator add` (default: standard input)",
+        help="file with the token from `operator add` (default: standard input)",
     )
     _add_context_name(enrol)
     enrol.set_defaults(run=_enrol)
@@ -115,10 +128,10 @@ def add_commands(parser: Parser) -> None:
     renew = verbs.add_parser(
         "renew",
         help="renew an operator's certificate, as root on a manager",
-        description="For use after a certificate has expired. Writes the context on this machine. "
-        "The audit log records local root.",
+        description="Use it when a certificate has expired. Writes the context on this machine. "
+        "The audit log records the caller as local root.",
     )
-    renew.add_argument("name", metavar="NAME")
+    renew.add_argument("name", metavar="NAME", help="the operator's name")
     add_admin_socket(renew)
     _add_context_name(renew)
     renew.set_defaults(run=_renew)
@@ -127,7 +140,11 @@ def add_commands(parser: Parser) -> None:
 
 
 def _add_context_name(parser: Parser) -> None:
-    parser.add_argument("--context", metavar="NAME", help="name of the context to write")
+    parser.add_argument(
+        "--context",
+        metavar="NAME",
+        help="name of the context (saved address and credentials) to write",
+    )
 
 
 def _add(args: Namespace) -> int:

@@ -20,25 +20,38 @@ _COLUMNS = (("NAME", "name"), ("LABEL", "label"), *((what.upper(), what) for wha
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom project`."""
     verbs = verbs_of(parser)
-    create = verbs.add_parser("create", help="limit what carries a label")
-    create.add_argument("name", metavar="NAME")
-    create.add_argument(
-        "-l", "--label", type=label, required=True, metavar="KEY=VALUE", help="the project's label"
+    create = verbs.add_parser(
+        "create", help="create a project: quotas for all objects that have a label"
     )
-    ls = verbs.add_parser("ls", help="list projects with what they use of their limits")
+    create.add_argument("name", metavar="NAME", help="a name for the new project")
+    create.add_argument(
+        "-l",
+        "--label",
+        type=label,
+        required=True,
+        metavar="KEY=VALUE",
+        help="the label of the objects that count towards the quotas",
+    )
+    ls = verbs.add_parser("ls", help="list projects with their limits and current usage")
     update = verbs.add_parser(
         "update",
-        help="change limits",
-        description="A limit below the present use removes nothing, and refuses more.",
+        help="change a project's limits",
+        description="If a new limit is below the current usage, nothing is removed, but further "
+        "growth is refused.",
     )
-    update.add_argument("name", metavar="NAME")
+    update.add_argument("name", metavar="NAME", help="the project's name")
     for verb in (create, update):
         for what, words in _LIMITS.items():
             verb.add_argument(
-                f"--max-{what}", type=_limit, metavar="N", help=f"at most so many {words}, or none"
+                f"--max-{what}",
+                type=_limit,
+                metavar="N",
+                help=f"maximum number of {words}; `none` for no limit",
             )
-    rm = verbs.add_parser("rm", help="remove projects; what carries their labels stays")
-    rm.add_argument("names", metavar="NAME", nargs="+")
+    rm = verbs.add_parser(
+        "rm", help="remove projects; their secrets, configs and services are not removed"
+    )
+    rm.add_argument("names", metavar="NAME", nargs="+", help="one or more project names")
     for verb, run in ((create, _create), (ls, _list), (update, _update), (rm, _remove)):
         add_connection(verb)
         verb.set_defaults(run=run)

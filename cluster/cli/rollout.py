@@ -58,10 +58,15 @@ def add_commands(parser: Parser) -> None:
 
     for name, run, help_text, waits in (
         ("inspect", _inspect, "show a rollout and its tasks", False),
-        ("wait", _wait, "wait until a rollout is over or paused", True),
+        ("wait", _wait, "wait until a rollout has finished or is paused", True),
         ("pause", _pause, "pause a rollout: no further task gets the change", False),
         ("resume", _resume, "continue a paused rollout, and retry failed tasks", True),
-        ("rollback", _roll_back, "give every task back what it had before the rollout", True),
+        (
+            "rollback",
+            _roll_back,
+            "roll back a rollout: every task returns to its previous state",
+            True,
+        ),
     ):
         verb = verbs.add_parser(name, help=help_text)
         verb.add_argument("rollout", metavar="ROLLOUT", help="the rollout's id, from `rollout ls`")

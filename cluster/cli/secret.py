@@ -53,9 +53,9 @@ def add_commands(parser: Parser) -> None:
     verbs = verbs_of(parser)
 
     create = verbs.add_parser("create", help="store a new secret", description=_VALUE_HELP)
-    create.add_argument("name", metavar="NAME")
+    create.add_argument("name", metavar="NAME", help="a name for the new secret")
     create.add_argument(
-        "file", metavar="FILE", nargs="?", help="file with the value; - or none: standard input"
+        "file", metavar="FILE", nargs="?", help="file with the value; - or omitted: standard input"
     )
     add_labels(create)
     add_terms(create, keep=True)
@@ -65,7 +65,8 @@ def add_commands(parser: Parser) -> None:
     refuse_flag(
         create,
         "--template-driver",
-        "a secret is no template; `strongroom config create --template` can insert secrets",
+        "secrets cannot be templates; use `strongroom config create --template` to insert secrets "
+        "into a file",
     )
     add_waiting(create)
     add_connection(create)
@@ -79,7 +80,7 @@ def add_commands(parser: Parser) -> None:
     ls.set_defaults(run=_list)
 
     shown = verbs.add_parser("inspect", help="show a secret's versions and what uses it")
-    shown.add_argument("names", metavar="NAME", nargs="+")
+    shown.add_argument("names", metavar="NAME", nargs="+", help="one or more secret names")
     add_connection(shown)
     shown.set_defaults(run=_inspect)
 
@@ -91,9 +92,9 @@ def add_commands(parser: Parser) -> None:
         description="Stores the value as a new version, makes it primary, and waits until the "
         f"nodes have it. {_VALUE_HELP}",
     )
-    rotate.add_argument("name", metavar="NAME")
+    rotate.add_argument("name", metavar="NAME", help="the secret's name")
     rotate.add_argument(
-        "file", metavar="FILE", nargs="?", help="file with the value; - or none: standard input"
+        "file", metavar="FILE", nargs="?", help="file with the value; - or omitted: standard input"
     )
     add_terms(rotate, keep=False)
     add_generation(rotate, SCHEDULE)
@@ -105,22 +106,22 @@ def add_commands(parser: Parser) -> None:
 
     rotation = verbs.add_parser(
         "rotation",
-        help="show a secret's schedule, its last rotation, and what must still be revoked",
+        help="show a secret's rotation schedule, last rotation and pending revocations",
     )
-    rotation.add_argument("name", metavar="NAME")
+    rotation.add_argument("name", metavar="NAME", help="the secret's name")
     add_connection(rotation)
     rotation.set_defaults(run=secret_rotation.show)
 
     add_version_verbs(verbs)
 
     label = verbs.add_parser("label", help="set and remove labels")
-    label.add_argument("name", metavar="NAME")
+    label.add_argument("name", metavar="NAME", help="the secret's name")
     add_label_change(label, "secret")
     add_connection(label)
     label.set_defaults(run=_label)
 
     rm = verbs.add_parser("rm", help="remove secrets that no service refers to")
-    rm.add_argument("names", metavar="NAME", nargs="+")
+    rm.add_argument("names", metavar="NAME", nargs="+", help="one or more secret names")
     add_connection(rm)
     rm.set_defaults(run=_remove)
 
@@ -128,39 +129,45 @@ def add_commands(parser: Parser) -> None:
 def _add_import(verbs: Verbs) -> None:
     imported = verbs.add_parser(
         "import",
-        help="store the secrets of a .env file, a folder, Kubernetes or Vault",
-        description="Stores the values of a .env file as docker compose reads it, of the files in "
-        "a folder, of Kubernetes Secrets in YAML, or of `vault kv get -format=json`. The file and "
-        "the secrets that you see are checked before the first value is stored. A name that "
-        "another team has is found only when it is stored: that value is left out, and the exit "
-        "code is 1. Run it again to complete an interrupted import.",
+        help="import secrets from a .env file, a directory, Kubernetes or Vault",
+        description="Imports a .env file (read as docker compose reads it), the files in a "
+        "directory, Kubernetes Secrets in YAML, or the output of `vault kv get "
+        "-format=json`. Before anything is stored, the input is validated and "
+        "compared with the secrets that you can see. A name that another team uses is "
+        "detected only when it is stored: that value is skipped, and the exit code is "
+        "1. Run the command again to complete an interrupted import.",
     )
-    imported.add_argument("file", metavar="FILE", help="file or folder; -: standard input")
+    imported.add_argument(
+        "file", metavar="FILE", help="the file or directory to import; - is standard input"
+    )
     imported.add_argument(
         "keys",
         metavar="KEY",
         nargs="*",
-        help="import only these, by their names in the file; for Kubernetes, SECRET-KEY",
+        help="import only these entries, named as in the file; for Kubernetes, SECRET-KEY",
     )
     imported.add_argument(
         "--from",
         dest="form",
         choices=("env", "kubernetes", "vault"),
-        help="the file's format (default: by its content)",
+        help="the file's format (default: detected from its content)",
     )
     imported.add_argument(
         "--dry-run",
         action="store_true",
-        help="store nothing; does not check your rights, or names that other teams have",
+        help="only show what would be imported; does not check your permissions, or names that "
+        "other teams use",
     )
     imported.add_argument(
-        "--rotate", action="store_true", help="give secrets that exist the value of the file"
+        "--rotate", action="store_true", help="rotate existing secrets to the values in the file"
     )
     imported.add_argument(
-        "--prefix", default="", metavar="TEXT", help="start the name of each secret with this"
+        "--prefix", default="", metavar="TEXT", help="add this prefix to the name of each secret"
     )
     imported.add_argument(
-        "--keep-names", action="store_true", help="keep DB_PASSWORD, do not make it db-password"
+        "--keep-names",
+        action="store_true",
+        help="keep names such as DB_PASSWORD instead of converting them to db-password",
     )
     add_labels(imported, help_text="set a label on new secrets")
     add_connection(imported)

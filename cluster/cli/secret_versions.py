@@ -66,13 +66,13 @@ def add_generation(parser: Parser, default: str | None = None) -> None:
         help="let the manager generate the value: password, hex, rsa, ed25519, or text with random "
         "parts, such as 'web:{b:32}'"
         + (f" (default: {said})" if default else "")
-        + "; no command shows it",
+        + "; no command ever prints the value",
     )
     parser.add_argument(
         "--length",
         type=positive,
         metavar="N",
-        help="number of characters of a password or hex string, or of bits of an rsa key",
+        help="length of the generated value: characters for password and hex, bits for rsa",
     )
 
 
@@ -82,12 +82,13 @@ def add_schedule(parser: Parser) -> None:
         "--rotate-every",
         type=duration,
         metavar="TIME",
-        help="rotate it automatically, every 24h, 30d, ..., to a value as --generate says",
+        help="rotate the secret automatically at this interval, such as 24h or 30d; --generate "
+        "sets the kind of value",
     )
     parser.add_argument(
         "--hook",
         metavar="NAME",
-        help="the hook that changes the credential at the third party, from `hook ls`",
+        help="the hook that changes the credential in the external system, from `hook ls`",
     )
 
 
@@ -98,7 +99,7 @@ def add_schedule_change(parser: Parser) -> None:
     parser.add_argument(
         "--no-rotate-every",
         action="store_true",
-        help="end the schedule; `secret rotate --generate` still calls the hook",
+        help="remove the rotation schedule; `secret rotate --generate` still calls the hook",
     )
     parser.add_argument("--no-hook", action="store_true", help="remove the hook")
 
@@ -108,8 +109,8 @@ def add_give_up(parser: Parser) -> None:
     parser.add_argument(
         "--give-up",
         action="store_true",
-        help="cancel the rotation that is in progress; nodes keep or get the old version, unless "
-        "the new one is confirmed already",
+        help="cancel the rotation that is in progress; nodes keep or return to the old version, "
+        "unless the new version is already confirmed",
     )
 
 
@@ -273,14 +274,14 @@ def add_terms(parser: Parser, *, keep: bool, never: bool = False) -> None:
             "--keep",
             type=count,
             metavar="N",
-            help="how many retired versions keep their values for a rollback, 0 to 50",
+            help="number of retired versions whose values are retained for a rollback, 0 to 50",
         )
     parser.add_argument(
         "--overlap",
         type=duration,
         metavar="TIME",
         help="how long the old version stays active after a rotation: 10m, 0s, ...; `rotate "
-        "--overlap 0s` also ends an overlap that is running",
+        "--overlap 0s` also ends an overlap that is in progress",
     )
     parser.add_argument(
         "--expires",
@@ -331,16 +332,18 @@ def add_version_verbs(verbs: Verbs) -> None:
         "rollback",
         help="make an earlier version primary again on every node",
         description="Makes the previous primary version primary again, under its old number, and "
-        "waits until the nodes have it. The current version is retired and kept.",
+        "waits until the nodes have it. The current version is retired, and its value "
+        "is retained.",
     )
-    rollback.add_argument("--to", type=positive, metavar="N", help="go back to this version")
+    rollback.add_argument("--to", type=positive, metavar="N", help="roll back to this version")
     rollback.set_defaults(run=_roll_back)
     add_waiting(rollback)
     update = verbs.add_parser(
         "update",
-        help="change a secret's schedule, overlap, expiry, kept versions and signing policy",
-        description="Settings without a flag stay as they are. --overlap is the default for later "
-        "rotations; 0s is none. --expires is for the primary version.",
+        help="change a secret's schedule, overlap, expiry, retention and signing policy",
+        description="Settings that you do not name are unchanged. --overlap sets the default for "
+        "later rotations; 0s means no overlap. --expires applies to the primary "
+        "version.",
     )
     update.set_defaults(run=_update)
     add_terms(update, keep=True, never=True)
@@ -350,23 +353,28 @@ def add_version_verbs(verbs: Verbs) -> None:
         "--abandon-revocation",
         type=positive,
         metavar="VERSION",
-        help="stop trying to revoke this version, and stop reporting it; the third party accepts "
-        "it until you revoke it there",
+        help="stop trying to revoke this version, and stop reporting it; the external system "
+        "still accepts it until you revoke it there yourself",
     )
     for verb in (versions, rollback, update):
-        verb.add_argument("name", metavar="NAME")
+        verb.add_argument("name", metavar="NAME", help="the secret's name")
         add_connection(verb)
     prune = verbs.add_parser(
         "prune",
-        help="destroy the values of retired versions that are not kept",
+        help="destroy the values of retired versions beyond the retention limit",
         description="A rollback to a destroyed version is impossible. Versions that are in use, "
         "that an unfinished rollout could return to, or that a hook must still revoke, are never "
         "destroyed.",
     )
-    prune.add_argument("names", metavar="NAME", nargs="*")
+    prune.add_argument(
+        "names", metavar="NAME", nargs="*", help="the secrets to prune; or use --all"
+    )
     prune.add_argument("--all", action="store_true", help="prune every secret that you may use")
     prune.add_argument(
-        "--keep", type=count, metavar="N", help="keep this many (default: what each secret says)"
+        "--keep",
+        type=count,
+        metavar="N",
+        help="number of retired versions to retain (default: each secret's own --keep setting)",
     )
     add_connection(prune)
     prune.set_defaults(run=_prune)

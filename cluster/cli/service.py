@@ -109,19 +109,20 @@ def add_commands(parser: Parser) -> None:
     )
     update = verbs.add_parser(
         "update",
-        help="change a service; settings without a flag stay as they are",
+        help="change a service; settings that you do not name are unchanged",
         description="--secret, --config, --constraint, --placement-pref and --label replace the "
         "whole list; the flags ending in -add and -rm change single entries.",
     )
     for verb, run in ((create, _create), (update, _update)):
-        verb.add_argument("name", metavar="NAME")
+        verb.add_argument("name", metavar="NAME", help="the service's name")
         add_spec_flags(verb)
         verb.set_defaults(run=run)
     add_health_flags(create, change=False)
     create.add_argument(
         "--volume",
         action="store_true",
-        help="for containers: name all missing secrets, and print the lines for the compose file",
+        help="for containers: report all missing secrets at once, and print the volume definition "
+        "for the compose file",
     )
     add_change_flags(update)
     add_signing_policy(create, change=False)
@@ -129,11 +130,11 @@ def add_commands(parser: Parser) -> None:
     update.add_argument(
         "--rollback",
         action="store_true",
-        help="return to the spec before the last change, as `service rollback` does",
+        help="restore the service's previous spec; the same as `service rollback`",
     )
 
-    rollback = verbs.add_parser("rollback", help="return to the spec before the last change")
-    rollback.add_argument("name", metavar="NAME")
+    rollback = verbs.add_parser("rollback", help="restore the service's previous spec")
+    rollback.add_argument("name", metavar="NAME", help="the service's name")
     rollback.set_defaults(run=_roll_back)
     for verb in (create, update, rollback):
         add_waiting(verb)
@@ -141,26 +142,29 @@ def add_commands(parser: Parser) -> None:
 
     for name, run, help_text in (
         ("inspect", _inspect, "show a service's spec and the previous one"),
-        ("ps", _tasks, "list a service's tasks, their files and their health"),
+        ("ps", _tasks, "list a service's tasks (one per node), with their files and health"),
     ):
         verb = verbs.add_parser(name, help=help_text)
-        verb.add_argument("names", metavar="NAME", nargs="+")
+        verb.add_argument("names", metavar="NAME", nargs="+", help="one or more service names")
         add_connection(verb)
         verb.set_defaults(run=run)
 
     ids = verbs.add_parser("ids", help="show or set the range for the uids and gids of services")
     ids.add_argument(
-        "range", nargs="?", metavar="FIRST-LAST", help="set this range; existing ids stay"
+        "range",
+        nargs="?",
+        metavar="FIRST-LAST",
+        help="the new range; existing services keep their ids",
     )
     add_connection(ids)
     ids.set_defaults(run=_ids)
 
     rm = verbs.add_parser("rm", help="remove a service and its files on every node")
-    rm.add_argument("names", metavar="NAME", nargs="+")
+    rm.add_argument("names", metavar="NAME", nargs="+", help="one or more service names")
     rm.add_argument(
         "--give-up-name",
         action="store_true",
-        help="let any deployer use the name again; else it stays reserved, see `service names`",
+        help="release the name for any deployer; by default it stays reserved, see `service names`",
     )
     add_connection(rm)
     rm.set_defaults(run=_remove)
@@ -168,16 +172,16 @@ def add_commands(parser: Parser) -> None:
     names = verbs.add_parser(
         "names",
         help="list or release the reserved names of removed services",
-        description="The name of a removed service stays reserved for operators whose scope "
-        "includes its labels, because certificates contain it. They can create a service with that "
-        "name again.",
+        description="Certificates contain a service's name, so the name stays reserved after the "
+        "service is removed. Only operators whose scope includes the service's labels "
+        "can create a service with that name again.",
     )
     names.add_argument(
         "--give-up",
         metavar="NAME",
         nargs="+",
         default=[],
-        help="let any deployer use these names again",
+        help="release these names, so that any deployer can use them",
     )
     add_connection(names)
     names.set_defaults(run=_names)
@@ -395,13 +399,15 @@ def add_logs(verbs: Verbs) -> None:
     """Add `service logs`."""
     verb = verbs.add_parser(
         "logs",
-        help="show the last output of a service",
-        description="The service must run under `strongroom-agent exec` and have the flag --logs "
-        "of `service create` or `service update`. Its nodes keep the lines in memory only, and "
-        "only while its programs run.",
+        help="show the recent output of a service",
+        description="The service must run under `strongroom-agent exec`, and must have been "
+        "created or updated with --logs. Nodes hold the lines in memory only, and "
+        "only while the service's programs run.",
     )
-    verb.add_argument("name", metavar="NAME")
-    verb.add_argument("-f", "--follow", action="store_true", help="continue with new lines")
+    verb.add_argument("name", metavar="NAME", help="the service's name")
+    verb.add_argument(
+        "-f", "--follow", action="store_true", help="keep running and print new lines"
+    )
     verb.add_argument(
         "-n",
         "--tail",
@@ -414,7 +420,11 @@ def add_logs(verbs: Verbs) -> None:
         "-t", "--timestamps", action="store_true", help="show each line's time, by the node's clock"
     )
     verb.add_argument(
-        "--node", action="append", default=[], metavar="NAME", help="only this node; repeatable"
+        "--node",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="only lines from this node; repeatable",
     )
     add_connection(verb)
     verb.set_defaults(run=_logs)

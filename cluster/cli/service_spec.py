@@ -44,8 +44,8 @@ def add_spec_flags(parser: Parser) -> None:
         "--placement-pref",
         action="append",
         metavar="spread=node.labels.KEY",
-        help="spread new tasks evenly over the values of a node label; repeatable, later labels "
-        "within the values of earlier ones",
+        help="spread new tasks evenly over the values of a node label; if repeated, each further "
+        "label spreads tasks within the groups of the previous one",
     )
     how_many = parser.add_mutually_exclusive_group()
     how_many.add_argument(
@@ -61,7 +61,7 @@ def add_spec_flags(parser: Parser) -> None:
         "--uid",
         type=user_id,
         metavar="N",
-        help="the service's uid on the nodes (default: one that no other service has)",
+        help="the service's uid on the nodes (default: an unused uid)",
     )
     parser.add_argument(
         "--gid", type=user_id, metavar="N", help="the service's gid (default: the same as its uid)"
@@ -69,7 +69,8 @@ def add_spec_flags(parser: Parser) -> None:
     parser.add_argument(
         "--account",
         metavar="NAME",
-        help="use an existing account on the nodes, such as postgres, instead; admins only",
+        help="run as an existing account on the nodes, such as postgres, instead of a uid of its "
+        "own; admins only",
     )
     add_labels(parser)
     parser.add_argument(
@@ -88,21 +89,22 @@ def add_spec_flags(parser: Parser) -> None:
     on_change.add_argument(
         "--on-change-signal",
         metavar="NAME",
-        help="signal to send after files changed: HUP, USR1, ...",
+        help="signal to send to the service when its files change: HUP, USR1, ...",
     )
     on_change.add_argument(
         "--on-change-command",
         type=command_word,
         action="append",
         metavar="WORD",
-        help="program to run after files changed, with the service's uid; repeat the flag for each "
-        'argument, or give one JSON list: \'["/usr/sbin/nginx", "-s", "reload"]\'',
+        help="program to run when the service's files change, with the service's uid; repeat the "
+        'flag for each argument, or give one JSON list: \'["/usr/sbin/nginx", "-s", '
+        '"reload"]\'',
     )
     parser.add_argument(
         "--on-change-timeout",
         type=duration,
         metavar="TIME",
-        help="how long the signal or program may take",
+        help="timeout for the on-change signal or command",
     )
     add_policy_flags(parser, "update-")
 
@@ -124,10 +126,12 @@ def add_change_flags(parser: Parser) -> None:
         "--label-rm", action="append", default=[], metavar="KEY", help="remove a label"
     )
     parser.add_argument(
-        "--on-change-rm", action="store_true", help="remove the signal or program after changes"
+        "--on-change-rm", action="store_true", help="remove the on-change signal or command"
     )
     parser.add_argument(
-        "--account-rm", action="store_true", help="use the service's own uid again, not --account"
+        "--account-rm",
+        action="store_true",
+        help="stop using --account and return to the service's own uid",
     )
     add_health_flags(parser, change=True)
 
@@ -329,14 +333,15 @@ def add_reference_changes(parser: Parser) -> None:
             action="append",
             default=[],
             metavar=kind.upper(),
-            help="add a reference, or replace the one with the same target",
+            help="add a reference, or replace the reference that has the same target (file name)",
         )
         parser.add_argument(
             f"--{kind}-rm",
             action="append",
             default=[],
             metavar="NAME",
-            help=f"remove the references to this {kind}, or the one with this target",
+            help=f"remove all references to this {kind}, or the reference with this target (file "
+            "name)",
         )
 
 

@@ -44,8 +44,8 @@ def add_filter(parser: Parser, noun: str) -> None:
         action="append",
         default=[],
         metavar="KEY=VALUE",
-        help=f"list only {noun} with name=PART in their name, or with label=KEY=VALUE; repeatable: "
-        "any of the names, all of the labels",
+        help=f"list only {noun} that match name=PART (part of the name) or label=KEY=VALUE; "
+        "repeatable: any one name and all labels must match",
     )
 
 

@@ -27,19 +27,25 @@ def add_commands(parser: Parser) -> None:
     verbs = verbs_of(parser)
     connected = verbs.add_parser(
         "set",
-        help="connect an identity provider, in place of the present one",
-        description="The provider speaks OpenID Connect. Register a public client there, with PKCE "
-        "and the redirect address http://127.0.0.1/signed-on on any port.",
+        help="set the identity provider, replacing the current one",
+        description="The provider must support OpenID Connect. Register a public client with it, "
+        "with PKCE and the redirect URI http://127.0.0.1/signed-on on any port.",
     )
     connected.add_argument(
-        "--issuer", required=True, metavar="URL", help="the provider's name: an https URL"
+        "--issuer", required=True, metavar="URL", help="the provider's issuer URL (https)"
     )
-    connected.add_argument("--client-id", required=True, metavar="ID", help="the client there")
+    connected.add_argument(
+        "--client-id",
+        required=True,
+        metavar="ID",
+        help="the client id registered with the provider",
+    )
     connected.add_argument(
         "--name-claim",
         default="email",
         metavar="CLAIM",
-        help="the claim that names an operator: one that people cannot choose (default: email)",
+        help="the claim that holds the operator's name; use one that people cannot change "
+        "themselves (default: email)",
     )
     connected.add_argument(
         "--groups-claim",
@@ -55,13 +61,14 @@ def add_commands(parser: Parser) -> None:
         type=duration,
         default=timedelta(hours=8).total_seconds(),
         metavar="TIME",
-        help="how long a person stays signed on: 5m to 24h (default: 8h)",
+        help="how long a login is valid: 5m to 24h (default: 8h)",
     )
     connected.add_argument(
         "--ca-file",
         type=path_flag,
         metavar="FILE",
-        help="PEM certificates that prove the provider's server (default: each machine's own)",
+        help="PEM file with the CA certificates that verify the provider's server (default: each "
+        "machine's system certificates)",
     )
     connected.add_argument(
         "--device-codes",
@@ -73,18 +80,21 @@ def add_commands(parser: Parser) -> None:
         type=count,
         default=0,
         metavar="N",
-        help="the port of the redirect address, if the provider wants one (default: any)",
+        help="the port of the redirect URI, if the provider requires a fixed one (default: any)",
     )
     add_connection(connected)
     connected.set_defaults(run=_set)
 
-    show = verbs.add_parser("show", help="show the provider, and how people sign on")
+    show = verbs.add_parser(
+        "show", help="show the identity provider and the command for logging in"
+    )
     add_connection_or_admin_socket(show)
     show.set_defaults(run=_show)
 
     rm = verbs.add_parser(
         "rm",
-        help="disconnect the provider; who is signed on stays so until the certificate ends",
+        help="remove the identity provider; current logins stay valid until their certificates "
+        "expire",
     )
     add_connection_or_admin_socket(rm)
     rm.set_defaults(run=_remove)

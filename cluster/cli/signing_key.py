@@ -24,19 +24,23 @@ def add_signing_key_verbs(operator_verbs: Verbs) -> None:
     verbs = verbs_of(parser, "key_verb")
     add = verbs.add_parser(
         "add",
-        help="register a public key of yours for signing images",
+        help="register your public key for signing images",
         description="Takes cosign.pub, or the .pub file of an SSH key: Ed25519, ECDSA, or RSA with "
         "at least 2,048 bits. Your signatures count for the teams that you are in.",
     )
-    add.add_argument("file", metavar="FILE", help="the public key; -: standard input")
-    ls = verbs.add_parser("ls", help="list signing keys; without admin or auditor rights, your own")
+    add.add_argument("file", metavar="FILE", help="file with the public key; - is standard input")
+    ls = verbs.add_parser(
+        "ls", help="list signing keys; only admins and auditors see those of other operators"
+    )
     rm = verbs.add_parser(
         "rm",
-        help="remove a signing key; its signatures still count",
+        help="remove a signing key; its existing signatures stay valid",
         description="No new signature of this key is accepted. If the key was stolen, also run "
         "`strongroom image withdraw --key FINGERPRINT`.",
     )
-    rm.add_argument("key", metavar="FINGERPRINT", help="as `operator signing-key ls` prints it")
+    rm.add_argument(
+        "key", metavar="FINGERPRINT", help="the key, as `operator signing-key ls` prints it"
+    )
     for verb, run in ((add, _add), (ls, _list), (rm, _remove)):
         add_connection(verb)
         verb.set_defaults(run=run)

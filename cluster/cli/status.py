@@ -18,8 +18,8 @@ def add_commands(parser: Parser) -> None:
         metavar="PATH",
         nargs="?",
         const=DEFAULT_ADMIN_SOCKET,
-        help="as root, ask this machine's manager, which may be locked, over its admin socket "
-        f"(default: {DEFAULT_ADMIN_SOCKET})",
+        help="query this machine's manager through its admin socket; needs root, and works while "
+        f"the manager is locked (default PATH: {DEFAULT_ADMIN_SOCKET})",
     )
     add_connection(parser)
     parser.set_defaults(run=_status)

@@ -64,7 +64,7 @@ def add_commands(parser: Parser) -> None:
     verbs = verbs_of(parser)
     space = verbs.add_parser(
         "recover-space",
-        help="free space after the engine's quota was reached",
+        help="free space after the storage engine's quota was reached",
         description="Deletes old history, frees its space and lets the engine accept writes again. "
         "Run it on each manager that `strongroom status` names.",
     )
@@ -74,23 +74,26 @@ def add_commands(parser: Parser) -> None:
     migrate = verbs.add_parser(
         "migrate",
         help="move a single manager's store from SQLite to etcd",
-        description="Run it as root on the manager, which answers no requests meanwhile. The "
-        "migration continues if this command is interrupted. If it fails before its last step, "
-        "the store stays on SQLite. Afterwards other managers may join.",
+        description="Run it as root on the manager, which serves no requests during the "
+        "migration. The migration continues if this command is interrupted. If it "
+        "fails before its last step, the store stays on SQLite. Afterwards other "
+        "managers may join.",
     )
-    migrate.add_argument("--to", choices=("etcd",), required=True, help="the new engine")
+    migrate.add_argument("--to", choices=("etcd",), required=True, help="the new storage engine")
     add_admin_socket(migrate)
     migrate.set_defaults(run=_migrate)
 
     quorum = verbs.add_parser(
         "recover-quorum",
         help="continue with this manager alone after the majority is lost",
-        description="For a permanent loss only. Run it as root on one remaining manager, unlocked "
-        "with `strongroom unlock --detach`. Changes that only the other managers have are lost, "
-        "revocations included. If managers are only down, locked or disconnected, repair them "
-        "instead.",
+        description="Use it only if the other managers are permanently lost. Run it as root on "
+        "one remaining manager, after `strongroom unlock --detach`. Changes that only "
+        "the other managers received are lost, including revocations. If managers are "
+        "only down, locked or disconnected, fix them instead.",
     )
-    quorum.add_argument("--yes", action="store_true", help="do not ask for consent; for scripts")
+    quorum.add_argument(
+        "--yes", action="store_true", help="do not ask for confirmation; for scripts"
+    )
     add_admin_socket(quorum)
     quorum.set_defaults(run=recover)
 

@@ -19,39 +19,44 @@ def add_commands(parser: Parser) -> None:
     create = verbs.add_parser(
         "create",
         help="create a team",
-        description="A grant is for all secrets, configs and services with a label. `view` lists "
-        "and inspects them; `use` also lets services of the team refer to them; `control` also "
-        "creates, changes and removes them. Of several levels for an object, the highest counts.",
+        description="A grant applies to all secrets, configs and services that have a label. "
+        "Level `view` allows listing and inspecting them. `use` also lets the team's "
+        "services refer to them. `control` also allows creating, changing and "
+        "removing them. If several grants apply to an object, the highest level wins.",
     )
-    create.add_argument("name", metavar="NAME")
+    create.add_argument("name", metavar="NAME", help="a name for the new team")
     _add_changes(create)
 
     update = verbs.add_parser(
         "update",
-        help="change who is in a team and what it grants",
-        description="A change that takes a secret or config from a team is refused while a service "
-        "of the team uses it, unless you give --keep-services.",
+        help="change a team's members and grants",
+        description="A change that removes a team's access to a secret or config is refused while "
+        "one of the team's services uses it, unless you pass --keep-services.",
     )
-    update.add_argument("name", metavar="NAME")
+    update.add_argument("name", metavar="NAME", help="the team's name")
     _add_changes(update)
     for flag, words in (
-        ("--no-member", "take a member away"),
-        ("--no-group", "take a group away"),
-        ("--no-grant", "take the grant for a label away"),
+        ("--no-member", "remove a member"),
+        ("--no-group", "remove a sign-on group"),
+        ("--no-grant", "remove the grant for a label"),
     ):
         metavar = "KEY=VALUE" if flag == "--no-grant" else "NAME"
         update.add_argument(flag, action="append", default=[], metavar=metavar, help=words)
 
-    ls = verbs.add_parser("ls", help="list teams; without admin or auditor rights, your own")
-    looked = verbs.add_parser("inspect", help="show a team and the operators who are in it now")
-    looked.add_argument("names", metavar="NAME", nargs="+")
-    rm = verbs.add_parser("rm", help="remove teams; what carries their labels stays")
-    rm.add_argument("names", metavar="NAME", nargs="+")
+    ls = verbs.add_parser(
+        "ls", help="list teams; only admins and auditors see teams that they are not in"
+    )
+    looked = verbs.add_parser("inspect", help="show a team and its current members")
+    looked.add_argument("names", metavar="NAME", nargs="+", help="one or more team names")
+    rm = verbs.add_parser(
+        "rm", help="remove teams; their secrets, configs and services are not removed"
+    )
+    rm.add_argument("names", metavar="NAME", nargs="+", help="one or more team names")
     for verb in (update, rm):
         verb.add_argument(
             "--keep-services",
             action="store_true",
-            help="let services keep what their teams may no longer use",
+            help="let services keep secrets and configs that their teams may no longer use",
         )
     runs = ((create, _create), (update, _update), (ls, _list), (looked, _inspect), (rm, _remove))
     for verb, run in runs:
@@ -62,7 +67,7 @@ def add_commands(parser: Parser) -> None:
 def _add_changes(parser: Parser) -> None:
     for flag, words in (
         ("--member", "add an operator; with :LEVEL, they get at most this level"),
-        ("--group", "add the people of a group of the sign-on provider, likewise"),
+        ("--group", "add everyone in a sign-on group; with :LEVEL, they get at most this level"),
     ):
         parser.add_argument(
             flag, type=_member, action="append", default=[], metavar="NAME[:LEVEL]", help=words
@@ -73,7 +78,7 @@ def _add_changes(parser: Parser) -> None:
         action="append",
         default=[],
         metavar="KEY=VALUE:LEVEL",
-        help="grant view, use or control of what has a label",
+        help="grant view, use or control of all objects that have a label",
     )
 
 

@@ -35,14 +35,16 @@ def add_commands(parser: Parser) -> None:
     create = verbs.add_parser(
         "create",
         help="create a join token",
-        description="Prints only the token. Protect a manager token like the root key: a machine "
-        "that joins with it gets that key. It is valid for at most an hour, and only once.",
+        description="Prints only the token. Protect a manager token like the root key, because a "
+        "machine that joins with it receives the root key. A manager token works once "
+        "and is valid for at most an hour.",
     )
     create.add_argument(
         "--role",
-        choices=("worker", "manager"),
+        choices=("worker", "node", "manager"),
         required=True,
-        help="worker for a node with an agent",
+        help="what the token admits: worker (or its alias, node) for a machine that runs an "
+        "agent, manager for another manager",
     )
     create.add_argument(
         "--ttl",
@@ -66,20 +68,23 @@ def add_commands(parser: Parser) -> None:
         action="append",
         default=[],
         metavar="CIDR",
-        help="admit only from this network; repeatable",
+        help="admit only machines in this network; repeatable",
     )
     create.add_argument(
         "--drained",
         action="store_true",
-        help="place no tasks on its nodes until `strongroom node activate NAME`",
+        help="nodes that join with the token start drained: they get no tasks until `strongroom "
+        "node activate NAME`",
     )
     create.add_argument(
-        "--output", metavar="FILE", help="write the token to a new file (0600) instead"
+        "--output",
+        metavar="FILE",
+        help="write the token to a new file (0600) instead of standard output",
     )
     add_connection_or_admin_socket(create)
     create.set_defaults(run=_create)
 
-    ls = verbs.add_parser("ls", help="list valid tokens, without their text")
+    ls = verbs.add_parser("ls", help="list valid tokens, without their secret part")
     add_connection_or_admin_socket(ls)
     ls.set_defaults(run=_list)
 
@@ -91,7 +96,7 @@ def add_commands(parser: Parser) -> None:
 
 def _create(args: Namespace) -> int:
     draft = {
-        "role": args.role,
+        "role": "worker" if args.role == "node" else args.role,
         "ttl_s": args.ttl,
         "uses": args.uses,
         "name": args.name,

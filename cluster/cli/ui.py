@@ -16,9 +16,10 @@ LAST_PORT: Final = 65_535
 def add_commands(parser: Parser) -> None:
     """Add the flags of `strongroom ui`."""
     parser.description = (
-        "Prints an address for a browser on this machine. The address works once, and the page as "
-        "long as the command runs. The page asks the managers with your certificate, fetches no "
-        "secret's value and changes nothing: it shows the commands that do."
+        "Prints a URL to open in a browser on this machine. The URL works once, and the page "
+        "works as long as this command runs. The page queries the managers with your certificate. "
+        "It is read-only and never fetches secret values; for changes, it shows the commands to "
+        "run."
     )
     parser.add_argument(
         "--port",
@@ -33,7 +34,9 @@ def add_commands(parser: Parser) -> None:
         "(default: $STRONGROOM_UI_LISTEN, else loopback)",
     )
     parser.add_argument(
-        "--picture", action="store_true", help="open the live picture first, for a projector"
+        "--picture",
+        action="store_true",
+        help="start with the live picture of the cluster, for example on a projector",
     )
     add_connection(parser)
     parser.set_defaults(run=_serve)

@@ -16,9 +16,13 @@ _ACTIONS: Final = ("pause", "continue", "rollback")
 _POLICY: Final = {
     "parallelism": (count, "N", "number of tasks that get the change at once; 0: all"),
     "delay": (duration, "TIME", "pause between two groups of tasks"),
-    "canary": (count, "N", "number of tasks that get the change first, alone"),
+    "canary": (count, "N", "number of tasks that get the change before all others"),
     "monitor": (duration, "TIME", "how long a task must stay healthy after the change"),
-    "patience": (duration, "TIME", "how long a task may take before it has failed"),
+    "patience": (
+        duration,
+        "TIME",
+        "timeout: a task that takes longer than this to apply the change has failed",
+    ),
 }
 _SECONDS: Final = frozenset({"delay", "monitor", "patience"})
 _HEALTH_TERMS: Final = {
@@ -52,39 +56,40 @@ def add_health_flags(parser: Parser, *, change: bool) -> None:
         type=command_word,
         action="append",
         metavar="WORD",
-        help="check with this program, run with the service's uid: exit status 0 means healthy; "
+        help="health check command, run with the service's uid: exit status 0 means healthy; "
         'repeat the flag for each argument, or give one JSON list: \'["/bin/check", "-q"]\'',
     )
     kind.add_argument(
         "--health-url",
         metavar="URL",
-        help="check with a request to this http URL on the node's loopback: status 2xx or 3xx "
-        "means healthy",
+        help="health check URL (http, on the node's loopback): status 2xx or 3xx means healthy",
     )
     kind.add_argument(
         "--health-process",
         action="store_true",
-        help="healthy while the process started by `strongroom-agent exec` runs",
+        help="health check: healthy while the process started by `strongroom-agent exec` is "
+        "running",
     )
     if change:
         kind.add_argument("--health-none", action="store_true", help="remove the health check")
     parser.add_argument(
-        "--health-interval", type=duration, metavar="TIME", help="time between two checks"
+        "--health-interval", type=duration, metavar="TIME", help="time between two health checks"
     )
     parser.add_argument(
-        "--health-timeout", type=duration, metavar="TIME", help="how long one check may take"
+        "--health-timeout", type=duration, metavar="TIME", help="timeout for one health check"
     )
     parser.add_argument(
         "--health-retries",
         type=positive,
         metavar="N",
-        help="number of failures in a row that mean unhealthy",
+        help="number of consecutive failed checks after which a task is unhealthy",
     )
     parser.add_argument(
         "--health-replace",
         type=duration,
         metavar="TIME",
-        help="move a task to another node after it was unhealthy for this long (default: 0, never)",
+        help="move a task to another node once it has been unhealthy for this long (default: 0, "
+        "never)",
     )
 
 
@@ -96,7 +101,9 @@ def command_of(given: Sequence[Sequence[str]]) -> list[str]:
     words = [word for part in given for word in part]
     if isinstance(given[0], _Typed) and len(words[0].split()) != 1:
         line = json.dumps(words[0].split() + words[1:])
-        raise InvalidRequest(f"the program's name has blanks; for a command line write '{line}'")
+        raise InvalidRequest(
+            f"the program's name contains spaces; to give a command with arguments, write '{line}'"
+        )
     return words
 
 

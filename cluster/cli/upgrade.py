@@ -13,9 +13,9 @@ def add_commands(parser: Parser) -> None:
     finish = verbs_of(parser).add_parser(
         "finish",
         help="allow the store to use the data format of this release",
-        description="Run it once every manager runs this release. Afterwards managers of earlier "
-        "releases refuse to open the store, and the only way back is a copy made before. Can be "
-        "repeated.",
+        description="Run it when every manager runs this release. Afterwards, managers of earlier "
+        "releases refuse to open the store, and you can downgrade only from a copy "
+        "made before. It is safe to run the command again.",
     )
     add_connection(finish)
     finish.set_defaults(run=_finish)

@@ -454,7 +454,7 @@ function __strongroom_choices
         case 'strongroom events --format'
             string split -- ' ' 'table json'
         case 'strongroom token create --role'
-            string split -- ' ' 'worker manager'
+            string split -- ' ' 'worker node manager'
         case 'strongroom token create --format'
             string split -- ' ' 'table json'
         case 'strongroom token ls --format'

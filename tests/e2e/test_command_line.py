@@ -301,7 +301,7 @@ def test_init_is_refused_over_existing_data(typed: Typed) -> None:
     refused = admin.refused(
         1, *flags, "--context", "second", "--unlock-key-file", str(admin.home / "second.key")
     )
-    assert "cluster already" in refused
+    assert "already belongs to a cluster" in refused
     assert not (admin.home / "second.key").exists()
     assert "terminal" in admin.refused(1, *flags, "--context", "second")
     key = str(admin.home / "third.key")

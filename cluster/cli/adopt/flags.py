@@ -17,24 +17,32 @@ def add_adopt(verbs: Verbs) -> None:
     verb = verbs.add_parser(
         "adopt",
         help="move the passwords of a compose project into Strongroom",
-        description="Prints a plan without values, and changes nothing. --apply stores the "
-        "secrets, creates the services and writes an override file. After `docker compose up -d`, "
-        "--remove-originals takes the values out of the project's files. Needs docker compose 2. "
-        "See docs/how-to/adopt.md.",
+        description="By default, prints a plan without secret values and changes nothing. --apply "
+        "stores the secrets, creates the services and writes a compose override file. "
+        "After `docker compose up -d`, --remove-originals deletes the values from the "
+        "project's files. Needs docker compose 2. See docs/how-to/adopt.md.",
     )
     verb.add_argument(
-        "directory", nargs="?", default=".", metavar="DIR", help="the project (default: here)"
+        "directory",
+        nargs="?",
+        default=".",
+        metavar="DIR",
+        help="the compose project's directory (default: the current directory)",
     )
-    for flags, what in ((("-f", "--file"), "compose file"), (("--env-file",), "variables' file")):
+    for flags, what in ((("-f", "--file"), "compose file"), (("--env-file",), "file of variables")):
         verb.add_argument(
             *flags,
             action="append",
             default=[],
             metavar="FILE",
-            help=f"a {what} in DIR, as you give it to compose; repeatable",
+            help=f"a {what} in DIR, the same that you pass to docker compose; repeatable",
         )
     verb.add_argument(
-        "-p", "--project-name", default=SUPPRESS, metavar="NAME", help="as you give it to compose"
+        "-p",
+        "--project-name",
+        default=SUPPRESS,
+        metavar="NAME",
+        help="the project name that you pass to docker compose",
     )
     verb.add_argument(
         "--node",
@@ -46,7 +54,8 @@ def add_adopt(verbs: Verbs) -> None:
     step.add_argument(
         "--remove-originals",
         action="store_true",
-        help="check containers and backup, then remove the moved values from the project's files",
+        help="check the containers and the backup, then remove the moved values from the "
+        "project's files",
     )
     _add_corrections(verb)
     _add_evidence(verb)
@@ -56,7 +65,8 @@ def add_adopt(verbs: Verbs) -> None:
         type=duration,
         default=DEFAULT_TIMEOUT_S,
         metavar="TIME",
-        help="how long --apply waits for the files on the node; then exit 4 (default: 30s)",
+        help="how long --apply waits for the files on the node before it exits with 4 (default: "
+        "30s)",
     )
     add_connection(verb)
     verb.add_argument(
@@ -79,7 +89,7 @@ def _add_corrections(verb: Parser) -> None:
         action="append",
         default=[],
         metavar="[SERVICE.]NAME",
-        help="leave this variable, entry of `secrets:` or whole service as it is; repeatable",
+        help="do not move this variable, entry of `secrets:` or whole service; repeatable",
     )
     verb.add_argument(
         "--secret-name",
@@ -87,13 +97,14 @@ def _add_corrections(verb: Parser) -> None:
         type=_assignment,
         default=[],
         metavar="[SERVICE.]NAME=SECRET",
-        help="choose a secret's name; equal values with one name become one secret; repeatable",
+        help="choose a secret's name; equal values that get the same name become one secret; "
+        "repeatable",
     )
     verb.add_argument(
         "--prefix",
         default="",
         metavar="NAME",
-        help="begin the names of secrets and services with this (default: the project's name)",
+        help="prefix for the names of secrets and services (default: the project's name)",
     )
 
 
@@ -103,17 +114,21 @@ def _add_evidence(verb: Parser) -> None:
         action="append",
         default=[],
         metavar="FILE",
-        help="for --remove-originals: a backup with these secrets; repeat it for its increments",
+        help="for --remove-originals: a backup that contains these secrets; repeat the flag for "
+        "its increments",
     )
     keys = verb.add_mutually_exclusive_group()
     for flag, key in (("--unlock-key-file", "an unlock"), ("--recovery-key-file", "a recovery")):
         keys.add_argument(
-            flag, metavar="FILE", help=f"open the backup with {key} key; - is standard input"
+            flag,
+            metavar="FILE",
+            help=f"decrypt the backup with {key} key from this file; - is standard input",
         )
     verb.add_argument(
         "--application-works",
         action="store_true",
-        help="confirm that you have tried the recreated application (default: ask at a terminal)",
+        help="confirm that you have tested the application in its recreated containers (default: "
+        "ask on a terminal)",
     )
 
 

@@ -91,7 +91,7 @@ def test_incomplete_backup_leaves_no_file(
     directory.mkdir()
     done = run("backup", "create", str(directory))
     assert done.code == 5
-    assert "did not arrive complete" in done.err
+    assert "was not received completely" in done.err
     assert list(directory.iterdir()) == []
 
 
@@ -117,7 +117,7 @@ def test_verify_names_the_keys_and_the_content(run: Run, tmp_path: Path) -> None
     assert shown["opened_by"][1].startswith("recovery key ")
     without = run("backup", "verify", file)
     assert without.code == 0
-    assert "records were not opened" in without.err
+    assert "records were not decrypted" in without.err
     refused = run("backup", "verify", file, "--recovery-key-file", str(key))
     assert "not a recovery key" in refused.err
 

@@ -109,7 +109,7 @@ def test_a_template_is_marked(
 def test_a_secret_is_no_template(run: Run, context: Context) -> None:
     done = run("secret", "create", "x", "-", "--template-driver", "golang", stdin=b"{{.Node.ID}}")
     assert (done.code, done.out) == (2, "")
-    assert "`strongroom config create --template` can insert secrets" in done.err
+    assert "`strongroom config create --template` to insert secrets" in done.err
 
 
 def answering(manager: Canned, *references: dict[str, Any]) -> None:

@@ -184,3 +184,12 @@ def test_node_with_two_agents_is_reported(run: Run, manager: Canned, context: Co
     done = run("node", "ls")
     assert "two agents run as node n1, at 10.0.0.3 and 10.0.0.9" in done.err
     assert done.code == 0
+
+
+@pytest.mark.parametrize(("typed", "sent"), [("node", "worker"), ("manager", "manager")])
+def test_the_role_node_means_worker(
+    run: Run, manager: Canned, context: Context, typed: str, sent: str
+) -> None:
+    manager.on("POST /v1/tokens", (201, MADE))
+    assert run("token", "create", "--role", typed).code == 0
+    assert manager.only().json["role"] == sent
