@@ -30,8 +30,8 @@ def add_commands(parser: Parser) -> None:
     parser.add_argument(
         "--listen",
         metavar="ADDRESS",
-        help="in a container: the address whose port is published on the machine's 127.0.0.1 "
-        "(default: $STRONGROOM_UI_LISTEN, else loopback)",
+        help="address to listen on inside a container; publish its port only on the host's "
+        "127.0.0.1 (default: $STRONGROOM_UI_LISTEN, else loopback)",
     )
     parser.add_argument(
         "--picture",

@@ -31,7 +31,7 @@ def moment(at: str) -> str | None:
     try:
         datetime.strptime(at, "%Y-%m-%dT%H:%M")  # noqa: DTZ007  # only its form is checked
     except ValueError:
-        raise InvalidRequest("a moment has the form 2026-01-31T12:00, in UTC") from None
+        raise InvalidRequest("a time has the form 2026-01-31T12:00, in UTC") from None
     return f"{at}:00.000Z"
 
 

@@ -107,7 +107,7 @@ class Guard:
         given = request.url.path.removeprefix(ENTRY)
         if request.method != "GET" or self._used or not _equal(given, self._one_time):
             return _refused(
-                403, f"this address is wrong or was used before: it works once; {_AGAIN}"
+                403, f"this address is wrong or was already used (it works only once); {_AGAIN}"
             )
         self._used = True
         answer = HTMLResponse(self._entered)

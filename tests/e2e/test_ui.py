@@ -21,7 +21,7 @@ VIEWS = {
     "/rollouts": "finished",
     "/cluster": "strongroom key rotate",
     "/audit": "secret.create",
-    "/secrets?at=2026-01-01T00:00": "As it was at 2026-01-01 00:00",
+    "/secrets?at=2026-01-01T00:00": "The state at 2026-01-01 00:00",
 }
 """Every view, and something that it shows."""
 

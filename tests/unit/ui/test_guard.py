@@ -47,7 +47,7 @@ def test_the_address_works_once(guarded: Guard, client: Browser) -> None:
     second = browser(guarded)
     refused = second.get(guarded.address)
     assert (refused.status, "set-cookie" in refused.headers) == (403, False)
-    assert "it works once" in refused.text
+    assert "it works only once" in refused.text
     assert second.get("/").status == 403
     assert client.get("/").status == 200
 

@@ -88,7 +88,7 @@ def test_rollout_has_the_commands_of_its_state(
 @pytest.mark.parametrize(
     ("keys", "shown"),
     [
-        ((200, {"recovery_keys": []}), "Only the unlock key opens backups"),
+        ((200, {"recovery_keys": []}), "Only the unlock key decrypts backups"),
         ((200, {"recovery_keys": [{"id": "k" * 26, "created_at": TIME}]}), "k" * 26),
         ((403, {"code": "permission_denied", "message": "no"}), "may not see it: recovery keys"),
         ((404, {"code": "not_found", "message": "no"}), "strongroom backup create DIRECTORY"),
@@ -110,8 +110,8 @@ def test_scheduled_backups_are_shown(page: Browser, manager: Canned) -> None:
     managers = [{**MANAGER, "name": f"m{n}", "backup": one} for n, one in enumerate(backups)]
     manager.on("GET /v1/status", (200, {**STATUS, "managers": managers}))
     text = page.get("/cluster").text
-    assert "m0 creates them by schedule. The last good one is of <time" in text
-    assert "m1 creates them by schedule. There is no good one yet." in text
+    assert "m0 creates scheduled backups. The last successful backup is from <time" in text
+    assert "m1 creates scheduled backups. None has succeeded yet." in text
     assert "The last one failed: disk full" in text
     assert "m2 creates them" not in text
 

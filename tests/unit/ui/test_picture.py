@@ -136,9 +136,9 @@ def test_the_last_picture_stays_while_no_manager_can_answer(
     host, port = manager.endpoint.rsplit(":", 1)
     alone = {**MANAGERS[0], "api_address": f"{host}:{port}"}
     manager.on("GET /v1/managers", (200, {"managers": [alone, MANAGERS[1]]}), locked)
-    assert "No manager can answer" not in page.get("/picture").text
+    assert "No manager is available" not in page.get("/picture").text
     text = page.get("/picture").text
-    assert "No manager can answer" in text
+    assert "No manager is available" in text
     assert "Manager m0: waits for others" in text
     assert "Manager m1: down or locked" in text
     assert "connected to no manager" in text
