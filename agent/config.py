@@ -1,7 +1,7 @@
 """The agent's configuration: one frozen value from flags and an optional TOML file.
 
 Flags override the file. Settings never come from the environment, which is read only for the
-supervisor's variables.
+supervisor's variables and the directory of `strongroom dev`.
 """
 
 import os
@@ -16,14 +16,15 @@ import msgspec
 
 from strongroom.agent.mounts.mounts import MountKind
 from strongroom.cluster.protocol.addresses import LoopbackUrl, api_address, parse_loopback_url
+from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.protocol.supervisor import Supervisor, take_passed_socket
 from strongroom.cluster.protocol.typed import path
 from strongroom.cluster.protocol.written_files import read_settings_file
 
-DEFAULT_DATA_DIRECTORY = Path("/var/lib/strongroom-agent")
-DEFAULT_RUN_DIRECTORY = Path("/run/strongroom-agent")
+DEFAULT_DATA_DIRECTORY = Path(get_default_path("/var/lib/strongroom-agent"))
+DEFAULT_RUN_DIRECTORY = Path(get_default_path("/run/strongroom-agent"))
 _DEFAULT_SIZE_BYTES = 4 * 1024 * 1024
 _DEFAULT_INODES = 1024
 _TYPES = re.compile(
@@ -66,6 +67,10 @@ class AgentConfig:
     """The container engine's own socket, with which the agent starts the containers that it held
     for lack of files, and restarts those whose secrets changed. It is as good as root on this
     machine. None: it may not.
+    """
+    unisolated: bool = False
+    """For `strongroom dev` only, and no flag or file sets it: instead of given volumes, services
+    get directories in `given_root` that all belong to the agent's user.
     """
 
     def __post_init__(self) -> None:

@@ -136,15 +136,21 @@ class Agent:
                         group,
                         self._tell,
                     )
+                    unisolated = self._config.unisolated
                     commands = ServiceCommands(self._config.run_dir)
                     self._on_change = OnChange(
-                        commands, lambda: self._table.mounted, self._table.path_of, group
+                        commands,
+                        lambda: self._table.mounted,
+                        self._table.path_of,
+                        group,
+                        finds_programs=not unisolated,
                     )
                     self._health = HealthChecks(
-                        commands if self._config.mounts is MountKind.KERNEL else None,
+                        commands if self._config.mounts is MountKind.KERNEL or unisolated else None,
                         self._table.path_of,
                         self._clock,
                         group,
+                        finds_programs=not unisolated,
                     )
                     self._logs = ServiceLogs(
                         self._config.run_dir, self._table, self._clock, group, self._links.send

@@ -1,7 +1,8 @@
 """A manager's configuration: a frozen value, read from a TOML file and overridden by flags.
 
 Only this module reads the configuration file and the supervisor's environment variables. Settings
-never come from the environment. Reference: docs/reference/config.md.
+never come from the environment, except that `strongroom dev` moves the default directories.
+Reference: docs/reference/config.md.
 """
 
 import os
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from strongroom.cluster.protocol.addresses import API_PORT, JOIN_PORT, Address, is_unspecified
+from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.supervisor import Supervisor
@@ -25,8 +27,8 @@ from strongroom.cluster.protocol.written_files import read_settings_file
 
 _T = TypeVar("_T")
 
-DEFAULT_DATA_DIR: Final = Path("/var/lib/strongroom")
-DEFAULT_RUN_DIR: Final = Path("/run/strongroom")
+DEFAULT_DATA_DIR: Final = Path(get_default_path("/var/lib/strongroom"))
+DEFAULT_RUN_DIR: Final = Path(get_default_path("/run/strongroom"))
 _HOST: Final = re.compile(r"[A-Za-z0-9._-]+")
 
 

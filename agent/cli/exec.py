@@ -1,8 +1,9 @@
 """`strongroom-agent exec --service NAME -- COMMAND`: runs a program as a service, isolated.
 
 Gets the service's data from the agent, waits until all its files are mounted, and calls
-`agent.programs.launch`. Needs root. Operators name a service. The agent, which uses this for health
-checks and commands, also passes the service's id and does not wait.
+`agent.programs.launch`. Needs root, except in `strongroom dev`. Operators name a service. The
+agent, which uses this for health checks and commands, also passes the service's id and does not
+wait.
 """
 
 import argparse
@@ -26,9 +27,10 @@ from strongroom.agent.programs.launch import (
 from strongroom.agent.programs.processes import mark_as_job, open_namespace
 from strongroom.agent.programs.standard_streams import open_closed
 from strongroom.agent.workload.call import Refused, call
+from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.typed import duration_s, flag, path_flag
 
-DEFAULT_RUN_DIRECTORY = Path("/run/strongroom-agent")
+DEFAULT_RUN_DIRECTORY = Path(dev_paths.get_default_path("/run/strongroom-agent"))
 _POLL_PERIOD_S = 0.1
 _ID = re.compile(r"[a-z2-7]{26}")
 
@@ -36,7 +38,14 @@ _ID = re.compile(r"[a-z2-7]{26}")
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags of `exec`."""
     parser.add_argument("--service", required=True, metavar="NAME", help="the service to run as")
-    parser.add_argument("--run-dir", type=path_flag, default=DEFAULT_RUN_DIRECTORY, metavar="DIR")
+    parser.add_argument(
+        "--run-dir",
+        type=path_flag,
+        default=DEFAULT_RUN_DIRECTORY,
+        metavar="DIR",
+        help="the directory of the agent's sockets: the --run-dir of `strongroom-agent run` "
+        "(default: %(default)s)",
+    )
     parser.add_argument(
         "--timeout",
         type=flag(duration_s),
@@ -60,20 +69,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     # For the agent's own commands, which must end with the agent.
     parser.add_argument("--ends-with", type=int, default=0, help=argparse.SUPPRESS)
     parser.add_argument("--service-id", default="", help=argparse.SUPPRESS)
-    parser.add_argument("command", nargs="+", metavar="COMMAND")
+    parser.add_argument(
+        "command", nargs="+", metavar="COMMAND", help="the program and its arguments, after --"
+    )
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Wait for the service, run the program under supervision, and return its exit code."""
     open_closed()
-    if os.geteuid() != 0:
+    if os.geteuid() != 0 and not dev_paths.get_dev_directory():
         return fail("exec needs root, to create namespaces and change the uid", USAGE)
     if arguments.ends_with and not _end_with(arguments.ends_with):
         return fail("the agent that started this command has ended")
     if arguments.job or arguments.ends_with:
         mark_as_job()
     try:
-        launch = _launch(_found(arguments), arguments)
+        answer = _found(arguments)
+        launch = _launch(answer, arguments)
     except Refused as refusal:
         return fail(str(refusal), code_of(refusal.code))
     except TimeoutError as error:
@@ -81,6 +93,10 @@ def run(arguments: argparse.Namespace) -> int:
     except (OSError, ValueError) as error:
         return fail(f"{error}; is the agent running with --run-dir {arguments.run_dir}?")
     try:
+        if dev_paths.get_dev_directory():
+            from strongroom.agent.dev.launch import exec_in_dev  # on use only: `exec` starts fast
+
+            return exec_in_dev(launch, is_unisolated=answer.get("unisolated") is True)
         return exec_service(launch)
     except (OSError, ValueError, Refused) as error:
         return fail(f"exec: {error}", FAILED_BEFORE_EXEC)
@@ -103,7 +119,10 @@ def _found(arguments: argparse.Namespace) -> dict[str, object]:
 
 
 def _awaited(arguments: argparse.Namespace) -> dict[str, object]:
-    problem = "the agent does not answer"
+    problem = (
+        f"no agent responds in {arguments.run_dir}; start the agent, or name its directory with "
+        "--run-dir"
+    )
     for _ in _polls(arguments.timeout):
         try:
             answer = _asked(arguments)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from strongroom.agent.cli.output import NOT_FOUND_OR_NOT_PERMITTED, fail, note, print_result
 from strongroom.cluster.protocol.addresses import join_address
+from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.typed import flag, path_flag
 
 if TYPE_CHECKING:
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
 _WHAT = "join token"
 
-DEFAULT_DATA_DIRECTORY = Path("/var/lib/strongroom-agent")
+DEFAULT_DATA_DIRECTORY = Path(get_default_path("/var/lib/strongroom-agent"))
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -11,12 +11,13 @@ from strongroom.agent import linux
 from strongroom.agent.cli.output import OK, USAGE, code_of, fail, log_to_stderr
 from strongroom.agent.workload.call import Refused, call
 from strongroom.cluster.protocol import memory
+from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.typed import path_flag
 
 if TYPE_CHECKING:
     import asyncio
 
-DEFAULT_RUN_DIRECTORY = Path("/run/strongroom-agent")
+DEFAULT_RUN_DIRECTORY = Path(get_default_path("/run/strongroom-agent"))
 SOCKET = "spiffe.sock"
 LOOK_PERIOD_S = 0.5
 

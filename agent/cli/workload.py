@@ -8,8 +8,17 @@ import sys
 
 from strongroom.agent.cli.output import NOT_FOUND_OR_NOT_PERMITTED, OK, code_of, fail
 from strongroom.agent.workload.call import Refused, call
+from strongroom.cluster.protocol import dev_paths
 
-DEFAULT_SOCKET = "/run/strongroom/workload.sock"
+
+def _find_default_socket() -> str:
+    service = os.environ.get(dev_paths.SERVICE_VARIABLE)
+    if service and dev_paths.get_dev_directory():
+        return dev_paths.get_default_path(f"/run/strongroom-agent/workload/{service}/workload.sock")
+    return dev_paths.get_default_path("/run/strongroom/workload.sock")
+
+
+DEFAULT_SOCKET = _find_default_socket()
 
 
 class CallFailed(Exception):  # noqa: N818  # the message is already printed; it has only the exit code
@@ -27,7 +36,10 @@ def ask(socket: str, operation: str, name: str | None = None) -> bytes:
     except Refused as refusal:
         raise CallFailed(fail(str(refusal), code_of(refusal.code))) from None
     except FileNotFoundError:
-        code = fail(f"no socket at {socket}; does this run as a service? see --socket")
+        advice = "does this run as a service? see --socket"
+        if dev_paths.get_dev_directory():
+            advice = "put `strongroom-agent exec --service NAME --` before this command"
+        code = fail(f"no socket at {socket}; {advice}")
     except PermissionError:
         message = f"{socket} belongs to another service"
         code = fail(message, NOT_FOUND_OR_NOT_PERMITTED)

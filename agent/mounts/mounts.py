@@ -21,7 +21,7 @@ import structlog
 
 from strongroom.agent import linux
 from strongroom.agent.mounts.generations import Generations, PlainFile
-from strongroom.agent.mounts.proof import MountProof, prove
+from strongroom.agent.mounts.proof import MountProof, prove, prove_unisolated
 from strongroom.cluster.protocol import memory
 from strongroom.cluster.protocol.checks import Strength
 from strongroom.cluster.protocol.errors import (
@@ -82,6 +82,7 @@ class ServiceMount:
         self._directory = -1
         self._generations: Generations | None = None
         self._content_bytes = 0
+        self._is_unisolated = False
 
     @classmethod
     def create_kernel(
@@ -158,6 +159,26 @@ class ServiceMount:
             self.close()
             raise
         log.info("mount.given", service=service, strength=self.proof.strength)
+        return self
+
+    @classmethod
+    def create_unisolated(cls, path: Path, service: str) -> "ServiceMount":
+        """Return a directory that stands in for a given volume in `strongroom dev`.
+
+        Its files belong to the agent, whatever owner they name. Raises MountRefused unless it is on
+        a tmpfs.
+        """
+        check_service_name(service)
+        path.mkdir(mode=0o700, exist_ok=True)
+        directory = os.open(path, _READ_FLAGS | os.O_NOFOLLOW)
+        self = cls(MountKind.GIVEN, service, path, _Owner(None, os.fstat(directory).st_gid))
+        self._is_unisolated = True
+        self._use(directory)
+        try:
+            self._proof = _accepted(prove_unisolated(directory, str(path)))
+        except BaseException:
+            self.close()
+            raise
         return self
 
     @property
@@ -296,6 +317,9 @@ class ServiceMount:
                 linux.unmount(str(self.path), linux.MNT_DETACH)
                 with suppress(OSError):
                     self.path.rmdir()
+            elif self._is_unisolated:
+                with suppress(OSError):
+                    self.path.rmdir()
             self.close()
         log.info("mount.revoked", service=self.service)
 
@@ -363,6 +387,8 @@ class ServiceMount:
     def _resolve(self, file: File) -> PlainFile:
         if file.mode & ~0o777:
             raise InvalidReference("a file mode may have permission bits only")
+        if self._is_unisolated:
+            return PlainFile(file.target, file.value, None, self._owner.gid, file.mode | 0o400)
         if self.kind is MountKind.KERNEL:
             uid = self._owner.uid if file.uid is None else file.uid
         elif file.uid is None and file.gid in (None, self._owner.gid):

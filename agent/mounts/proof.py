@@ -46,6 +46,13 @@ def prove(directory_fd: int, path: str) -> MountProof:
     return MountProof(path, checks)
 
 
+def prove_unisolated(directory_fd: int, path: str) -> MountProof:
+    """Check a directory of `strongroom dev`: it must be on a tmpfs, but shares that with others."""
+    shared = Check("root", Strength.WEAK, "a directory on a shared tmpfs")
+    filesystem = _check_filesystem(directory_fd, linux.mount_of(directory_fd))
+    return MountProof(path, (filesystem, shared, _check_owner(directory_fd)))
+
+
 def _verdict(name: str, *, good: bool, detail: str, otherwise: str) -> Check:
     if good:
         return Check(name, Strength.SECURE, detail)

@@ -211,6 +211,8 @@ class MountTable:
         """Return how well mounts are protected on this node. Raises MountRefused if the agent
         cannot mount.
         """
+        if self._config.unisolated:
+            return Strength.WEAK
         found = Strength.SECURE if self._shares_uids() else _probe_kernel()
         return max(found, self._strength, key=_STRENGTHS.index)
 
@@ -440,6 +442,8 @@ class MountTable:
 
     def _new_mount(self, service: ServiceAssignment) -> ServiceMount:
         root = self._config.mount_root
+        if self._config.unisolated:
+            return ServiceMount.create_unisolated(root / service.name, service.name)
         if self._config.mounts is MountKind.GIVEN:
             return ServiceMount.given(root / service.name, service.name)
         uid, gid = service.uid, service.gid

@@ -96,11 +96,14 @@ class HealthChecks:
         path_of: Callable[[str], Path],
         clock: Clock,
         group: asyncio.TaskGroup,
+        *,
+        finds_programs: bool = True,
     ) -> None:
         """`commands`: None with given volumes, where the agent cannot run commands as a service.
         `path_of`: returns the path of a service's files by its id; raises KeyError if it is not
-        mounted.
+        mounted. `finds_programs`: False if the services' programs cannot be told apart.
         """
+        self._finds_programs = finds_programs
         self._commands = commands
         self._path_of = path_of
         self._clock = clock
@@ -176,6 +179,9 @@ class HealthChecks:
                 healthy=False,
                 detail="this node has given volumes: only url checks work, no command or process",
             )
+        if not self._finds_programs:
+            detail = "process checks need isolated services; run `strongroom dev` as root"
+            return Finding(healthy=False, detail=detail)
         device = self._path_of(basis.service_id).stat().st_dev
         # In a thread, because it reads the status of every process.
         runs = await asyncio.to_thread(_is_running, device, basis.uid)

@@ -34,6 +34,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from strongroom.agent import linux
 from strongroom.agent.programs import seccomp
 from strongroom.agent.programs.standard_streams import give_pipes, opened_by_name
+from strongroom.cluster.protocol.printable import printable
 
 if TYPE_CHECKING:
     from strongroom.agent.programs.log_keeper import Captured
@@ -147,6 +148,8 @@ class Launch:
     """
     restrict: Callable[[], None] = lambda: None
     """Called as root in the program's pid 1, to set limits for it and its children."""
+    prepare_run: Callable[[], None] = lambda: None
+    """Called in the new mount namespace, before the mount points in /run are created."""
     groups: tuple[int, ...] = ()
     """Supplementary groups; root's own are always dropped."""
     sockets: int = 0
@@ -234,6 +237,7 @@ def _arrange_mounts(launch: Launch) -> None:
     _take_mounts_away(directories)
     for directory in directories:
         _cover(directory)
+    launch.prepare_run()
     _place(secrets, SECRETS_DIRECTORY)
     _place(runtime, RUNTIME_DIRECTORY)
 
@@ -409,24 +413,33 @@ def _run_program(launch: Launch, cwd: str, mask: set[int | signal.Signals]) -> i
     # By path, through the new mounts: the inherited directory could be below a covered one.
     try:
         os.chdir(cwd)
-    except OSError:
+    except OSError as error:
         os.chdir("/")
+        _complain(
+            f"the service cannot enter the current directory, {printable(cwd)} ({error.strerror}), "
+            "so the program starts in /"
+        )
     # An inherited directory descriptor would bypass the covers.
     os.closerange(_FIRST_SOCKET + launch.sockets, os.sysconf("SC_OPEN_MAX"))
     linux.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
-    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):
-        signal.signal(ignored, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     environment = dict(launch.environment or default_environment(os.environ))
     if launch.sockets:
         environment |= {"LISTEN_FDS": str(launch.sockets), "LISTEN_PID": str(os.getpid())}
+    return replace_process(launch.argv, environment)
+
+
+def replace_process(argv: tuple[str, ...], environment: Mapping[str, str]) -> int:
+    """Become the program; return an exit code only if that fails."""
+    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(ignored, signal.SIG_DFL)
     try:
-        os.execvpe(launch.argv[0], launch.argv, environment)  # noqa: S606  # the very purpose
+        os.execvpe(argv[0], argv, environment)  # noqa: S606  # the very purpose
     except FileNotFoundError:
-        _complain(f"{launch.argv[0]}: not found")
+        _complain(f"{argv[0]}: not found")
         return PROGRAM_NOT_FOUND
     except OSError as error:
-        _complain(f"{launch.argv[0]}: {error.strerror}")
+        _complain(f"{argv[0]}: {error.strerror}")
         return CANNOT_EXECUTE
 
 
@@ -549,4 +562,4 @@ def _reap(child: int) -> int | None:
 
 def _complain(message: str) -> None:
     with suppress(OSError):
-        os.write(2, f"strongroom-agent exec: {message}\n".encode())
+        os.write(2, os.fsencode(f"strongroom-agent exec: {message}\n"))

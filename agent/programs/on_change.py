@@ -51,8 +51,14 @@ class OnChange:
         in_place: InPlace,
         path_of: Callable[[str], Path],
         group: asyncio.TaskGroup,
+        *,
+        finds_programs: bool = True,
     ) -> None:
-        """`path_of`: returns the path of a mounted service's files by its id."""
+        """`path_of`: returns the path of a mounted service's files by its id.
+
+        `finds_programs`: False if the services' programs cannot be told apart.
+        """
+        self._finds_programs = finds_programs
         self._commands = commands
         self._in_place = in_place
         self._path_of = path_of
@@ -127,7 +133,9 @@ class OnChange:
             reaction.again = False
             service = self._in_place()[service_id]
             errors = []
-            if service.on_change_signal:
+            if service.on_change_signal and not self._finds_programs:
+                errors.append("signals need isolated services; run `strongroom dev` as root")
+            elif service.on_change_signal:
                 errors.append(_signal(service, self._path_of(service_id)))
             if service.on_change_command:
                 errors.append(await self._command(service))

@@ -39,6 +39,8 @@ class ServiceDescription:
     """Distinguishes it from earlier and later services with the same name."""
     complete: bool = True
     """Whether a program may start: no file is left out because its lease has ended."""
+    unisolated: bool = False
+    """Whether this is a node of `strongroom dev` that may not mount."""
 
 
 class LocalApi:
@@ -122,6 +124,7 @@ class LocalApi:
                     service_id=service_id,
                     complete=self._table.mount_of(service_id).is_complete
                     and all(map(self._may_serve, found.files)),
+                    unisolated=self._config.unisolated,
                 )
         return None
 

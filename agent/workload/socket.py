@@ -185,6 +185,7 @@ class ServiceSockets:
     def __init__(self, config: AgentConfig, api: LocalApi) -> None:
         self._config = config
         self._api = api
+        self._makes_directories = config.mounts is MountKind.KERNEL or config.unisolated
         self._workloads = WorkloadServer(config.run_dir, api)
         self._open: dict[str, _Owner] = {}
         """Services with an open socket: name, uid and gid by service id."""
@@ -204,7 +205,7 @@ class ServiceSockets:
         """
         await self._close([one for one in self._open if one not in staying])
         self._placed = {i: name for i, name in self._placed.items() if i in staying}
-        if self._config.mounts is MountKind.KERNEL:
+        if self._makes_directories:
             try:
                 self._workloads.keep_only(set(self._placed.values()))
             except OSError as error:
@@ -214,7 +215,7 @@ class ServiceSockets:
 
     async def follow(self, mounted: Mapping[str, ServiceAssignment]) -> None:
         """Open a socket for each mounted service with its current owner, and close all others."""
-        if self._config.mounts is MountKind.GIVEN and self._config.socket_root is None:
+        if not self._makes_directories and self._config.socket_root is None:
             return
         wanted = {i: (s.name, s.uid, s.gid) for i, s in mounted.items()}
         await self._close([i for i, owner in self._open.items() if wanted.get(i) != owner])
@@ -234,6 +235,8 @@ class ServiceSockets:
 
     async def _start(self, service_id: str, owner: _Owner) -> None:
         name, uid, gid = owner
+        if self._config.unisolated:
+            uid, gid = os.geteuid(), os.getegid()
         try:
             if self._config.socket_root is None:
                 if service_id not in self._placed:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from strongroom.cluster import durable
+from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.answers import Answer, nested, parse, text, texts
 from strongroom.cluster.protocol.errors import (
     InvalidName,
@@ -50,12 +51,27 @@ def has_browser(environment: Mapping[str, str] = os.environ) -> bool:
 
 def read_settings(environment: Mapping[str, str] = os.environ) -> Settings:
     """Return the settings. A relative XDG_CONFIG_HOME is ignored, as its specification requires."""
+    if environment.get(dev_paths.VARIABLE, "").startswith("/"):
+        return _read_dev_settings(environment)
     configured = environment.get("XDG_CONFIG_HOME", "")
     if configured.startswith("/"):
         base = Path(configured)
     else:
         base = Path(environment.get("HOME") or "~").expanduser() / ".config"
     return Settings(base / DIRECTORY, environment.get("STRONGROOM_CONTEXT") or None)
+
+
+def _read_dev_settings(environment: Mapping[str, str]) -> Settings:
+    """Return the settings inside `strongroom dev`, where the user's own contexts do not exist."""
+    directory = Path(environment[dev_paths.VARIABLE], dev_paths.CONTEXTS)
+    if not os.access(directory, os.W_OK):
+        raise NotFound(
+            f"the cluster of `strongroom dev` that {dev_paths.VARIABLE} names has ended; start a "
+            f"new one, or run `unset {dev_paths.VARIABLE} STRONGROOM_CONTEXT` for your own contexts"
+        )
+    named = environment.get("STRONGROOM_CONTEXT")
+    # `strongroom dev` sets this name for older releases only; it must not override `context use`.
+    return Settings(directory, None if named in {"", dev_paths.CONTEXT} else named)
 
 
 FORMAT: Final = 1

@@ -48,6 +48,7 @@ from strongroom.cluster.cli.signing_policy import policy_for_new, update_policy
 from strongroom.cluster.cli.update_flags import add_health_flags
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer, nested, rows
+from strongroom.cluster.protocol.dev_paths import get_dev_directory
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     PermissionDenied,
@@ -205,6 +206,11 @@ def _create(args: Namespace) -> int:
     code = follow(args, connection, answer, f"service {args.name}", service=args.name)
     if args.volume and args.format == "table" and not args.quiet:
         explain_volume(connection, args.name)
+    is_delivered = code == ExitCode.DONE and not args.detach
+    if is_delivered and get_dev_directory() and args.format == "table" and not args.quiet:
+        from strongroom.cluster.cli.dev import print_service_files
+
+        print_service_files(args.name)
     return code
 
 

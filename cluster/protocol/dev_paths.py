@@ -15,6 +15,12 @@ CONTEXTS = "var/contexts"
 PROGRAMS = "bin"
 SECRETS = "secrets"
 
+# What the node can give a service, as it tells `strongroom dev`.
+FULL_ISOLATION = "full"
+PATHS_ONLY = "paths"
+"""No isolation, but `exec` shows the files in /run/secrets."""
+NO_ISOLATION = "none"
+
 
 def get_dev_directory() -> str:
     """Return the directory of the dev cluster that this process runs in, or ""."""
