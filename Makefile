@@ -27,7 +27,7 @@ tools: ## Unpack etcd and libfaketime into .tools; nothing is installed on the h
 
 .PHONY: lab
 lab: venv tools ## Run the guided lab (ARGS=--list names its scenarios, ARGS=--help the rest)
-	@tools/keep_ownership.sh $(PY) lab/lab.py $(ARGS)
+	@STRONGROOM_LAB_STARTED_BY=make tools/keep_ownership.sh .venv/bin/strongroom lab $(ARGS)
 
 .PHONY: test
 test: venv tools ## Run every test that is not marked slow
@@ -141,7 +141,7 @@ lint: venv ## Check style, spelling, layers and the generated docs
 .PHONY: type
 type: venv ## Check types
 	@$(PY) -m mypy
-	@$(PY) -m mypy tools lab
+	@$(PY) -m mypy tools
 
 .PHONY: format
 format: venv ## Format the code

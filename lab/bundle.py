@@ -13,7 +13,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from lab.shell import LabError
+from strongroom.lab.shell import LabError
 
 WHEELS = ".wheels"
 """Where tools/setup_venv.sh looks before it asks an index."""
@@ -41,8 +41,14 @@ about isolation need root's rights. Nothing is fetched: the packages are in `.wh
 """
 
 
-def run(repository: Path, output: Path | None) -> int:
+def run(repository: Path | None, output: Path | None) -> int:
     """Write the bundle and return an exit code; raise LabError if something it needs is missing."""
+    if repository is None:
+        raise LabError(
+            "a bundle is a copy of a Git checkout, and this is an installed package; run "
+            "`make lab ARGS=bundle` in a checkout, or see docs/how-to/teach-a-class.md for a "
+            "classroom without one"
+        )
     commit = _git(repository, "rev-parse", "--short=12", "HEAD")
     if _git(repository, "status", "--porcelain", "--untracked-files=no"):
         sys.stderr.write("lab: changes that are not committed stay out of the bundle\n")

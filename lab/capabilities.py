@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
-from lab.layout import PYTHON
+from strongroom.lab.layout import PYTHON
 
 _TIMEOUT_S = 20.0
 _OLDEST_PYTHON = "import sys; sys.exit(sys.version_info < (3, 11))"
@@ -46,6 +46,8 @@ def probe() -> Capabilities:
     if refusal and not _active_swaps():
         refusal = _fails(["unshare", "--mount", "--ipc", "--pid", "--fork", *_mount()])
     refusal = refusal or _fails([*_SERVICE_UID, "true"])
+    if not refusal and _fails([*_SERVICE_UID, PYTHON, "-I", "-c", ""]):
+        refusal = f"other uids cannot run {PYTHON}; install 3.11 or later as /usr/bin/python3"
     if not refusal:
         return Capabilities(Means.KERNEL, "", "")
     isolation = f"no right to mount and to change uids here ({refusal})"

@@ -12,17 +12,20 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import NoReturn
 
-from lab import leftovers, page, ports, stage
-from lab.capabilities import Means, probe
-from lab.layout import Layout
-from lab.narrator import Narrator
-from lab.processes import Processes
-from lab.scenarios import Scenario
-from lab.shell import LabError, Shell, environment_of
-from lab.stage import Lab
+from strongroom.lab import leftovers, page, ports, stage
+from strongroom.lab.capabilities import Means, probe
+from strongroom.lab.installation import find_manual_page, is_started_by_make
+from strongroom.lab.layout import Layout
+from strongroom.lab.narrator import Narrator
+from strongroom.lab.processes import Processes
+from strongroom.lab.scenarios import Scenario
+from strongroom.lab.shell import LabError, Shell, environment_of
+from strongroom.lab.stage import Lab
+from strongroom.lab.storage import NEEDS_THREE_MANAGERS, Storage
 
 CONTEXT = "lab"
 INTERRUPTED = 130
+_MEANINGS = {1: "something differs", 3: "something cannot be shown on this machine"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,27 +42,44 @@ class StoryOptions:
     """The live picture, in a browser."""
 
 
-def run(scenario: Scenario, layout: Layout, options: StoryOptions) -> int:
+def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOptions) -> int:
     """Run a scenario and return its exit code; raise LabError where the place cannot be used."""
     narrator = Narrator(waits=options.waits)
+    if scenario.needs_etcd and storage.engine == "sqlite":
+        narrator.say(f"The scenario {scenario.name} cannot run on SQLite.")
+        for step in scenario.steps:
+            narrator.not_shown(step.title, NEEDS_THREE_MANAGERS)
+        narrator.say(f"To run it: {storage.why_sqlite}.")
+        return explain_exit_code(narrator, narrator.exit_code)
     try:
-        story = (scenario.managers, scenario.init_options)
+        story = (storage, scenario.managers, scenario.init_options)
         with lab_up(layout, narrator, *story, keeps=options.keeps) as lab:
             _introduce(lab, scenario)
             _tell_steps(lab, scenario, shows=options.shows)
             narrator.summary()
+            if any(one.seen == NEEDS_THREE_MANAGERS for one in narrator.observations):
+                narrator.say(f"To see what needs three managers: {storage.why_sqlite}.")
             if options.stays:
                 _stay_up(lab)
     except KeyboardInterrupt:
         narrator.say("Interrupted.")
         return INTERRUPTED
-    return narrator.exit_code
+    return explain_exit_code(narrator, narrator.exit_code)
+
+
+def explain_exit_code(narrator: Narrator, code: int, meaning: str = "") -> int:
+    """Return the exit code; under make, first say what its line `Error N` is going to mean."""
+    if code and is_started_by_make():
+        meaning = meaning or _MEANINGS[code]
+        narrator.say(f"Exit code {code} means that {meaning}; make prints it as `Error {code}`.")
+    return code
 
 
 @contextmanager
 def lab_up(
     layout: Layout,
     narrator: Narrator,
+    storage: Storage,
     managers: tuple[str, ...],
     init_options: tuple[str, ...] = (),
     *,
@@ -80,13 +100,14 @@ def lab_up(
         _tell_left(narrator, leftovers.clear_away(layout))
         capabilities = probe()
         environment = environment_of(layout.programs, layout.config, CONTEXT)
-        shell = Shell(narrator, environment, layout.repository)
+        shell = Shell(narrator, environment, layout.working_directory)
         processes = Processes(layout, environment)
         try:
             leftovers.prepare(layout, mounts=capabilities.means is Means.KERNEL)
             stage.copy_programs(layout)
             stage.write_environment(layout, CONTEXT)
-            yield Lab(layout, capabilities, narrator, shell, processes, managers, init_options)
+            story = (storage.limit_managers(managers), init_options, storage)
+            yield Lab(layout, capabilities, narrator, shell, processes, *story)
         finally:
             # A second Ctrl-C must not leave processes and mounts behind.
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -108,8 +129,6 @@ def _interrupt(_number: int, _frame: FrameType | None) -> NoReturn:
 
 
 def _check_place(layout: Layout) -> None:
-    if layout.etcd is None:
-        raise LabError("etcd is not unpacked here; run `make tools`")
     taken = ports.busy(layout.ports)
     if taken:
         told = "; ".join(
@@ -125,11 +144,16 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
     cast = scenario.cast or f"{managers}, two agents, three services and a third party"
     lab.narrator.say(
         f"""Strongroom's lab, {scenario.name}: {cast}, all on this machine. What you
-        see is explained in {scenario.tutorial}. State is in
+        see is explained in {find_manual_page(scenario.tutorial)}. State is in
         {layout.state}, sockets and mounts are in {layout.runtime}. In a second terminal:
         `. {layout.state}/env`, then `strongroom status`; a command on an admin socket or of
         `strongroom-agent exec` wants the rights that this lab has."""
     )
+    if lab.storage.engine == "sqlite":
+        lab.narrator.say(
+            f"""The manager stores its data in SQLite. What needs three managers is marked as NOT
+            SHOWN; {lab.storage.why_sqlite}."""
+        )
     if lab.capabilities.means is not Means.KERNEL:
         lab.narrator.say(
             f"""Without the right to mount, the unlock key and the made-up values lie in
@@ -139,7 +163,8 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
 
 def _tell_steps(lab: Lab, scenario: Scenario, *, shows: bool) -> None:
     for number, step in enumerate(scenario.steps, 1):
-        lab.narrator.step(f"{number}  {step.title}", step.text)
+        on_sqlite = step.text_on_sqlite if lab.storage.engine == "sqlite" else ""
+        lab.narrator.step(f"{number}  {step.title}", on_sqlite or step.text)
         try:
             step.run(lab)
             if shows:

@@ -1,14 +1,17 @@
 """Where everything of one lab lies: directories, ports, programs.
 
-What may rest on a disk is under `state` in the checkout. Sockets, mounts, the unlock key and the
+What may rest on a disk is under `state`. Sockets, mounts, the unlock key and the
 values that the lab makes up are under `runtime`: memory wherever the lab may mount, and a place
 that a service's uid can enter, which a home directory is not.
 """
 
 import os
-import sys
+import pwd
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+
+from strongroom.lab.installation import find_lab_python, find_programs, find_service_python
 
 MANAGERS = ("m1", "m2", "m3")
 NODES = ("node1", "node2")
@@ -17,8 +20,10 @@ MARKER = ".strongroom-lab"
 PORTS_PER_MANAGER = 10
 DEFAULT_PORT = 17_440
 HOST = "127.0.0.1"
-PYTHON = "/usr/bin/python3"
-"""Of the services: a uid of theirs may not be able to enter the home of another interpreter."""
+PYTHON = find_service_python()
+"""Runs the services' applications and the third party."""
+LAB_PYTHON = find_lab_python()
+"""Runs the probes, which import Strongroom."""
 
 
 def default_runtime() -> Path:
@@ -31,11 +36,25 @@ def default_runtime() -> Path:
     return Path(f"/tmp/strongroom-lab-{os.geteuid()}")  # noqa: S108  # `leftovers` checks whose it is
 
 
+def default_state(checkout: Path | None) -> Path:
+    """Return the state directory: the same in every terminal of a user, with and without sudo."""
+    if checkout is not None:
+        return checkout / ".lab"
+    home = Path(os.environ.get("HOME", ""))
+    if os.geteuid() == 0:
+        with suppress(KeyError, ValueError):
+            home = Path(pwd.getpwuid(int(os.environ["SUDO_UID"])).pw_dir)
+    if home.is_absolute() and os.access(home, os.W_OK):
+        return home / ".local" / "state" / "strongroom-lab"
+    return Path(f"/var/tmp/strongroom-lab-{os.geteuid()}")  # noqa: S108  # `leftovers` checks whose it is
+
+
 @dataclass(frozen=True, slots=True)
 class Layout:
     """The places of one lab."""
 
-    repository: Path
+    repository: Path | None
+    """The checkout; None for an installed package."""
     state: Path
     runtime: Path
     first_port: int
@@ -43,13 +62,12 @@ class Layout:
     @property
     def programs(self) -> Path:
         """The directory of `strongroom` and `strongroom-agent`."""
-        return Path(sys.executable).parent
+        return find_programs()
 
     @property
-    def etcd(self) -> Path | None:
-        """The unpacked etcd, the older release first: it is what Debian stable had for long."""
-        found = sorted((self.repository / ".tools").glob("etcd-*/usr/bin/etcd"))
-        return found[0] if found else None
+    def working_directory(self) -> Path:
+        """Of the lab's commands and processes."""
+        return self.repository or self.state
 
     @property
     def lock(self) -> Path:
@@ -123,6 +141,10 @@ class Layout:
     def manager_data(self, name: str) -> Path:
         """Return a manager's data directory."""
         return self.state / "managers" / name
+
+    def sqlite_file(self, name: str) -> Path:
+        """Return the store of a manager that runs on SQLite."""
+        return self.manager_data(name) / "engine" / "store.db"
 
     def node_data(self, name: str) -> Path:
         """Return a node's data directory: its identity."""

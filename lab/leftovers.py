@@ -9,13 +9,14 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import chain
 from pathlib import Path
 
-from lab.layout import MARKER, Layout
-from lab.processes import end_leftovers
-from lab.shell import LabError
+from strongroom.lab.layout import MARKER, Layout
+from strongroom.lab.processes import end_leftovers
+from strongroom.lab.shell import LabError
 
 _FRESH = ("managers", "nodes", "config", "logs", "scratch")
 _TMPFS = "mode=0711,size=32m,nosuid,nodev"
@@ -31,11 +32,18 @@ def only_lab(layout: Layout) -> Iterator[None]:
     layout.runtime_lock.parent.mkdir(parents=True, exist_ok=True)
     with _held(layout.runtime_lock):
         try:
-            layout.state.mkdir(parents=True, exist_ok=True)
+            _create_state(layout.state)
             with _held(layout.lock):
                 yield
         finally:
             layout.runtime_lock.unlink(missing_ok=True)
+
+
+def _create_state(state: Path) -> None:
+    """Create the state directory. Under sudo, new parents such as ~/.local go to the caller."""
+    new_parents = [parent for parent in state.parents if not parent.exists()]
+    state.mkdir(parents=True, exist_ok=True)
+    _give_to_sudo_caller(new_parents)
 
 
 @contextmanager
@@ -142,11 +150,15 @@ def remove_all(layout: Layout, *, keep: bool) -> None:
 
 def return_to_user(layout: Layout, *, everything: bool = False) -> None:
     """Under sudo, give the user who called it what a second terminal needs, at the end all."""
+    shared = [layout.state / "env", layout.config, *layout.config.rglob("*")]
+    _give_to_sudo_caller(chain([layout.state], layout.state.rglob("*") if everything else shared))
+
+
+def _give_to_sudo_caller(paths: Iterable[Path]) -> None:
     uid, gid = os.environ.get("SUDO_UID", ""), os.environ.get("SUDO_GID", "")
     if os.geteuid() != 0 or not (uid.isdigit() and gid.isdigit()):
         return
-    shared = [layout.state / "env", layout.config, *layout.config.rglob("*")]
-    for path in (layout.state, *(layout.state.rglob("*") if everything else shared)):
+    for path in paths:
         with suppress(FileNotFoundError):
             os.chown(path, int(uid), int(gid), follow_symlinks=False)
 

@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TextIO
 
+from strongroom.lab.installation import adapt_commands
+
 WIDTH = 98
 """Of a line at most, and where the output is no terminal."""
 _SHOWN_LINES = 24
@@ -80,7 +82,7 @@ class Narrator:
         """Tell what is about to happen, or what to look at."""
         if self._brief:
             return
-        for line in _wrapped(" ".join(text.split()), self._width):
+        for line in _wrapped(adapt_commands(" ".join(text.split())), self._width):
             self._line(line)
 
     def command(self, words: Sequence[str], note: str = "") -> None:
@@ -150,7 +152,7 @@ class Narrator:
         return 3 if Verdict.NOT_SHOWN in verdicts else 0
 
     def _record(self, claim: str, verdict: Verdict, seen: str) -> None:
-        observation = Observation(self._step, claim, verdict, seen)
+        observation = Observation(self._step, claim, verdict, adapt_commands(seen))
         self.observations.append(observation)
         if not self._brief or verdict is not Verdict.OK:
             self._show(observation)

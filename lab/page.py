@@ -9,8 +9,8 @@ import shutil
 import subprocess
 import sys
 
-from lab.shell import LabError
-from lab.stage import Lab
+from strongroom.lab.shell import LabError
+from strongroom.lab.stage import Lab
 
 NAME = "ui"
 COMMAND = ("strongroom", "ui", "--quiet", "--picture")

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from lab.layout import Layout
+from strongroom.lab.layout import Layout
 
 STOP_TIMEOUT_S = 20.0
 _START_TIME = 19
@@ -64,7 +64,7 @@ class Processes:
                 stdout=output,
                 stderr=subprocess.STDOUT,
                 env=self._environment,
-                cwd=self._layout.repository,
+                cwd=self._layout.working_directory,
                 start_new_session=True,
             )
         process = Process(name, popen, log, identity_of(popen.pid))

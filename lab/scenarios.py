@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass
 
-from lab.layout import MANAGERS
-from lab.shell import LabError
-from lab.stage import Step
-from lab.steps import (
+from strongroom.lab.layout import MANAGERS
+from strongroom.lab.shell import LabError
+from strongroom.lab.stage import Step
+from strongroom.lab.steps import (
     bad_rotation,
     by_itself,
     compromise,
@@ -47,6 +47,8 @@ class Scenario:
     """What `strongroom init` is told beside what it needs."""
     cast: str = ""
     """Who plays, where it is not managers, agents, services and a third party."""
+    needs_etcd: bool = False
+    """Whether nothing of it can be shown on SQLite."""
 
     @property
     def tutorial(self) -> str:
@@ -101,6 +103,7 @@ FAILOVER = Scenario(
         leader_loss.LOSE_MAJORITY,
         leader_loss.BRING_BACK,
     ),
+    needs_etcd=True,
 )
 
 LOCKED = Scenario(
@@ -247,6 +250,7 @@ RAFTOS = Scenario(
     ),
     managers=("m1",),
     cast="no cluster of ours, but nodes of raftos and members of etcd",
+    needs_etcd=True,
 )
 
 SCENARIOS = (

@@ -10,19 +10,23 @@ import subprocess
 import sys
 from pathlib import Path
 
-from lab import leftovers
-from lab.layout import Layout
-from lab.shell import LabError, environment_of
-from lab.stage import SERVICES, Service
+from strongroom.lab import leftovers
+from strongroom.lab.installation import format_command
+from strongroom.lab.layout import Layout
+from strongroom.lab.shell import LabError, environment_of
+from strongroom.lab.stage import SERVICES, Service
 
 
 def run(layout: Layout, name: str) -> int:
     """Run the shell to its end; return its exit code; raise LabError where none can be had."""
     service = _service_named(name)
     if not leftovers.is_up(layout):
-        raise LabError("no lab is up; start one with `make lab` and open the shell beside it")
+        raise LabError("no lab is up; start one with `strongroom lab` and open the shell beside it")
     if os.geteuid() != 0:
-        raise LabError("a shell in a service's view needs root's rights, as the lab has: use sudo")
+        as_root = format_command(f"shell {name}", as_root=True)
+        raise LabError(
+            f"a service's shell needs root, and a lab that root started; use `{as_root}`"
+        )
     run_dir = layout.run_dir(service.node)
     if not (run_dir / "control.sock").exists():
         raise LabError(f"the agent of {service.node} does not run now; it is a part of the story")

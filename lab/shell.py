@@ -1,6 +1,6 @@
 """Runs the commands that a person would type, and shows them.
 
-What is printed is what runs: programs are found on the PATH that `. .lab/env` sets. No secret is
+What is printed is what runs: programs are found on the PATH that the file `env` sets. No secret is
 ever a word of a command: values come from files or standard input.
 """
 
@@ -13,9 +13,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from lab.narrator import Narrator
+from strongroom.lab.installation import STARTED_BY
+from strongroom.lab.narrator import Narrator
 
 COMMAND_TIMEOUT_S = 90.0
+_PAGE_SETTINGS = ("STRONGROOM_UI_LISTEN", "STRONGROOM_UI_PORT")
 
 
 class LabError(Exception):
@@ -149,7 +151,7 @@ class Shell:
 
 def environment_of(programs: Path, config: Path, context: str) -> dict[str, str]:
     """Return the environment of the lab's commands and processes: nothing else is passed on."""
-    kept = ("HOME", "LANG", "LC_ALL", "TERM", "TZ")
+    kept = ("HOME", "LANG", "LC_ALL", "TERM", "TZ", STARTED_BY, *_PAGE_SETTINGS)
     standard = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     return {name: os.environ[name] for name in kept if name in os.environ} | {
         "PATH": f"{programs}:{standard}",

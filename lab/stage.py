@@ -7,16 +7,17 @@ import json
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from lab.capabilities import Capabilities, Means
-from lab.layout import HOST, MANAGERS, PYTHON, Layout
-from lab.narrator import Narrator
-from lab.processes import Processes, children_of, pause
-from lab.shell import Done, LabError, Shell
 from strongroom.agent.cli.zipapp import build
+from strongroom.lab.capabilities import Capabilities, Means
+from strongroom.lab.layout import HOST, MANAGERS, PYTHON, Layout
+from strongroom.lab.narrator import Narrator
+from strongroom.lab.processes import Processes, children_of, pause
+from strongroom.lab.shell import Done, LabError, Shell
+from strongroom.lab.storage import Storage
 
 READY_TIMEOUT_S = 60.0
 PERIOD_S = 0.1
@@ -52,6 +53,7 @@ class Lab:
     """The managers of this cluster; the first founds it."""
     init_options: tuple[str, ...] = ()
     """What `strongroom init` is told beside what it needs."""
+    storage: Storage = field(default_factory=Storage)
 
     # --- waiting --------------------------------------------------------------------------------
 
@@ -78,7 +80,7 @@ class Lab:
             *("--api-listen", layout.address(name, 3)),
             *("--join-listen", layout.address(name, 4)),
             *("--peer-listen", layout.address(name, 5)),
-            *("--etcd", str(layout.etcd)),
+            *self.storage.manager_flags,
             *("--hook-directory", str(layout.hooks)),
         ]
 
@@ -98,6 +100,16 @@ class Lab:
             return self.shell.look("strongroom", "status", "--admin-socket", socket).code == 0
 
         self.wait_until(f"{name} answers on its admin socket", answers, name)
+
+    def find_engine(self) -> Path:
+        """Return the way to the first manager's records: etcd's socket, or SQLite's file."""
+        name = self.managers[0]
+        if self.storage.engine == "sqlite":
+            return self.layout.sqlite_file(name)
+        socket = next(self.layout.run_dir(name).rglob("*.sock:0"), None)
+        if socket is None:
+            raise LabError(f"the engine of {name} has no socket")
+        return socket
 
     def join_addresses(self) -> str:
         """Return where nodes and managers join."""
@@ -219,9 +231,10 @@ def copy_programs(layout: Layout) -> None:
 
 
 def write_environment(layout: Layout, context: str) -> None:
-    """Write what `. .lab/env` gives a second terminal."""
+    """Write the file `env`, which a second terminal sources."""
     lines = [
-        "# Source this in a second terminal while the lab is up:  . .lab/env",
+        "# Source this in a second terminal while the lab is up.",
+        "unset STRONGROOM_DEV",
         f'export PATH="{layout.programs}:$PATH"',
         f'export XDG_CONFIG_HOME="{layout.config}"',
         f"export STRONGROOM_CONTEXT={context}",
@@ -250,6 +263,8 @@ class Step:
     run: Callable[[Lab], None]
     involved: tuple[str, ...]
     """Processes whose last log lines are shown if it fails."""
+    text_on_sqlite: str = ""
+    """Told instead of `text`, if that is not true of a single manager."""
 
 
 def on_node(service: Service, node: str) -> Service:

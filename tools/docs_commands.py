@@ -90,7 +90,7 @@ def commands_page() -> str:
 def _sections() -> Iterator[tuple[str, list[tuple[argparse.ArgumentParser, str]]]]:
     """Yield the title of each table with its parsers: a noun's verbs, or all that have no noun."""
     found = list(operator_parsers())
-    nouns = [one for one in found if next(leaves(*one)) != one]
+    nouns = [one for one in found if list(leaves(*one)) != [one]]
     yield "strongroom", [one for one in found if one not in nouns]
     for one in nouns:
         yield one[0].prog, [one]
@@ -190,6 +190,8 @@ def leaves(parser: argparse.ArgumentParser, summary: str) -> Tree:
     """Yield the commands below a parser that take arguments, each with its line of help."""
     for action in actions_of(parser):
         if isinstance(action, argparse._SubParsersAction):  # noqa: SLF001  # as above
+            if not action.required:  # the noun is a command too
+                yield parser, summary
             helps = {choice.dest: choice.help or "" for choice in action._choices_actions}  # noqa: SLF001  # as above
             for name, leaf in action.choices.items():
                 yield from leaves(leaf, helps.get(name, ""))
@@ -210,7 +212,7 @@ def positional(action: argparse.Action) -> str:
     """Return an argument as a usage line shows it."""
     name = _metavar(action)
     match action.nargs:
-        case "?":
+        case "?" | argparse.PARSER:
             return f"[{name}]"
         case "+":
             return f"{name} [{name} ...]"
@@ -221,7 +223,7 @@ def positional(action: argparse.Action) -> str:
 
 
 def _metavar(action: argparse.Action) -> str:
-    if action.choices is not None:
+    if action.choices is not None and action.nargs != argparse.PARSER:
         return "{" + ",".join(map(str, action.choices)) + "}"
     return str(action.metavar or action.dest.upper())
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from lab.tasks.registry import TASKS
+from strongroom.lab.tasks.registry import TASKS
 from tests.bench.published import replaced
 
 _PAGE = Path(__file__).resolve().parent.parent / "lab" / "README.md"

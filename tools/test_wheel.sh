@@ -16,7 +16,7 @@ trap 'rm -rf "$work"' EXIT
 (
     umask 077
     mkdir "$work/elsewhere"
-    cp -R agent cluster strongroom packaging docs pyproject.toml README.md CHANGELOG.md \
+    cp -R agent cluster lab strongroom packaging docs pyproject.toml README.md CHANGELOG.md \
         LICENSE .gitignore "$work/elsewhere"
     find "$work/elsewhere" -exec touch --date=2001-02-03 {} +
     cd "$work/elsewhere"
@@ -47,12 +47,13 @@ for module in pkgutil.walk_packages(strongroom.__path__, "strongroom."):
         importlib.import_module(module.name)
 PYTHON
 # Other packages may have the names that ours have in the checkout.
-for name in cluster agent; do
+for name in cluster agent lab; do
     mkdir "$own_packages/$name"
     echo "raise SystemExit('a package $name of somebody else ran')" >"$own_packages/$name/__init__.py"
 done
 "$work/venv/bin/strongroom" secret --help >/dev/null
 "$work/venv/bin/strongroom-agent" doctor --help >/dev/null
+"$work/venv/bin/strongroom" lab --list >/dev/null
 "$work/venv/bin/python" -m strongroom --version
 "$work/venv/bin/python" -c 'import agent' 2>/dev/null && { echo "the other packages are not there" >&2; exit 1; }
 "$work/venv/bin/python" -m pytest "${@:-tests/unit}" -m "not slow"

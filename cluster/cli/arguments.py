@@ -162,10 +162,10 @@ class _Refused(argparse.Action):
 class Verbs:
     """Adds the verbs of a noun. Verbs that are not on the command line get no flags."""
 
-    def __init__(self, parser: Parser, dest: str = "verb") -> None:
+    def __init__(self, parser: Parser, dest: str = "verb", *, required: bool = True) -> None:
         # Without `prog`, argparse formats the usage, which takes longer than everything else.
         self._added = parser.add_subparsers(
-            title="commands", metavar="COMMAND", dest=dest, required=True, prog=parser.prog
+            title="commands", metavar="COMMAND", dest=dest, required=required, prog=parser.prog
         )
         self._asked = parser.asked
 

@@ -45,6 +45,7 @@ COMMANDS: Final = {
     "hook": "list and test the hooks that change credentials at third parties",
     "manager": "run this machine's manager; list and remove managers",
     "compose": "declare services from a compose file; docker compose runs it",
+    "lab": "learn on a cluster on this machine: a guided tour, scenarios and tasks",
     "completion": "print the completion of commands for bash, zsh or fish",
 }
 """Maps each command, and so the module that implements it, to its line in the help."""

@@ -11,12 +11,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from lab.capabilities import Capabilities, Means
-from lab.compose.containers import Containers, Engine
-from lab.layout import Layout
-from lab.narrator import Narrator
-from lab.shell import Done, Shell
-from lab.stage import Lab, Service
+from strongroom.lab.capabilities import Capabilities, Means
+from strongroom.lab.compose.containers import Containers, Engine
+from strongroom.lab.layout import Layout
+from strongroom.lab.narrator import Narrator
+from strongroom.lab.shell import Done, Shell
+from strongroom.lab.stage import Lab, Service
 
 EXEC = ("docker-compose", "exec", "-T")
 API = ("python3", "-I", "/app/third_party_api.py")
@@ -31,7 +31,7 @@ class ContainerShell(Shell):
     def __init__(
         self, narrator: Narrator, environment: Mapping[str, str], layout: Layout, engine: Engine
     ) -> None:
-        super().__init__(narrator, environment, layout.repository)
+        super().__init__(narrator, environment, layout.working_directory)
         self._layout = layout
         self._engine = engine
 

@@ -10,12 +10,12 @@ import json
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from lab.compose.containers import SERVICES as CONTAINERS
-from lab.compose.driver import EXEC, ContainerLab, save_unlock_key
-from lab.layout import MANAGERS, NODES
-from lab.shell import Done
-from lab.stage import BLUE, RED, SERVICES, Service, Step
-from lab.steps import disk, failover, placing, rotation, unlocking
+from strongroom.lab.compose.containers import SERVICES as CONTAINERS
+from strongroom.lab.compose.driver import EXEC, ContainerLab, save_unlock_key
+from strongroom.lab.layout import MANAGERS, NODES
+from strongroom.lab.shell import Done
+from strongroom.lab.stage import BLUE, RED, SERVICES, Service, Step
+from strongroom.lab.steps import disk, failover, placing, rotation, unlocking
 
 NOT_SHOWN = {"blue was sent a signal"}
 """Claims of the steps that containers cannot show."""

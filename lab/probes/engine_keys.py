@@ -1,15 +1,17 @@
-"""What lies in the storage engine, as its member gives it out: keys, sizes, and who finds a name.
+"""What lies in the storage engine, read directly: keys, sizes, and whether a name is found.
 
-    engine_keys.py SOCKET NEEDLE_FILE ...
+    engine_keys ETCD_SOCKET|SQLITE_FILE NEEDLE_FILE ...
 
-Asks the member itself, so nothing of ours stands between. Prints the keys by group, and for each
+Reads past the manager, so nothing of ours stands between. Prints the keys by group, and for each
 needle in which keys or values it stands. Exits 0 if none was found but "strongroom/keyring", the
 one record under a fixed name: a search that does not find that one proves nothing.
 """
 
 import asyncio
+import sqlite3
 import sys
 from collections import Counter, defaultdict
+from contextlib import closing
 from pathlib import Path
 
 from strongroom.cluster.engine import etcd_pb2 as pb
@@ -31,6 +33,21 @@ async def everything(socket: Path) -> Stored:
     finally:
         await channel.close()
     return [(entry.key, entry.value) for entry in reply.kvs]
+
+
+def read_sqlite(file: Path) -> Stored:
+    """Return every current row of a SQLite store, under the key that etcd would give it."""
+    queries = {
+        DATA: "SELECT key, value FROM record WHERE superseded IS NULL",
+        REQUEST: "SELECT id, x'' FROM request",
+        CAMPAIGN: "SELECT name, CAST(holder AS BLOB) FROM duty",
+    }
+    with closing(sqlite3.connect(f"{file.absolute().as_uri()}?mode=ro", uri=True)) as database:
+        return [
+            (keyspace + key, value)
+            for keyspace, query in queries.items()
+            for key, value in database.execute(query)
+        ]
 
 
 def show(stored: Stored) -> None:
@@ -55,9 +72,10 @@ def places(stored: Stored, needle: bytes) -> str:
     return f"in {in_keys} keys, in {in_values} values" if in_keys + in_values else "nowhere"
 
 
-def main(socket: str, *files: str) -> int:
+def main(engine: str, *files: str) -> int:
     """Read, show, and search."""
-    stored = asyncio.run(everything(Path(socket)))
+    source = Path(engine)
+    stored = read_sqlite(source) if source.is_file() else asyncio.run(everything(source))
     show(stored)
     found = {file: places(stored, Path(file).read_bytes().strip()) for file in files}
     for file, where in found.items():

@@ -17,9 +17,7 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
-sys.path[0] = str(Path(__file__).resolve().parents[2])
-
-from lab.layout import Layout  # noqa: E402  # needs the path above
+from strongroom.lab.layout import Layout
 
 NOT_PERMITTED = 3
 _PATIENCE_S = 10.0

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.raftos.tally import FAILED, KINDS, NOT_EXPRESSIBLE, PASSED, Places, Tally
+from strongroom.lab.raftos.tally import FAILED, KINDS, NOT_EXPRESSIBLE, PASSED, Places, Tally
 
 _OPTIONS = (
     *("-p", "no:terminal", "-p", "no:cacheprovider", "-p", "no:faulthandler"),

@@ -13,7 +13,6 @@ import json
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, TypeVar
 
-from lab.raftos.raftos_cluster import RaftosCluster
 from strongroom.cluster.engine.interface import (
     PAGE_SIZE,
     Absent,
@@ -35,6 +34,7 @@ from strongroom.cluster.engine.interface import (
     check_request_id,
     check_transaction,
 )
+from strongroom.lab.raftos.raftos_cluster import RaftosCluster
 
 GIVE_UP_S = 8.0
 _KEPT_REQUESTS = 64

@@ -14,14 +14,14 @@ from contextlib import AsyncExitStack, asynccontextmanager, chdir, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from lab.layout import HOST
-from lab.raftos.streams import StreamRelay
 from strongroom.cluster.engine import etcd_launch
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.etcd_member import QUOTA_BYTES
 from strongroom.cluster.engine.interface import Committed, Put
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.system import Clock, Entropy
+from strongroom.lab.layout import HOST
+from strongroom.lab.raftos.streams import StreamRelay
 
 START_TIMEOUT_S = 120.0
 _PERIOD_S = 0.05

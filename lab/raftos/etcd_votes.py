@@ -15,10 +15,10 @@ from typing import Any, ClassVar
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from lab.layout import HOST
-from lab.raftos.checks import LIMIT_S, Observed
-from lab.raftos.etcd_cluster import Member, command_line, free_ports
-from lab.raftos.votes import TERM, observed
+from strongroom.lab.layout import HOST
+from strongroom.lab.raftos.checks import LIMIT_S, Observed
+from strongroom.lab.raftos.etcd_cluster import Member, command_line, free_ports
+from strongroom.lab.raftos.votes import TERM, observed
 
 _VOTE, _VOTE_REPLY = 5, 6
 _FIELDS = {"type": 1, "to": 2, "from": 3, "term": 4, "logTerm": 5, "index": 6, "reject": 10}

@@ -1,4 +1,4 @@
-"""One check of raftos beside etcd: `python -m lab.raftos.exhibit CHECK`.
+"""One check of raftos beside etcd: `python -m strongroom.lab.raftos.exhibit CHECK`.
 
 Runs the check with each kind of cluster at the same time, and prints a row an observation with a
 column a kind. What the rows should say is the scenario's to judge (`lab.steps.raftos`).
@@ -13,12 +13,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from pathlib import Path
 
-from lab.raftos import checks
-from lab.raftos.checks import Observed, Start
-from lab.raftos.etcd_cluster import etcd_cluster
-from lab.raftos.etcd_votes import etcd_votes
-from lab.raftos.raftos_cluster import raftos_cluster
-from lab.raftos.votes import raftos_votes
+from strongroom.lab.raftos import checks
+from strongroom.lab.raftos.checks import Observed, Start
+from strongroom.lab.raftos.etcd_cluster import etcd_cluster
+from strongroom.lab.raftos.etcd_votes import etcd_votes
+from strongroom.lab.raftos.raftos_cluster import raftos_cluster
+from strongroom.lab.raftos.votes import raftos_votes
 
 RAFTOS, REPAIRED, ETCD = "raftos", "repaired", "etcd"
 _ANSWERS_S = 60.0

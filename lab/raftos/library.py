@@ -1,27 +1,30 @@
-"""Where raftos is installed: a venv of its own below build/, from its own lock.
+"""Where raftos is installed: a venv of its own, from its own lock.
 
-Without the index of a bundle pip asks the one that it is configured for. raftos is a source
-archive of 2017: it is built with the setuptools of this checkout's venv.
+In a checkout the venv stays in build/; elsewhere it is removed with the lab's other files. Without
+the index of a bundle pip asks the one that it is configured for. raftos is a source archive of
+2017: it is built with the setuptools of the checkout's venv, or else with one that pip fetches.
 """
 
 import os
 import subprocess
 import sys
 from hashlib import sha256
+from importlib.util import find_spec
 from pathlib import Path
 
-from lab.bundle import RAFTOS_LOCK, RAFTOS_OPTIONS, WHEELS
+from strongroom.lab.bundle import RAFTOS_OPTIONS, WHEELS
 
+_LOCK = Path(__file__).with_name("requirements.lock")
 _STAMP = ".strongroom-exhibit"
 _TIMEOUT_S = 300.0
 
 
 class Library:
-    """raftos' venv in a checkout."""
+    """raftos' venv."""
 
-    def __init__(self, repository: Path) -> None:
-        self._repository = repository
-        self._venv = repository / "build" / "raftos-venv"
+    def __init__(self, checkout: Path | None, state: Path = Path()) -> None:
+        self._checkout = checkout
+        self._venv = (checkout / "build" if checkout else state / "scratch") / "raftos-venv"
 
     @property
     def python(self) -> Path:
@@ -41,16 +44,21 @@ class Library:
         version = f"python{sys.version_info.major}.{sys.version_info.minor}"
         packages = self._venv / "lib" / version / "site-packages"
         pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "install"]
+        options = list(RAFTOS_OPTIONS)
+        if self._checkout is None:
+            options.remove("--no-build-isolation")
         return [
             [sys.executable, "-m", "venv", "--clear", "--without-pip", str(self._venv)],
-            [*pip, *RAFTOS_OPTIONS, "--requirement", RAFTOS_LOCK, "--target", str(packages)],
+            [*pip, *options, "--requirement", str(_LOCK), "--target", str(packages)],
         ]
 
     def install(self) -> str:
         """Make the venv, and return why that failed, or nothing."""
+        if find_spec("pip") is None:
+            return f"this Python has no pip; add it with `{sys.executable} -m ensurepip`"
         environment = dict(os.environ)
-        if (self._repository / WHEELS).is_dir():
-            environment |= {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": WHEELS}
+        if self._checkout is not None and (self._checkout / WHEELS).is_dir():
+            environment |= {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(self._checkout / WHEELS)}
         for command in self.commands():
             done = subprocess.run(
                 command,
@@ -58,7 +66,6 @@ class Library:
                 capture_output=True,
                 text=True,
                 env=environment,
-                cwd=self._repository,
                 timeout=_TIMEOUT_S,
                 check=False,
             )
@@ -69,5 +76,5 @@ class Library:
         return ""
 
     def _key(self) -> str:
-        lock = (self._repository / RAFTOS_LOCK).read_bytes()
+        lock = _LOCK.read_bytes()
         return f"{sha256(lock).hexdigest()} {sys.version} {self._venv}"

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from lab.layout import HOST
-from lab.raftos.datagrams import DatagramRelay
+from strongroom.lab.layout import HOST
+from strongroom.lab.raftos.datagrams import DatagramRelay
 
 START_TIMEOUT_S = 60.0
 HEARTBEAT_S = 0.2

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from lab.raftos.engine import GIVE_UP_S, NotExpressible, RaftosEngine
-from lab.raftos.etcd_cluster import etcd_cluster
-from lab.raftos.raftos_cluster import RaftosCluster, raftos_cluster
-from lab.raftos.tally import Places, Tally
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Delete
 from strongroom.cluster.system import Entropy
+from strongroom.lab.raftos.engine import GIVE_UP_S, NotExpressible, RaftosEngine
+from strongroom.lab.raftos.etcd_cluster import etcd_cluster
+from strongroom.lab.raftos.raftos_cluster import RaftosCluster, raftos_cluster
+from strongroom.lab.raftos.tally import Places, Tally
 from tests.support.entropy import SeededEntropy
 from tests.unit.engine.conformance import SMALL_QUOTA_BYTES, EngineConformance
 

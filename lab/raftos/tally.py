@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.raftos.engine import NotExpressible
+from strongroom.lab.raftos.engine import NotExpressible
 
 PASSED, FAILED, NOT_EXPRESSIBLE = "passed", "failed", "not expressible"
 KINDS = {"TestRaftos": "raftos", "TestEtcd": "etcd"}

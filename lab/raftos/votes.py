@@ -9,9 +9,9 @@ import json
 from pathlib import Path
 from typing import Any, cast
 
-from lab.layout import HOST
-from lab.raftos.checks import LIMIT_S, Observed
-from lab.raftos.raftos_cluster import Node, command_line, free_ports
+from strongroom.lab.layout import HOST
+from strongroom.lab.raftos.checks import LIMIT_S, Observed
+from strongroom.lab.raftos.raftos_cluster import Node, command_line, free_ports
 
 TERM = 50
 _NEVER_S = 1_000.0

@@ -1,7 +1,7 @@
 """Twitter's credential is made by the cluster and changed at the third party by a hook."""
 
-from lab.layout import NODES, PYTHON
-from lab.stage import TWITTER, Lab, Step
+from strongroom.lab.layout import LAB_PYTHON, NODES, PYTHON
+from strongroom.lab.stage import TWITTER, Lab, Step
 
 _HOOK = "third-party"
 _INVOLVED = ("m1", *NODES, "twitter", "third-party")
@@ -34,7 +34,7 @@ def _rotate(lab: Lab) -> None:
     lab.wait_until("twitter uses the new one", lambda: lab.usage()["accepted"][-1] > 0, "twitter")
     lab.wait_until("the rotation is over", lambda: bool(rotation(lab)["done"]), "m1")
     _observe_never_refused(lab)
-    call = ["python", lab.app("twitter.py"), str(old), lab.third_party_url, "--once"]
+    call = [LAB_PYTHON, lab.app("twitter.py"), str(old), lab.third_party_url, "--once"]
     refused = lab.shell.attempt(*call)
     lab.narrator.observe("the API refuses the old one (401)", seen="401" in refused.stdout)
     lab.narrator.observe("twitter is the same process", seen=lab.program_pid(TWITTER) == pid)

@@ -2,15 +2,15 @@
 
 import shutil
 
-from lab.layout import MANAGERS, NODES
-from lab.stage import BLUE, RED, TWITTER, Lab, Step, on_node, start_copy
-from lab.steps import by_itself
-from lab.steps.placing import make_value
+from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES
+from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, Step, on_node, start_copy
+from strongroom.lab.steps import by_itself
+from strongroom.lab.steps.placing import make_value
 
 _INVOLVED = (*MANAGERS, *NODES, "twitter", "twitter-node1", "third-party")
 _NODE = NODES[1]
 _HELD = (RED.secret, TWITTER.secret)
-_PROBE = ("python", "lab/probes/stolen_certificate.py")
+_PROBE = (LAB_PYTHON, "-m", "strongroom.lab.probes.stolen_certificate")
 _NOT_SHOWN = "a node to break into"
 
 
@@ -123,7 +123,7 @@ def _loot(lab: Lab) -> str:
 def _call(lab: Lab) -> list[str]:
     """Return what tries the copied credential at the third party."""
     copied = str(lab.layout.private / "copied-credential")
-    return ["python", lab.app("twitter.py"), copied, lab.third_party_url, "--once"]
+    return [LAB_PYTHON, lab.app("twitter.py"), copied, lab.third_party_url, "--once"]
 
 
 def _where(lab: Lab, secret: str, version: str = "1") -> list[str]:

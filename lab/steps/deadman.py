@@ -4,9 +4,9 @@ import signal
 import time
 from pathlib import Path
 
-from lab.layout import HOST, MANAGERS, NODES, PYTHON
-from lab.stage import RED, TWITTER, Lab, Step, output_of
-from lab.steps.placing import make_value
+from strongroom.lab.layout import HOST, MANAGERS, NODES, PYTHON
+from strongroom.lab.stage import RED, TWITTER, Lab, Step, output_of
+from strongroom.lab.steps.placing import make_value
 
 _CABLE = "cable"
 _INVOLVED = ("m1", *NODES, _CABLE, "twitter")

@@ -4,11 +4,11 @@ import time
 from pathlib import Path
 from typing import Any
 
-from lab.layout import MANAGERS, NODES
-from lab.shell import Done
-from lab.stage import BLUE, RED, TWITTER, Lab, Step
-from lab.steps.placing import make_value
-from lab.steps.unlocking import start_locked, unlock_words
+from strongroom.lab.layout import MANAGERS, NODES
+from strongroom.lab.shell import Done
+from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, Step
+from strongroom.lab.steps.placing import make_value
+from strongroom.lab.steps.unlocking import start_locked, unlock_words
 
 _FIRST, _SECOND = MANAGERS[:2]
 """The manager of each site."""
@@ -50,7 +50,7 @@ def _restore(lab: Lab) -> None:
     began_at = time.monotonic()
     lab.start_managers(_SECOND)
     lab.shell.run(
-        *("strongroom", "backup", "restore", str(_backup(lab)), "--engine", "etcd"),
+        *("strongroom", "backup", "restore", str(_backup(lab)), "--engine", lab.storage.engine),
         *("--admin-socket", str(lab.layout.admin_socket(_SECOND)), "--context", _CONTEXT),
         *("--recovery-key-file", str(_recovery_key(lab))),
         *("--new-unlock-key-file", str(lab.layout.private / "second-unlock-key")),

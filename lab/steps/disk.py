@@ -5,8 +5,8 @@ import secrets
 from collections.abc import Sequence
 from pathlib import Path
 
-from lab.layout import MANAGERS
-from lab.stage import SERVICES, Lab, Step
+from strongroom.lab.layout import LAB_PYTHON, MANAGERS
+from strongroom.lab.stage import SERVICES, Lab, Step
 
 
 def _run(lab: Lab) -> None:
@@ -29,7 +29,7 @@ def search_disks(
     planted.write_bytes(value)
     encoded = base64.b64encode(b"a" + value)
     (scratch / "planted.txt").write_bytes(b"\n".join((value, value.hex().encode(), encoded)))
-    words = ["python", "lab/probes/disk_search.py", "--planted", str(planted)]
+    words = [LAB_PYTHON, "-m", "strongroom.lab.probes.disk_search", "--planted", str(planted)]
     for needle in needles:
         words += ["--value", str(needle)]
     done = lab.shell.attempt(*words, str(directory))
@@ -46,7 +46,7 @@ def search_disks(
 
 STEP = Step(
     "The store on disk holds no value",
-    """Everything that the managers, their etcd members and the nodes have on disk is searched:
+    """Everything that the managers and the nodes have on disk is searched:
     databases, logs, keys, contexts. As it is, in hexadecimal, in base64. First a value is planted
     that the search must find.""",
     _run,

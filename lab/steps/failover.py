@@ -7,10 +7,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from lab.layout import MANAGERS, NODES
-from lab.processes import children_of, identity_of
-from lab.stage import BLUE, RED, Lab, Service, Step
-from lab.steps.placing import make_value
+from strongroom.lab.layout import MANAGERS, NODES
+from strongroom.lab.processes import children_of, identity_of
+from strongroom.lab.stage import BLUE, RED, Lab, Service, Step
+from strongroom.lab.steps.placing import make_value
+from strongroom.lab.storage import NEEDS_THREE_MANAGERS
 
 _PERIOD_S = 0.01
 
@@ -51,6 +52,9 @@ class FileWatch:
 
 
 def _run(lab: Lab) -> None:
+    if lab.storage.engine == "sqlite":
+        lab.narrator.not_shown("another manager takes over from the leader", NEEDS_THREE_MANAGERS)
+        return
     leader = str(lab.status()["leader"])
     pid = lab.processes[leader].popen.pid
     new = f"{BLUE.secret}.2"

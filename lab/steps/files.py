@@ -1,8 +1,8 @@
 """The files as the service sees them, and the mount they lie on."""
 
-from lab.capabilities import Means
-from lab.layout import MANAGERS, NODES, PYTHON
-from lab.stage import RED, SERVICES, Lab, Step
+from strongroom.lab.capabilities import Means
+from strongroom.lab.layout import MANAGERS, NODES, PYTHON
+from strongroom.lab.stage import RED, SERVICES, Lab, Step
 
 
 def _run(lab: Lab) -> None:

@@ -1,7 +1,8 @@
 """Three managers found a cluster, two agents join it."""
 
-from lab.layout import MANAGERS, NODES
-from lab.stage import Lab, Step
+from strongroom.lab.layout import MANAGERS, NODES
+from strongroom.lab.stage import Lab, Step
+from strongroom.lab.storage import NEEDS_THREE_MANAGERS
 
 
 def _run(lab: Lab) -> None:
@@ -23,12 +24,14 @@ def _found(lab: Lab) -> None:
         cluster: it makes the keys, and the unlock key goes to its owner, never beside the data."""
     )
     first = str(lab.layout.admin_socket(lab.managers[0]))
-    options = ["--engine", "etcd", "--context", "lab", *lab.init_options]
+    options = ["--engine", lab.storage.engine, "--context", "lab", *lab.init_options]
     key_file = ["--unlock-key-file", str(lab.layout.unlock_key)]
     lab.shell.run("strongroom", "init", "--admin-socket", first, *options, *key_file)
 
 
 def _join_managers(lab: Lab) -> None:
+    if lab.storage.engine == "sqlite" and not lab.narrator.is_brief:
+        lab.narrator.not_shown("two more managers join", NEEDS_THREE_MANAGERS)
     spent = ""
     for name in lab.managers[1:]:
         token = str(lab.layout.private / f"{name}.token")
@@ -90,4 +93,6 @@ STEP = Step(
     agents. Tokens and keys go by files: a command line is there for everybody to read.""",
     _run,
     (*MANAGERS, *NODES),
+    text_on_sqlite="""One manager on this machine's loopback, with its store in a SQLite file, and
+    two agents. Tokens and keys are passed in files, because every user can read a command line.""",
 )

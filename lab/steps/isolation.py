@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from lab.layout import MANAGERS, NODES, PYTHON
-from lab.stage import BLUE, RED, Lab, Service, Step
+from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES, PYTHON
+from strongroom.lab.stage import BLUE, RED, Lab, Service, Step
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ def _try_with_stolen_certificate(lab: Lab) -> None:
         """A thief takes node2's key and certificate, and asks a manager for red's secret. Node2
         runs twitter; red is on node1."""
     )
-    probe = ["python", "lab/probes/stolen_certificate.py"]
+    probe = [LAB_PYTHON, "-m", "strongroom.lab.probes.stolen_certificate"]
     ask = ["issue", RED.name, RED.secret]
     thief = lab.shell.attempt(*probe, str(lab.layout.node_data("node2")), *ask)
     refused = thief.code == 1 and ": 403 " in thief.stdout

@@ -2,8 +2,8 @@
 
 import secrets
 
-from lab.layout import MANAGERS, NODES
-from lab.stage import BLUE, RED, SERVICES, TWITTER, Lab, Service, Step
+from strongroom.lab.layout import MANAGERS, NODES
+from strongroom.lab.stage import BLUE, RED, SERVICES, TWITTER, Lab, Service, Step
 
 _SIDES = {NODES[0]: "left", NODES[1]: "right"}
 

@@ -3,12 +3,13 @@
 import shutil
 from pathlib import Path
 
-from lab import ports
-from lab.layout import HOST, MANAGERS, NODES
-from lab.stage import BLUE, RED, SERVICES, TWITTER, Lab, Step
-from lab.steps.disk import search_disks
-from lab.steps.placing import make_value
-from lab.steps.unlocking import missing, show_all_ready, start_locked, unlock_words
+from strongroom.lab import ports
+from strongroom.lab.layout import HOST, LAB_PYTHON, MANAGERS, NODES
+from strongroom.lab.stage import BLUE, RED, SERVICES, TWITTER, Lab, Step
+from strongroom.lab.steps.disk import search_disks
+from strongroom.lab.steps.placing import make_value
+from strongroom.lab.steps.unlocking import missing, show_all_ready, start_locked, unlock_words
+from strongroom.lab.storage import NEEDS_THREE_MANAGERS
 
 _NO_MANAGER_CAN_ANSWER = 5
 _THIEF = "thief"
@@ -60,7 +61,7 @@ def _steal_disk(lab: Lab) -> None:
     state = lab.shell.ask("strongroom", "status", *socket)["state"]
     lab.narrator.observe("the thief's manager is", seen=state, expected="locked")
     key = str(lab.value_file("another-clusters-key"))
-    lab.shell.run("python", "lab/probes/other_unlock_key.py", key)
+    lab.shell.run(LAB_PYTHON, "-m", "strongroom.lab.probes.other_unlock_key", key)
     done = lab.shell.attempt("strongroom", "unlock", *socket, "--key-file", key)
     lab.narrator.observe("another unlock key is refused", seen=done.code != 0)
     state = lab.shell.ask("strongroom", "status", *socket)["state"]
@@ -75,21 +76,23 @@ def _thiefs_command(lab: Lab, loot: Path) -> list[str]:
         *("strongroom", "manager", "run", "--name", MANAGERS[0], "--advertise", HOST),
         *("--data-dir", str(loot), "--run-dir", str(lab.layout.run_dir(_THIEF))),
         *("--api-listen", f"{HOST}:{first}", "--join-listen", f"{HOST}:{first + 1}"),
-        *("--peer-listen", f"{HOST}:{first + 2}", "--etcd", str(lab.layout.etcd)),
+        *("--peer-listen", f"{HOST}:{first + 2}", *lab.storage.manager_flags),
     ]
 
 
 def _unlock(lab: Lab) -> None:
     key = lab.layout.unlock_key
     first, *others = lab.managers
-    lab.shell.run(*unlock_words(lab, first), "--detach", stdin=key)
-    socket = ["--admin-socket", str(lab.layout.admin_socket(first))]
-    lab.shell.run("strongroom", "status", *socket)
-    ready = lab.shell.ask("strongroom", "status", *socket)["ready"]
-    lab.narrator.observe(
-        "one unlocked manager of three is no majority: it is not ready", seen=not ready
-    )
-    for name in others:
+    claim = "one unlocked manager of three is no majority: it is not ready"
+    if others:
+        lab.shell.run(*unlock_words(lab, first), "--detach", stdin=key)
+        socket = ["--admin-socket", str(lab.layout.admin_socket(first))]
+        lab.shell.run("strongroom", "status", *socket)
+        ready = lab.shell.ask("strongroom", "status", *socket)["ready"]
+        lab.narrator.observe(claim, seen=not ready)
+    else:
+        lab.narrator.not_shown(claim, NEEDS_THREE_MANAGERS)
+    for name in others or [first]:
         lab.shell.run(*unlock_words(lab, name), stdin=key)
     show_all_ready(lab)
     if lab.capabilities.delivery:
@@ -103,7 +106,7 @@ def _unlock(lab: Lab) -> None:
 
 CUT_POWER = Step(
     "Cut the power",
-    """All three managers die at once. The services' files do not depend on them: they lie in the
+    """Every manager dies at once. The services' files do not depend on them: they lie in the
     nodes' memory.""",
     _cut_power,
     (*MANAGERS, *NODES),

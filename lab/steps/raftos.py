@@ -3,17 +3,18 @@
 import re
 from pathlib import Path
 
-from lab.narrator import Narrator
-from lab.raftos.library import Library
-from lab.shell import LabError
-from lab.stage import Lab, Step
+from strongroom.lab.layout import LAB_PYTHON
+from strongroom.lab.narrator import Narrator
+from strongroom.lab.raftos.library import Library
+from strongroom.lab.shell import LabError
+from strongroom.lab.stage import Lab, Step
 
 Table = dict[str, dict[str, str]]
 _NOT_SHOWN = "what raftos does"
 
 
 def _install(lab: Lab) -> None:
-    library = Library(lab.layout.repository)
+    library = Library(lab.layout.repository, lab.layout.state)
     for command in library.commands():
         lab.narrator.command(command, "" if library.is_current else " # once")
     reason = "" if library.is_current else library.install()
@@ -77,7 +78,7 @@ def judge_votes(narrator: Narrator, told: Table) -> None:
 
 
 def _is_installed(lab: Lab) -> bool:
-    if Library(lab.layout.repository).is_current:
+    if Library(lab.layout.repository, lab.layout.state).is_current:
         return True
     lab.narrator.not_shown(_NOT_SHOWN, "it could not be installed")
     return False
@@ -85,10 +86,10 @@ def _is_installed(lab: Lab) -> bool:
 
 def _exhibit(lab: Lab, check: str) -> Table:
     """Run a check with each kind of cluster; return what it prints: by row, by column."""
-    python = str(Library(lab.layout.repository).python)
-    places = ["--python", python, "--etcd", str(lab.layout.etcd)]
+    python = str(Library(lab.layout.repository, lab.layout.state).python)
+    places = ["--python", python, "--etcd", str(lab.storage.etcd)]
     places += ["--directory", str(_scratch(lab, check))]
-    told = lab.shell.follow("python", "-m", "lab.raftos.exhibit", check, *places)
+    told = lab.shell.follow(LAB_PYTHON, "-m", "strongroom.lab.raftos.exhibit", check, *places)
     rows = [re.split(r"  +", line) for line in told]
     if len(rows) < 2:
         raise LabError(f"the check {check} printed nothing")

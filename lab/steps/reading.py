@@ -4,10 +4,10 @@ import re
 import secrets
 from pathlib import Path
 
-from lab.layout import MANAGERS, NODES
-from lab.shell import LabError
-from lab.stage import SERVICES, TWITTER, Lab, Step
-from lab.steps.disk import search_disks
+from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES
+from strongroom.lab.stage import SERVICES, TWITTER, Lab, Step
+from strongroom.lab.steps.disk import search_disks
+from strongroom.lab.storage import NEEDS_THREE_MANAGERS
 
 _NAME, _LABEL = "atlantis-launch-code", "atlantis-landing"
 _SIZES = {_NAME: 32, "neptune-archive-key": 190, "triton-certificate": 4_000}
@@ -43,10 +43,7 @@ def _service_values() -> list[str]:
 
 
 def _read_engine(lab: Lab) -> None:
-    socket = next(lab.layout.run_dir(lab.managers[0]).rglob("*.sock:0"), None)
-    if socket is None:
-        raise LabError("the first manager's engine has no socket")
-    words = ["python", "lab/probes/engine_keys.py", str(socket)]
+    words = [LAB_PYTHON, "-m", "strongroom.lab.probes.engine_keys", str(lab.find_engine())]
     done = lab.shell.attempt(*words, *(str(file) for file in _needles(lab)))
     lab.narrator.look_at(
         """what one can still count: how many records of some kind, how large, and by asking twice,
@@ -83,7 +80,7 @@ def _listen(lab: Lab) -> None:
     new = lab.value_file("twitter-credential.2")
     lab.shell.run(*lab.third_party("issue", socket, str(new)))
     _needle(lab, "its-name", TWITTER.secret)
-    words = ["python", "lab/probes/wire_search.py"]
+    words = [LAB_PYTHON, "-m", "strongroom.lab.probes.wire_search"]
     words += ["--first-port", str(lab.layout.first_port), "--until", str(new)]
     words += ["--value", str(new), "--value", str(lab.value_file("its-name")), "--"]
     rotate = ["strongroom", "secret", "rotate", TWITTER.secret, str(new)]
@@ -114,7 +111,11 @@ def _judge_wire(lab: Lab, told: str) -> None:
     )
     uses = {what.split()[-1] for what, size, _found in rows.values() if size}
     lab.narrator.observe("traffic was heard between clients and managers", seen="API" in uses)
-    lab.narrator.observe("traffic was heard between the managers", seen="engine" in uses)
+    claim = "traffic was heard between the managers"
+    if lab.storage.engine == "sqlite":
+        lab.narrator.not_shown(claim, NEEDS_THREE_MANAGERS)
+    else:
+        lab.narrator.observe(claim, seen="engine" in uses)
     clear = [what for what, _size, found in rows.values() if found != "nothing"]
     lab.narrator.observe(
         "ports of managers where it or its name is in clear", seen=clear, expected=[]

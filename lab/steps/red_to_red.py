@@ -1,8 +1,8 @@
 """Two reds talk mutual TLS while their certificates are renewed; blue is refused by red."""
 
-from lab.layout import NODES, PYTHON
-from lab.stage import BLUE, RED, Lab, Service, Step, on_node, output_of, start_copy
-from lab.steps.placing import make_value
+from strongroom.lab.layout import NODES, PYTHON
+from strongroom.lab.stage import BLUE, RED, Lab, Service, Step, on_node, output_of, start_copy
+from strongroom.lab.steps.placing import make_value
 
 _INVOLVED = ("m1", *NODES, "red-node1", "red-node2", "blue-node1")
 _FAR = on_node(RED, NODES[1])

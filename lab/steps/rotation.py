@@ -1,7 +1,7 @@
 """Twitter's credential is rotated, and nothing on any node is touched for it."""
 
-from lab.layout import MANAGERS, NODES
-from lab.stage import SERVICES, TWITTER, Lab, Step
+from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES
+from strongroom.lab.stage import SERVICES, TWITTER, Lab, Step
 
 _UNTOUCHED = (*NODES, *(service.name for service in SERVICES))
 
@@ -27,7 +27,7 @@ def _run(lab: Lab) -> None:
 
 
 def _compare(lab: Lab, old: object, new: object) -> None:
-    app = ["python", lab.app("twitter.py")]
+    app = [LAB_PYTHON, lab.app("twitter.py")]
     taken = lab.shell.attempt(*app, str(new), lab.third_party_url, "--once")
     lab.narrator.observe("the API takes the new credential", seen=taken.code == 0)
     refused_before = lab.usage()["refused"]

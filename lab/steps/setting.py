@@ -1,8 +1,8 @@
 """Sets the stage of a scenario: cluster, nodes, secrets, services; told in two commands."""
 
-from lab.layout import NODES
-from lab.stage import SERVICES, Lab, Step
-from lab.steps import founding, placing
+from strongroom.lab.layout import NODES
+from strongroom.lab.stage import SERVICES, Lab, Step
+from strongroom.lab.steps import founding, placing
 
 
 def _run(lab: Lab) -> None:
@@ -24,7 +24,8 @@ def _running(lab: Lab) -> int:
 STEP = Step(
     "Set the stage",
     """A cluster and two nodes. Red and blue run on node1, twitter on node2; each has a secret of
-    its own. How that is done is the story of the tour (`make lab`); here it is done at once.""",
+    its own. How that is done is the story of the tour (`strongroom lab`); here it is
+    done at once.""",
     _run,
     (*NODES, "third-party", *(service.name for service in SERVICES)),
 )

@@ -3,12 +3,12 @@
 import shutil
 from pathlib import Path
 
-from lab.layout import MANAGERS, NODES
-from lab.stage import BLUE, RED, TWITTER, Lab, Step
-from lab.steps.disk import search_disks
+from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES
+from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, Step
+from strongroom.lab.steps.disk import search_disks
 
 _NODE = TWITTER.node
-_PROBE = ("python", "lab/probes/stolen_certificate.py")
+_PROBE = (LAB_PYTHON, "-m", "strongroom.lab.probes.stolen_certificate")
 
 
 def _loot(lab: Lab) -> Path:
@@ -77,7 +77,7 @@ def _rotate(lab: Lab) -> None:
         return
     socket = str(lab.layout.third_party_socket)
     old, new = lab.value_file(TWITTER.secret), lab.value_file("twitter-credential.2")
-    call = ["python", lab.app("twitter.py")]
+    call = [LAB_PYTHON, lab.app("twitter.py")]
     taken = lab.shell.attempt(*call, str(old), lab.third_party_url, "--once")
     claim = "what the thief has read before still works at the third party"
     lab.narrator.observe(claim, seen=taken.code == 0)

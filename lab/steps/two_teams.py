@@ -8,12 +8,12 @@ import pwd
 from contextlib import nullcontext
 from pathlib import Path
 
-from lab.layout import NODES
-from lab.processes import pause
-from lab.shell import Done
-from lab.stage import Lab, Step
-from lab.steps import founding
-from lab.steps.placing import make_value
+from strongroom.lab.layout import LAB_PYTHON, NODES
+from strongroom.lab.processes import pause
+from strongroom.lab.shell import Done
+from strongroom.lab.stage import Lab, Step
+from strongroom.lab.steps import founding
+from strongroom.lab.steps.placing import make_value
 
 _INVOLVED = ("m1", *NODES)
 _HERE = ("--constraint", f"node.name=={NODES[0]}")
@@ -159,7 +159,7 @@ def _be_slow(lab: Lab) -> None:
 
 
 def _crowd(lab: Lab) -> None:
-    crowd = ("python", "lab/probes/crowd.py", "red")
+    crowd = (LAB_PYTHON, "-m", "strongroom.lab.probes.crowd", "red")
     with lab.shell.beside(*crowd, str(_CROWD), "hold") as holding:
         assert holding.popen.stdout is not None
         lab.narrator.output(holding.popen.stdout.readline())

@@ -3,17 +3,22 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from lab.layout import MANAGERS
-from lab.shell import LabError
-from lab.stage import Lab, Step
+from strongroom.lab.layout import MANAGERS
+from strongroom.lab.shell import LabError
+from strongroom.lab.stage import Lab, Step
 
 
 def _run(lab: Lab) -> None:
+    is_alone = len(lab.managers) == 1
+    if is_alone:
+        lab.narrator.command(["kill", "-9", str(lab.processes[lab.managers[0]].popen.pid)])
+        lab.processes.kill(lab.managers[0])
     (name,) = missing(lab)
     start_locked(lab, [name])
-    ready = lab.managers_in_state("ready")
-    claim = "managers that are ready without it"
-    lab.narrator.observe(claim, seen=len(ready), expected=len(lab.managers) - 1)
+    if not is_alone:
+        ready = lab.managers_in_state("ready")
+        claim = "managers that are ready without it"
+        lab.narrator.observe(claim, seen=len(ready), expected=len(lab.managers) - 1)
     lab.shell.run(*unlock_words(lab, name), "--key-file", str(lab.layout.unlock_key))
     show_all_ready(lab)
 

@@ -1,8 +1,8 @@
 """Blue was taken over: it tries red, the walls of its own view, and who stands behind them."""
 
-from lab.layout import MANAGERS, NODES, PYTHON
-from lab.stage import BLUE, RED, Lab, Step
-from lab.steps.isolation import ROOT, Control, as_uid_of, attempt, try_neighbour
+from strongroom.lab.layout import MANAGERS, NODES, PYTHON
+from strongroom.lab.stage import BLUE, RED, Lab, Step
+from strongroom.lab.steps.isolation import ROOT, Control, as_uid_of, attempt, try_neighbour
 
 _INVOLVED = (*NODES, "red", "blue")
 

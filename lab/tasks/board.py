@@ -18,11 +18,11 @@ from starlette.responses import HTMLResponse, Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from lab.shell import LabError
-from lab.tasks.registry import TASKS
-from lab.tasks.results import Class
 from strongroom.cluster import ui
 from strongroom.cluster.ui.guard import HEADERS
+from strongroom.lab.shell import LabError
+from strongroom.lab.tasks.registry import TASKS
+from strongroom.lab.tasks.results import Class
 
 BODY_LIMIT = 2000
 _CONNECTIONS = 200

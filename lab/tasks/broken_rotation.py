@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from lab.stage import TWITTER, Lab
-from lab.steps.placing import make_value
-from lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.stage import TWITTER, Lab
+from strongroom.lab.steps.placing import make_value
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _CALLS = 5
 
@@ -49,8 +49,8 @@ TASK = Task(
 strongroom secret rollback twitter-credential
 """,
     lesson="""The version before is kept for this. With a health check and an update policy, the
-    cluster tries a new value on one node first and takes it back by itself: `make lab
-    ARGS="--scenario bad-rotation"`.""",
+    cluster tries a new value on one node first and takes it back by itself: `strongroom lab
+    --scenario bad-rotation`.""",
     set_up=_set_up,
     missing=_missing,
 )

@@ -7,9 +7,10 @@ import csv
 import json
 from typing import TextIO
 
-from lab.tasks.registry import TASKS
-from lab.tasks.results import Class
-from lab.tasks.task import Difficulty, Task
+from strongroom.lab.installation import adapt_commands
+from strongroom.lab.tasks.registry import TASKS
+from strongroom.lab.tasks.results import Class
+from strongroom.lab.tasks.task import Difficulty, Task
 
 COLUMNS = (
     *("name", "description", "category", "value", "type", "state"),
@@ -33,7 +34,7 @@ def _challenge(group: Class, task: Task) -> dict[str, object]:
     flags = [group.student(name).flag(task.name) for name in group.students]
     return {
         "name": task.title,
-        "description": f'`make lab ARGS="task {task.name}"`\n\n{_line(task.text)}',
+        "description": adapt_commands(f"`strongroom lab task {task.name}`\n\n{_line(task.text)}"),
         "category": "Strongroom",
         "value": points,
         "type": "standard",

@@ -10,15 +10,17 @@ import subprocess
 import sys
 from pathlib import Path
 
-from lab import page
-from lab.conductor import INTERRUPTED, lab_up
-from lab.layout import PYTHON, Layout
-from lab.narrator import Narrator, Verdict
-from lab.shell import LabError
-from lab.stage import Lab
-from lab.steps import founding, placing
-from lab.tasks import verdict
-from lab.tasks.task import Task
+from strongroom.lab import page
+from strongroom.lab.conductor import INTERRUPTED, explain_exit_code, lab_up
+from strongroom.lab.installation import format_command
+from strongroom.lab.layout import PYTHON, Layout
+from strongroom.lab.narrator import Narrator, Verdict
+from strongroom.lab.shell import LabError
+from strongroom.lab.stage import Lab
+from strongroom.lab.steps import founding, placing
+from strongroom.lab.storage import NEEDS_THREE_MANAGERS, Storage
+from strongroom.lab.tasks import verdict
+from strongroom.lab.tasks.task import Task
 
 _STAGE = (
     ("A manager founds a cluster, and two nodes join it ...", founding.STEP),
@@ -36,29 +38,40 @@ echo 'usage: third-party issue FILE | revoke [NUMBER] | usage' >&2
 exit 2"""
 
 
-def run(task: Task, layout: Layout, student: Path | None, *, shows: bool) -> int:
+def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, shows: bool) -> int:
     """Run a task until the learner leaves; return 0 if it was solved.
 
     `student`: the file with the student's line, if they have one. `shows`: the live picture.
     Raises LabError where the task cannot be set up.
     """
     narrator = Narrator()
+    if storage.limit_managers(task.managers) != task.managers:
+        narrator.not_shown(f"the task {task.name}", NEEDS_THREE_MANAGERS)
+        narrator.say(f"To do it: {storage.why_sqlite}.")
+        return explain_exit_code(narrator, narrator.exit_code)
     try:
-        with lab_up(layout, narrator, task.managers) as lab:
+        with lab_up(layout, narrator, storage, task.managers) as lab:
             set_stage(lab, task)
             if shows and task.managers:
                 page.show(lab)
             set_up(lab, task, student)
             verdict.tell(layout)
-            _work(layout)
-            if verdict.Memory.load(layout).solved:
-                return verdict.SOLVED
-            if sys.stdin.isatty():
-                return verdict.UNSOLVED
-            # A script need not type `check`.
-            return verdict.answer(layout, "check", task.name, student)
+            _work(lab)
+            code = _judge(layout, task, student)
     except KeyboardInterrupt:
         return INTERRUPTED
+    if code != verdict.SOLVED:
+        narrator.say(f"You left the task unsolved. `strongroom lab task {task.name}` restarts it.")
+    return explain_exit_code(narrator, code, "the task is not solved")
+
+
+def _judge(layout: Layout, task: Task, student: Path | None) -> int:
+    if verdict.Memory.load(layout).solved:
+        return verdict.SOLVED
+    if sys.stdin.isatty():
+        return verdict.UNSOLVED
+    # A script need not type `check`.
+    return verdict.answer(layout, "check", task.name, student)
 
 
 def set_stage(lab: Lab, task: Task) -> None:
@@ -66,7 +79,8 @@ def set_stage(lab: Lab, task: Task) -> None:
     if not task.managers:
         return
     if lab.capabilities.isolation:
-        raise LabError(f"use sudo for this task: {lab.capabilities.isolation}")
+        as_root = format_command(f"task {task.name}", as_root=True)
+        raise LabError(f"{lab.capabilities.isolation}; use `{as_root}`")
     for told, step in _STAGE:
         lab.narrator.say(told)
         with lab.narrator.briefly():
@@ -90,11 +104,14 @@ def _write_words(layout: Layout, student: Path | None) -> None:
     words = layout.apps / "words"
     words.mkdir(exist_ok=True)
     place = ("--directory", layout.state, "--runtime", layout.runtime, "--port", layout.first_port)
-    lab = [sys.executable, layout.repository / "lab" / "lab.py", *place]
+    lab = [sys.executable, "-P", "-m", "strongroom", "lab", *place]
     named = ["--student", student.resolve()] if student else []
     task = shlex.join(map(str, [*lab, "task", *named]))
     for word in verdict.WORDS:
         _write_program(words / word, f"exec {task} --{word}")
+    wrapper = [sys.executable, "-P", "-m", "strongroom.lab.tasks.agent_command"]
+    agent = shlex.join(map(str, [*wrapper, layout.runtime, layout.programs / "strongroom-agent"]))
+    _write_program(words / "strongroom-agent", f'exec {agent} "$@"')
     staff = shlex.join([PYTHON, "-I", str(layout.apps / "third_party_api.py")])
     console = shlex.quote(str(layout.third_party_socket))
     _write_program(words / "third-party", _THIRD_PARTY.format(staff=staff, console=console))
@@ -105,15 +122,18 @@ def _write_program(file: Path, script: str) -> None:
     file.chmod(0o755)
 
 
-def environment(layout: Layout) -> dict[str, str]:
+def environment(lab: Lab) -> dict[str, str]:
     """Return the environment of the learner's shell, where the words are programs."""
+    layout = lab.layout
     found = verdict.environment_for(layout)
     found["PATH"] = f"{layout.apps / 'words'}:{found['PATH']}"
+    found["LAB_ENGINE"] = lab.storage.engine
     return found | {"LAB": str(layout.runtime), "LAB_STATE": str(layout.state)}
 
 
-def _work(layout: Layout) -> None:
+def _work(lab: Lab) -> None:
     """Run the learner's shell to its end: a terminal, or a script on standard input."""
+    layout = lab.layout
     # What runs in the background ends with the shell.
     settings = "trap 'kill $(jobs -p) 2>/dev/null' EXIT\nHISTFILE=\nPS1='task$ '\n"
     file = layout.apps / "words" / ".settings"
@@ -124,6 +144,6 @@ def _work(layout: Layout) -> None:
     # Ctrl-C is for what runs in the shell. A handler, not SIG_IGN: that one would be inherited.
     before = signal.signal(signal.SIGINT, lambda _number, _frame: None)
     try:
-        subprocess.run(words, env=environment(layout), cwd=layout.task, check=False)
+        subprocess.run(words, env=environment(lab), cwd=layout.task, check=False)
     finally:
         signal.signal(signal.SIGINT, before)

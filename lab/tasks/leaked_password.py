@@ -10,8 +10,8 @@ import secrets
 from collections.abc import Iterator
 from pathlib import Path
 
-from lab.stage import Lab
-from lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.stage import Lab
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _COMPOSE = """\
 services:

@@ -3,9 +3,9 @@
 import shutil
 from collections.abc import Iterator
 
-from lab.layout import MANAGERS
-from lab.stage import Lab
-from lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.layout import MANAGERS
+from strongroom.lab.stage import Lab
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 
 def _set_up(lab: Lab) -> Facts:

@@ -4,9 +4,9 @@ import hashlib
 import secrets
 from collections.abc import Iterator
 
-from lab.layout import NODES
-from lab.stage import Lab, Service
-from lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.layout import NODES
+from strongroom.lab.stage import Lab, Service
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _SERVICE = "shop"
 
@@ -53,7 +53,7 @@ strongroom service create shop --secret shop-password
 rm shop/.env
 """,
     lesson="""The value is now sealed in the managers' store, and a file in memory on the node where
-    the service is placed. To see it as the service: `strongroom-agent exec --run-dir $LAB/node1
+    the service is placed. To see it as the service: `strongroom-agent exec
     --service shop -- cat /run/secrets/shop-password`.""",
     set_up=_set_up,
     missing=_missing,

@@ -3,15 +3,18 @@
 import shutil
 from collections.abc import Iterator
 
-from lab.stage import Lab
-from lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.layout import LAB_PYTHON
+from strongroom.lab.stage import Lab
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 
 def _set_up(lab: Lab) -> Facts:
     safe = lab.layout.task / "safe"
     safe.mkdir(mode=0o700)
     shutil.copy(lab.layout.unlock_key, safe / "envelope-2")
-    lab.shell.run("python", "lab/probes/other_unlock_key.py", str(safe / "envelope-1"))
+    lab.shell.run(
+        LAB_PYTHON, "-m", "strongroom.lab.probes.other_unlock_key", str(safe / "envelope-1")
+    )
     (name,) = lab.managers
     lab.processes.kill(name)
     lab.start_managers(name)

@@ -1,7 +1,7 @@
 """Every task, in the order in which a class does them. A new one is a module and a line here."""
 
-from lab.shell import LabError
-from lab.tasks import (
+from strongroom.lab.shell import LabError
+from strongroom.lab.tasks import (
     broken_rotation,
     leaked_password,
     locked_quorum,
@@ -14,7 +14,7 @@ from lab.tasks import (
     too_much,
     who_had_it,
 )
-from lab.tasks.task import Task
+from strongroom.lab.tasks.task import Task
 
 TASKS = (
     leaked_password.TASK,

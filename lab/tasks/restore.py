@@ -3,8 +3,8 @@
 import shutil
 from collections.abc import Iterator
 
-from lab.stage import Lab
-from lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.stage import Lab
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 
 def _set_up(lab: Lab) -> Facts:
@@ -58,12 +58,12 @@ TASK = Task(
     was called `lab`.""",
     hints=(
         "`strongroom backup verify` says whether a backup is whole. One of the two is not.",
-        "`strongroom backup restore --help`. This cluster ran on etcd.",
+        "`strongroom backup restore --help`. This cluster's engine is in `$LAB_ENGINE`.",
         "The command prints what is left to do: nodes get nothing until you admit them.",
     ),
     solution="""\
 strongroom backup verify monday.backup --unlock-key-file unlock.key
-strongroom backup restore monday.backup --engine etcd --unlock-key-file unlock.key \\
+strongroom backup restore monday.backup --engine $LAB_ENGINE --unlock-key-file unlock.key \\
     --context lab --admin-socket $LAB/m1/admin.sock
 for node in $(strongroom node ls -q)
 do

@@ -18,8 +18,8 @@ from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 
-from lab.shell import LabError
-from lab.tasks.registry import TASKS
+from strongroom.lab.shell import LabError
+from strongroom.lab.tasks.registry import TASKS
 
 NAME_LIMIT = 64
 
@@ -64,7 +64,7 @@ class Class:
     def load(cls, file: Path) -> "Class":
         """Return the class of a file; raise LabError if there is none."""
         if not file.exists():
-            raise LabError('there is no class yet; `make lab ARGS="class add NAME ..."` makes one')
+            raise LabError("there is no class yet; `strongroom lab class add NAME ...` makes one")
         return cls(**json.loads(file.read_text()))
 
     def save(self, file: Path) -> None:

@@ -3,8 +3,8 @@
 import shutil
 from collections.abc import Iterator
 
-from lab.stage import TWITTER, Lab
-from lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.stage import TWITTER, Lab
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 
 def _set_up(lab: Lab) -> Facts:
@@ -44,7 +44,7 @@ rm new
 """,
     lesson="""Issue, distribute, revoke: in this order there is always one credential that works.
     Nobody logged in to a node, and nothing was restarted. With a hook the cluster does all three
-    steps by itself: `make lab ARGS="--scenario by-itself"`.""",
+    steps by itself: `strongroom lab --scenario by-itself`.""",
     set_up=_set_up,
     missing=_missing,
 )

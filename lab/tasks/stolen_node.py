@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from lab.shell import LabError
-from lab.stage import TWITTER, Lab
-from lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.shell import LabError
+from strongroom.lab.stage import TWITTER, Lab
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _NODE = TWITTER.node
 

@@ -3,14 +3,17 @@
 import asyncio
 import json
 import secrets
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
-from lab.shell import LabError
-from lab.stage import Lab
-from lab.tasks.task import Difficulty, Facts, Task
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import DATA, RANGE, TXN, EtcdChannel
+from strongroom.lab.shell import LabError
+from strongroom.lab.stage import Lab
+from strongroom.lab.steps.unlocking import unlock_words
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _SIZE = 60_000
 _LABELS = 32
@@ -27,10 +30,10 @@ def damage_record(lab: Lab, kind: str) -> Facts:
     file.touch(0o600)
     flags = ENLARGEMENTS[kind](file)
     lab.shell.run("strongroom", "secret", "create", "harbour-map", str(file), *flags)
-    socket = next(lab.layout.run_dir(lab.managers[0]).rglob("*.sock:0"), None)
-    if socket is None:
-        raise LabError("the manager's engine has no socket")
-    asyncio.run(_damage_largest(socket))
+    if lab.storage.engine == "sqlite":
+        _damage_largest_row(lab)
+    else:
+        asyncio.run(_damage_largest(lab.find_engine()))
     return {}
 
 
@@ -62,6 +65,20 @@ async def _damage_largest(socket: Path) -> None:
         await channel.ask(TXN, pb.TxnRequest(success=[put]), timeout_s=_TIMEOUT_S)
     finally:
         await channel.close()
+
+
+def _damage_largest_row(lab: Lab) -> None:
+    """Do the same in SQLite's file. A running manager would not read the row again."""
+    (name,) = lab.managers
+    lab.processes.stop(name)
+    with closing(sqlite3.connect(lab.find_engine())) as database, database:
+        row, value = database.execute(
+            "SELECT rowid, value FROM record WHERE superseded IS NULL ORDER BY length(value) DESC"
+        ).fetchone()
+        changed = value[:-1] + bytes([value[-1] ^ 1])
+        database.execute("UPDATE record SET value = ? WHERE rowid = ?", (changed, row))
+    lab.start_managers(name)
+    lab.shell.run(*unlock_words(lab, name), stdin=lab.layout.unlock_key)
 
 
 def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from lab.stage import Lab
+from strongroom.lab.stage import Lab
 
 Facts = dict[str, Any]
 """What a set-up leaves for the verdict; JSON."""

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from lab.stage import BLUE, RED, Lab
-from lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.stage import BLUE, RED, Lab
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 
 def _set_up(lab: Lab) -> Facts:
@@ -40,8 +40,8 @@ strongroom service update red --secret-rm blue-password
 head -c 24 /dev/urandom | base64 -w0 | strongroom secret rotate blue-password
 """,
     lesson="""A wall between two services is worth as much as the list of what each is given. In
-    this order red never sees the new value. Labels limit who may give what to whom: `make lab
-    ARGS="--scenario two-teams"`.""",
+    this order red never sees the new value. Labels limit who may give what to whom:
+    `strongroom lab --scenario two-teams`.""",
     set_up=_set_up,
     missing=_missing,
 )

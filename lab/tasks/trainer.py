@@ -1,41 +1,21 @@
-"""`make lab ARGS="class ..."`: what a trainer does on their own machine. It needs no cluster."""
+"""`strongroom lab class ...`: what a trainer does on their own machine. It needs no cluster."""
 
 import argparse
+import os
+import stat
 import sys
 from pathlib import Path
 
-from lab.layout import HOST
-from lab.shell import LabError
-from lab.tasks import board, ctfd
-from lab.tasks.results import Class
 from strongroom.cluster.protocol.printable import printable
-
-PORT = 8000
-
-
-def add_words(parser: argparse.ArgumentParser) -> None:
-    """Add the trainer's words."""
-    file = "keys and results (default: class.key)"
-    parser.add_argument("--file", type=Path, metavar="FILE", help=file)
-    verbs = parser.add_subparsers(dest="verb", metavar="VERB", required=True)
-    add = verbs.add_parser("add", help="add students, and print a line for each one's machine")
-    add.add_argument("names", nargs="+", metavar="NAME")
-    show = verbs.add_parser("board", help="show who solved what")
-    files = "enter the results in these files first; - is standard input"
-    show.add_argument("results", nargs="*", metavar="FILE", help=files)
-    page = verbs.add_parser("page", help="serve the board, with a form for results")
-    page.add_argument(
-        "--listen", default=HOST, metavar="ADDRESS", help=f"default: {HOST}; 0.0.0.0 for the room"
-    )
-    page.add_argument("--listen-port", type=int, default=PORT, metavar="PORT")
-    export = verbs.add_parser("ctfd", help="write the tasks as CSV for CTFd")
-    export.add_argument("output", type=Path, metavar="FILE", help="with the flags of all students")
+from strongroom.lab.shell import LabError
+from strongroom.lab.tasks import board, ctfd
+from strongroom.lab.tasks.results import Class
 
 
 def run(arguments: argparse.Namespace, default: Path) -> int:
     """Do what the words say; return 1 if a result was refused. Raises LabError."""
     file = (arguments.file or default).resolve()
-    match arguments.verb:
+    match arguments.class_verb:
         case "add":
             return _add(file, arguments.names)
         case "board":
@@ -43,10 +23,17 @@ def run(arguments: argparse.Namespace, default: Path) -> int:
         case "page":
             board.serve(file, arguments.listen, arguments.listen_port, sys.stdout)
         case _:
-            group = Class.load(file)
-            with arguments.output.open("w", newline="") as out:
-                ctfd.write(group, out)
+            _export(Class.load(file), arguments.output)
     return 0
+
+
+def _export(group: Class, output: Path) -> None:
+    descriptor = os.open(output, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+    with os.fdopen(descriptor, "w", newline="") as out:
+        if stat.S_ISREG(os.fstat(descriptor).st_mode):  # not /dev/stdout
+            os.fchmod(descriptor, 0o600)  # an earlier export may have had a wider mode
+        ctfd.write(group, out)
+    sys.stderr.write(f"{output} has every student's flags: keep it from students and out of Git\n")
 
 
 def _add(file: Path, names: list[str]) -> int:

@@ -10,17 +10,17 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from lab import leftovers
-from lab.capabilities import probe
-from lab.conductor import CONTEXT
-from lab.layout import Layout
-from lab.narrator import Narrator
-from lab.processes import Processes
-from lab.shell import LabError, Shell, environment_of
-from lab.stage import Lab
-from lab.tasks.registry import task_named
-from lab.tasks.results import Student
-from lab.tasks.task import Facts, Task
+from strongroom.lab import leftovers
+from strongroom.lab.capabilities import probe
+from strongroom.lab.conductor import CONTEXT
+from strongroom.lab.layout import Layout
+from strongroom.lab.narrator import Narrator
+from strongroom.lab.processes import Processes
+from strongroom.lab.shell import LabError, Shell, environment_of
+from strongroom.lab.stage import Lab
+from strongroom.lab.tasks.registry import task_named
+from strongroom.lab.tasks.results import Student
+from strongroom.lab.tasks.task import Facts, Task
 
 SOLVED, UNSOLVED = 0, 1
 
@@ -49,7 +49,7 @@ class Memory:
             raise LabError("the task was started with root's rights: use sudo") from None
         except FileNotFoundError:
             pass
-        raise LabError('no task is up; start one with `make lab ARGS="task NAME"`')
+        raise LabError("no task is up; start one with `strongroom lab task NAME`")
 
 
 def check(layout: Layout) -> int:
@@ -92,7 +92,7 @@ def lab_of(layout: Layout, managers: tuple[str, ...]) -> Lab:
     """Return a lab that another process runs: to look at, not to start anything."""
     environment = environment_for(layout)
     narrator = Narrator()
-    shell = Shell(narrator, environment, layout.repository)
+    shell = Shell(narrator, environment, layout.working_directory)
     return Lab(layout, probe(), narrator, shell, Processes(layout, environment), managers)
 
 
@@ -127,11 +127,11 @@ def tell(layout: Layout) -> int:
     return 0
 
 
-WORDS: Mapping[str, tuple[Callable[[Layout], int], str]] = {
-    "check": (check, "say what is still missing; exit code 0 if nothing is"),
-    "hint": (hint, "show the next hint"),
-    "solution": (solution, "show the commands that solve it"),
-    "text": (tell, "show what is to be done"),
+WORDS: Mapping[str, Callable[[Layout], int]] = {
+    "check": check,
+    "hint": hint,
+    "solution": solution,
+    "text": tell,
 }
 """What the learner types, in the task's shell or from a second terminal."""
 
@@ -144,8 +144,7 @@ def answer(layout: Layout, word: str, name: str | None, student: Path | None) ->
     running = Memory.load(layout).task
     if name not in {None, running}:
         raise LabError(f"the task that is up is {running}, not {name}")
-    do, _told = WORDS[word]
-    code = do(layout)
+    code = WORDS[word](layout)
     if word == "check" and code == SOLVED and student is not None:
         result = Student.load(student).result(running)
         sys.stdout.write(f"\nYour result; its first word is the flag for CTFd:\n{result}\n")

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from lab.stage import Lab
-from lab.steps.placing import make_value
-from lab.tasks.task import Difficulty, Facts, Task
+from strongroom.lab.stage import Lab
+from strongroom.lab.steps.placing import make_value
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _NODE = "node2"
 _LEFT, _RIGHT = "node.labels.side==left", "node.labels.side==right"

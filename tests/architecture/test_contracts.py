@@ -21,6 +21,7 @@ VIOLATIONS = [
     ("The agent shares", "agent.linux", "strongroom.cluster.metrics"),
     ("Decisions are pure", "cluster.control.policy", "time"),
     ("The manager never", "cluster.manager.duties", "strongroom.agent.linux"),
+    ("Only `strongroom lab`", "agent.main", "strongroom.lab.layout"),
     ("The protocol", "cluster.protocol.ids", "cryptography"),
 ]
 

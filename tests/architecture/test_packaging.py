@@ -18,13 +18,15 @@ from packaging.utils import canonicalize_name
 from tests.support.stray_keys import CANARY, plant_keys
 from tools.check_files import known_files
 
-SHIPPED = ("agent", "cluster", "docs", "packaging")
+SHIPPED = ("agent", "cluster", "docs", "lab", "packaging")
+CHECKOUT_ONLY = ("lab/README.md", "lab/compose/", "lab/raftos/requirements.in")
 
 
 def test_archives_have_every_file_of_ours_and_no_other(root: Path, tmp_path: Path) -> None:
     """From a tree without .gitignore, as an unpacked release or a build context is."""
     tree = tmp_path / "tree"
     ours = {path.as_posix() for path in known_files(root) if path.parts[0] in SHIPPED}
+    ours = {name for name in ours if not name.startswith(CHECKOUT_ONLY)}
     loose = ("pyproject.toml", "README.md", "CHANGELOG.md", "LICENSE", "strongroom/__init__.py")
     for name in (*ours, *loose):
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
@@ -41,7 +43,8 @@ def test_archives_have_every_file_of_ours_and_no_other(root: Path, tmp_path: Pat
     assert [name for name, content in in_archive.items() if CANARY in content] == []
     advice = "allow it in `exclude` of [tool.hatch.build]"
     assert ours - set(in_archive) == set(), advice
-    assert {name for name in ours if name.startswith(("agent", "cluster"))} <= in_wheel, advice
+    code = {name for name in ours if name.startswith(("agent", "cluster", "lab"))}
+    assert code <= in_wheel, advice
 
 
 def test_build_context_has_every_package(root: Path, modules: Mapping[str, ast.Module]) -> None:

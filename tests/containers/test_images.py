@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.compose.driver import ContainerLab
+from strongroom.lab.compose.driver import ContainerLab
 from tests.support.stray_keys import CANARY, plant_keys
 
 PROBE = """

@@ -2,11 +2,11 @@
 
 import pytest
 
-from lab.compose.driver import ContainerLab
-from lab.compose.story import wait_for_secret
-from lab.stage import BLUE, RED, SERVICES, TWITTER, Service
-from lab.steps import unlocking
-from lab.steps.placing import make_value
+from strongroom.lab.compose.driver import ContainerLab
+from strongroom.lab.compose.story import wait_for_secret
+from strongroom.lab.stage import BLUE, RED, SERVICES, TWITTER, Service
+from strongroom.lab.steps import unlocking
+from strongroom.lab.steps.placing import make_value
 
 
 def start(lab: ContainerLab, name: str) -> None:

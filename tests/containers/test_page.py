@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from lab.compose.driver import ContainerLab
+from strongroom.lab.compose.driver import ContainerLab
 from tests.support.running import wait_until
 
 OPEN = """

@@ -1,8 +1,8 @@
 """The scenario of `make lab`, played in containers by the second driver."""
 
-from lab.compose.driver import ContainerLab
-from lab.compose.story import NOT_SHOWN, STORY
-from lab.narrator import Verdict
+from strongroom.lab.compose.driver import ContainerLab
+from strongroom.lab.compose.story import NOT_SHOWN, STORY
+from strongroom.lab.narrator import Verdict
 
 
 def test_everything_is_as_told(lab: ContainerLab) -> None:

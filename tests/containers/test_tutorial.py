@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.compose.driver import ContainerLab
+from strongroom.lab.compose.driver import ContainerLab
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "tutorial" / "compose.md"
 PROJECT = {"COMPOSE_PROJECT_NAME": "tutorial"}

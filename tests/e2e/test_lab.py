@@ -16,11 +16,11 @@ from pathlib import Path
 
 import pytest
 
-from lab.layout import HOST, MARKER
-from lab.narrator import Narrator
-from lab.probes.disk_search import needles, search
-from lab.processes import identity_of
-from lab.scenarios import SCENARIOS
+from strongroom.lab.layout import HOST, MARKER
+from strongroom.lab.narrator import Narrator
+from strongroom.lab.probes.disk_search import needles, search
+from strongroom.lab.processes import identity_of
+from strongroom.lab.scenarios import SCENARIOS
 from tests.support.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
 
 ALL_SHOWN, DIFFERS, UNUSABLE, NOT_SHOWN = 0, 1, 2, 3
@@ -47,7 +47,9 @@ def test_lab_shows_everything_and_leaves_nothing(place: Place) -> None:
 def changed_lab(directory: Path, file: str, before: str, after: str) -> Path:
     """Return a checkout in which one file of the lab says something else."""
     shutil.copytree(REPOSITORY / "lab", directory / "lab")
-    (directory / ".tools").symlink_to(REPOSITORY / ".tools")
+    shutil.copytree(REPOSITORY / "strongroom", directory / "strongroom", symlinks=True)
+    for name in (".tools", "agent", "cluster", "pyproject.toml"):
+        (directory / name).symlink_to(REPOSITORY / name)
     changed = directory / "lab" / file
     content = changed.read_text()
     assert before in content
@@ -72,7 +74,7 @@ def test_lie_about_what_was_observed_fails_the_lab(place: Place) -> None:
 def test_failing_step_shows_the_logs_and_fails_the_lab(place: Place) -> None:
     """Managers with an engine that does not exist: told with what their log says."""
     broken = changed_lab(
-        place.root, "stage.py", '*("--etcd", str(layout.etcd))', '*("--etcd", "/nonexistent")'
+        place.root, "stage.py", "*self.storage.manager_flags", '*("--etcd", "/nonexistent")'
     )
     done = place.run(repository=broken)
     assert done.returncode == DIFFERS, done.stdout + done.stderr
@@ -232,7 +234,7 @@ def test_shell_needs_a_lab_that_is_up_and_a_service_of_it(place: Place) -> None:
     down = finished(place.command("shell", "red"))
     stranger = finished(place.command("shell", "purple"))
     assert (down.returncode, stranger.returncode) == (UNUSABLE, UNUSABLE)
-    assert "no lab is up; start one with `make lab`" in down.stderr
+    assert "no lab is up; start one with `strongroom lab`" in down.stderr
     assert (
         "there is no service 'purple' in the lab; there are red, blue, twitter" in stranger.stderr
     )

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from lab.layout import HOST
-from lab.narrator import Narrator
-from lab.raftos.datagrams import DatagramRelay
-from lab.raftos.library import Library
-from lab.raftos.streams import StreamRelay
-from lab.raftos.votes import raftos_votes
-from lab.steps.raftos import Table, judge_split, judge_votes
+from strongroom.lab.layout import HOST
+from strongroom.lab.narrator import Narrator
+from strongroom.lab.raftos.datagrams import DatagramRelay
+from strongroom.lab.raftos.library import Library
+from strongroom.lab.raftos.streams import StreamRelay
+from strongroom.lab.raftos.votes import raftos_votes
+from strongroom.lab.steps.raftos import Table, judge_split, judge_votes
 from tests.support.etcd_cluster import need_etcd
 from tests.support.lab_place import PATIENCE_S, REPOSITORY
 

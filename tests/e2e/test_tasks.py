@@ -8,14 +8,15 @@ from functools import partial
 
 import pytest
 
-from lab.conductor import lab_up
-from lab.layout import Layout
-from lab.narrator import Narrator
-from lab.tasks import desk, tampered_record
-from lab.tasks.registry import TASKS
-from lab.tasks.results import Class
-from lab.tasks.task import Task
-from tests.support.lab_place import PATIENCE_S, Place, finished, lab_place
+from strongroom.lab.conductor import lab_up
+from strongroom.lab.narrator import Narrator
+from strongroom.lab.stage import Lab
+from strongroom.lab.storage import choose_storage
+from strongroom.lab.tasks import desk, tampered_record
+from strongroom.lab.tasks.registry import TASKS
+from strongroom.lab.tasks.results import Class
+from strongroom.lab.tasks.task import Task
+from tests.support.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
 
 SOLVED, UNSOLVED, UNUSABLE = 0, 1, 2
 
@@ -36,12 +37,12 @@ def signals() -> Iterator[None]:
         signal.signal(number, handler)
 
 
-def typed(layout: Layout, script: str) -> "subprocess.CompletedProcess[str]":
+def typed(lab: Lab, script: str) -> "subprocess.CompletedProcess[str]":
     """Run commands as the learner's shell does."""
     return subprocess.run(
         ["bash", "-ec", script],
-        env=desk.environment(layout),
-        cwd=layout.task,
+        env=desk.environment(lab),
+        cwd=lab.layout.task,
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -70,16 +71,18 @@ def on_one_cluster() -> list[list[Task]]:
 @pytest.mark.parametrize("tasks", on_one_cluster(), ids=lambda tasks: tasks[-1].name)
 @pytest.mark.usefixtures("signals")
 def test_solution_solves_what_was_unsolved(place: Place, tasks: list[Task]) -> None:
-    with lab_up(place.layout, Narrator(), tasks[-1].managers) as lab:
+    with lab_up(
+        place.layout, Narrator(), choose_storage("etcd", REPOSITORY), tasks[-1].managers
+    ) as lab:
         desk.set_stage(lab, tasks[-1])
         for task in tasks:
             desk.set_up(lab, task, student=None)
-            before = typed(place.layout, "check")
+            before = typed(lab, "check")
             assert before.returncode == UNSOLVED, before
             assert "does not answer" not in before.stdout, task.name
-            solution = typed(place.layout, task.solution)
+            solution = typed(lab, task.solution)
             assert solution.returncode == 0, (task.name, solution)
-            after = typed(place.layout, "check")
+            after = typed(lab, "check")
             assert after.returncode == SOLVED, (task.name, solution, after)
     assert place.left_behind() == []
 
@@ -97,14 +100,14 @@ def test_tampered_record_is_solved_after_the_duties_have_run(place: Place, kind:
         strongroom secret rotate later --generate password
         strongroom status
     """
-    with lab_up(place.layout, Narrator(), task.managers) as lab:
+    with lab_up(place.layout, Narrator(), choose_storage("etcd", REPOSITORY), task.managers) as lab:
         desk.set_stage(lab, task)
         desk.set_up(lab, task, student=None)
-        waited = typed(place.layout, duties)
+        waited = typed(lab, duties)
         assert waited.returncode == 0, waited
         assert f"stored data of kind {kind} failed its integrity check" in waited.stdout
-        assert typed(place.layout, "check").returncode == UNSOLVED
-        solved = typed(place.layout, f"{task.solution}check")
+        assert typed(lab, "check").returncode == UNSOLVED
+        solved = typed(lab, f"{task.solution}check")
         assert solved.returncode == SOLVED, solved
         assert (place.layout.task / "found").read_text().split() == [kind]
 
@@ -168,6 +171,6 @@ def test_words_need_a_task_that_is_up_and_a_name_that_exists(place: Place) -> No
     stranger = finished(place.command("task", "nonsense"))
     nameless = finished(place.command("task"))
     assert {one.returncode for one in (down, stranger, nameless)} == {UNUSABLE}
-    assert "no task is up; start one with `make lab" in down.stderr
+    assert "no task is up; start one with `strongroom lab task NAME`" in down.stderr
     assert f"there is no task 'nonsense'; there are {TASKS[0].name}, " in stranger.stderr
-    assert 'name a task; `make lab ARGS="task --list"` lists them' in nameless.stderr
+    assert "name a task; `strongroom lab task --list` lists them" in nameless.stderr

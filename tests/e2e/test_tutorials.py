@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.scenarios import HOSTILE_APP, SCENARIOS, TOUR, Scenario
+from strongroom.lab.scenarios import HOSTILE_APP, SCENARIOS, TOUR, Scenario
 from tests.support.lab_place import PATIENCE_S, REPOSITORY, Place, lab_place
 from tests.support.pages import section
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from lab.layout import Layout
+from strongroom.lab.layout import Layout
 from tests.support.etcd_cluster import need_etcd
 from tests.support.ports import lab_ports
 

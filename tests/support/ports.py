@@ -10,7 +10,7 @@ import random
 import socket
 from itertools import cycle, islice
 
-from lab import ports
+from strongroom.lab import ports
 
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 _OWN = slice(WORKER, None, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))

@@ -9,10 +9,10 @@ from urllib.parse import urlencode
 
 import pytest
 
-from lab.shell import LabError
-from lab.tasks import board, ctfd
-from lab.tasks.registry import TASKS
-from lab.tasks.results import Class, Student
+from strongroom.lab.shell import LabError
+from strongroom.lab.tasks import board, ctfd
+from strongroom.lab.tasks.registry import TASKS
+from strongroom.lab.tasks.results import Class, Student
 from tests.unit.ui.browser import Browser, Seen
 
 HOSTILE = '<script>alert(1)</script> & "co"'

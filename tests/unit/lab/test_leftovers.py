@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from lab import leftovers
-from lab.layout import MARKER, Layout
-from lab.shell import LabError
+from strongroom.lab import leftovers
+from strongroom.lab.layout import MARKER, Layout
+from strongroom.lab.shell import LabError
 
 
 def start(layout: Layout) -> None:

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from lab.narrator import WIDTH, Narrator
+from strongroom.lab.narrator import WIDTH, Narrator
 
 WORDS = [f"word{number}" for number in range(60)]
 

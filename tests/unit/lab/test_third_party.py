@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.apps import third_party_api
+from strongroom.lab.apps import third_party_api
 from tests.support.ports import free_ports
 from tests.support.running import wait_until
 

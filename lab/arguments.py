@@ -1,0 +1,147 @@
+"""The flags and verbs of `strongroom lab`. Imports nothing that would make `--help` slow."""
+
+from argparse import SUPPRESS, BooleanOptionalAction
+from pathlib import Path
+
+from strongroom.cluster.cli.arguments import Parser, Verbs, verbs_of
+from strongroom.lab.layout import DEFAULT_PORT, HOST
+
+BOARD_PORT = 8000
+TASK_WORDS = {
+    "check": "say what is still missing; exit code 0 if nothing is",
+    "hint": "show the next hint",
+    "solution": "show the commands that solve the task",
+    "text": "show the task's text again",
+}
+"""What the learner types in the task's shell, or as a flag in a second terminal."""
+
+_EPILOG = """\
+examples:
+  strongroom lab                             the tour; Enter continues
+  strongroom lab --list                      list the scenarios
+  strongroom lab --scenario locked           run one of them
+  strongroom lab --scenario locked --auto    without waiting; fails if anything differs
+  strongroom lab shell red                   in a second terminal: be the attacker
+  strongroom lab task --list                 list the tasks that you can solve
+
+In a checkout, `make lab ARGS="..."` takes the same arguments.
+
+exit codes: 0 everything was shown as described, 1 something differs or the task is not solved,
+2 wrong usage or the lab cannot start, 3 something cannot be shown on this machine,
+130 interrupted; make shows them, as in `Error 3`, and itself exits with 2
+"""
+
+
+def add_arguments(parser: Parser) -> None:
+    """Add all flags and verbs; without a verb, a scenario runs."""
+    parser.epilog = _EPILOG
+    parser.add_argument("--list", action="store_true", help="list the scenarios")
+    parser.add_argument(
+        "--scenario", default="tour", metavar="NAME", help="the scenario to run (default: tour)"
+    )
+    parser.add_argument("--auto", "--once", action="store_true", help="do not wait for Enter")
+    parser.add_argument(
+        "--stay-up", action="store_true", help="with --auto: keep the lab running until Ctrl-C"
+    )
+    parser.add_argument(
+        "--keep", action="store_true", help="do not remove the managers' and nodes' data at the end"
+    )
+    _add_cluster_flags(parser)
+    _add_place_flags(parser)
+    parser.set_defaults(engine=None, page=None, directory=None, runtime=None, port=DEFAULT_PORT)
+
+    verbs = Verbs(parser, required=False)
+    shell = verbs.add_parser("shell", help="open a shell as a service of the running lab")
+    shell.add_argument("service", metavar="SERVICE", help="red, blue or twitter")
+    _add_place_flags(shell)
+    _add_task_flags(verbs.add_parser("task", help="set up a task for you, and check your solution"))
+    _add_class_verbs(verbs.add_parser("class", help="for trainers: students, results, CTFd"))
+    reset = verbs.add_parser("reset", help="stop what a killed lab left, and remove its files")
+    _add_place_flags(reset)
+    bundle = verbs.add_parser("bundle", help="pack a checkout for a classroom without a network")
+    bundle.add_argument("--output", type=Path, metavar="FILE", help="default: a file in build/")
+
+
+# The default SUPPRESS keeps a value that stands before the verb.
+def _add_cluster_flags(parser: Parser) -> None:
+    parser.add_argument(
+        "--engine",
+        choices=("etcd", "sqlite"),
+        default=SUPPRESS,
+        help="the managers' storage engine; sqlite allows one manager only (default: etcd if a "
+        "usable one is installed, else sqlite)",
+    )
+    parser.add_argument(
+        "--page",
+        action=BooleanOptionalAction,
+        default=SUPPRESS,
+        help="serve a live picture of the cluster for a browser (default: on a terminal)",
+    )
+
+
+def _add_place_flags(parser: Parser) -> None:
+    parser.add_argument(
+        "--directory",
+        type=Path,
+        default=SUPPRESS,
+        metavar="DIR",
+        help="for data and logs (default: ~/.local/state/strongroom-lab; in a checkout, .lab)",
+    )
+    parser.add_argument(
+        "--runtime",
+        type=Path,
+        default=SUPPRESS,
+        metavar="DIR",
+        help="for sockets, mounts and example values (default: strongroom-lab in /run for root, "
+        "else in $XDG_RUNTIME_DIR)",
+    )
+    parser.add_argument(
+        "--port",
+        type=int,
+        default=SUPPRESS,
+        help=f"the first of the lab's 40 ports (default: {DEFAULT_PORT})",
+    )
+
+
+def _add_task_flags(task: Parser) -> None:
+    task.add_argument("task", nargs="?", metavar="NAME", help="the task to set up")
+    words = task.add_mutually_exclusive_group()
+    words.add_argument("--list", action="store_true", dest="list_tasks", help="list the tasks")
+    for word, summary in TASK_WORDS.items():
+        words.add_argument(f"--{word}", action="store_const", const=word, dest="word", help=summary)
+    task.add_argument(
+        "--student",
+        type=Path,
+        metavar="FILE",
+        help="the file with your line from the trainer (default: student.key)",
+    )
+    _add_cluster_flags(task)
+    _add_place_flags(task)
+
+
+def _add_class_verbs(parser: Parser) -> None:
+    file_help = "the file with the students' keys and results (default: class.key)"
+    parser.add_argument("--file", type=Path, metavar="FILE", help=file_help)
+    verbs = verbs_of(parser, "class_verb")
+    add = verbs.add_parser("add", help="add students, and print a line for each one's machine")
+    add.add_argument("names", nargs="+", metavar="NAME", help="a student's name")
+    board = verbs.add_parser("board", help="show who solved which task")
+    board.add_argument(
+        "results",
+        nargs="*",
+        metavar="FILE",
+        help="enter the results in these files first; - is standard input",
+    )
+    page = verbs.add_parser("page", help="serve the board, with a form for results")
+    page.add_argument(
+        "--listen", default=HOST, metavar="ADDRESS", help=f"default: {HOST}; 0.0.0.0 for the room"
+    )
+    page.add_argument(
+        "--listen-port", type=int, default=BOARD_PORT, metavar="PORT", help=f"default: {BOARD_PORT}"
+    )
+    ctfd = verbs.add_parser("ctfd", help="write the tasks as CSV for CTFd 3.7.1 or later")
+    ctfd.add_argument(
+        "output", type=Path, metavar="FILE", help="gets mode 0600: it has every student's flags"
+    )
+    for verb in (add, board, page, ctfd):
+        verb.add_argument("--file", type=Path, default=SUPPRESS, metavar="FILE", help=file_help)

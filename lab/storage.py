@@ -1,0 +1,65 @@
+"""Which storage engine the lab's managers use: etcd if there is a usable one, otherwise SQLite.
+
+SQLite allows one manager only. What needs three is then reported as not shown, with the reason.
+"""
+
+import asyncio
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from strongroom.cluster.engine.etcd_member import check_version
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.lab.shell import LabError
+
+NEEDS_THREE_MANAGERS = "this needs three managers, and so etcd"
+_GET_ETCD = (
+    "put etcd on PATH: the package is etcd-server on Debian and Ubuntu, and etcd on most other "
+    "systems"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Storage:
+    """The engine of one lab."""
+
+    engine: Literal["etcd", "sqlite"] = "etcd"
+    etcd: Path | None = None
+    """The program; None on SQLite, and where the managers find their own."""
+    why_sqlite: str = ""
+    """Why etcd is not used, and how to get it; empty on etcd."""
+
+    @property
+    def manager_flags(self) -> tuple[str, ...]:
+        """What `strongroom manager run` needs for this engine."""
+        return ("--etcd", str(self.etcd)) if self.etcd else ()
+
+    def limit_managers(self, managers: tuple[str, ...]) -> tuple[str, ...]:
+        """Return those of the wanted managers that this engine allows."""
+        return managers[:1] if self.engine == "sqlite" else managers
+
+
+def choose_storage(wanted: str | None, checkout: Path | None) -> Storage:
+    """Return the engine for the flag `--engine`; raise LabError if it wants a missing etcd."""
+    if wanted == "sqlite":
+        return Storage("sqlite", why_sqlite="leave out `--engine sqlite` to use etcd")
+    refusals = []
+    for program in _find_etcd_programs(checkout):
+        try:
+            asyncio.run(check_version(program))
+        except (ClusterError, OSError) as error:
+            refusals.append(f"{program} cannot be used ({error})")
+        else:
+            return Storage("etcd", program)
+    reason = f"{refusals[0] if refusals else 'etcd is not installed'}; {_GET_ETCD}"
+    if wanted == "etcd":
+        raise LabError(reason)
+    return Storage("sqlite", why_sqlite=reason)
+
+
+def _find_etcd_programs(checkout: Path | None) -> list[Path]:
+    """Return the etcd on PATH, then those that `make tools` unpacked."""
+    on_path = shutil.which("etcd")
+    unpacked = sorted((checkout / ".tools").glob("etcd-*/usr/bin/etcd")) if checkout else []
+    return [Path(on_path).absolute(), *unpacked] if on_path else unpacked

@@ -1,0 +1,1 @@
+"""The tasks for learners, their verdicts, and the commands of a trainer."""

@@ -1,0 +1,54 @@
+"""`strongroom-agent` in a task's shell: gives `exec` the run directory of the service's node.
+
+    agent_command RUNTIME PROGRAM ARGUMENT ...
+
+Both of the lab's agents run on one machine, so neither has the default run directory.
+"""
+
+import argparse
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from strongroom.agent.cli.output import NOT_FOUND_OR_NOT_PERMITTED, fail
+from strongroom.agent.workload.call import Refused, call
+from strongroom.lab.layout import NODES
+
+
+def main(runtime: str, program: str, *words: str) -> int:
+    """Become the real program; return an exit code only if the service is on no node."""
+    service = _service_without_run_dir(words)
+    if service is not None:
+        run_dir = _find_run_dir(Path(runtime), service)
+        if run_dir is None:
+            return fail(
+                f"no node of the lab has a service {service!r}; see `strongroom service ls`",
+                NOT_FOUND_OR_NOT_PERMITTED,
+            )
+        words = ("exec", "--run-dir", str(run_dir), *words[1:])
+    return os.execv(program, [program, *words])  # noqa: S606  # the installation's own program
+
+
+def _service_without_run_dir(words: tuple[str, ...]) -> str | None:
+    """Return the service of an `exec` that names no run directory."""
+    if words[:1] != ("exec",):
+        return None
+    parser = argparse.ArgumentParser(add_help=False)
+    parser.add_argument("--service", nargs="?")
+    parser.add_argument("--run-dir", nargs="?", const="")
+    given, _others = parser.parse_known_args(words[1:])
+    service: str | None = given.service
+    return service if given.run_dir is None else None
+
+
+def _find_run_dir(runtime: Path, service: str) -> Path | None:
+    for node in NODES:
+        with suppress(OSError, Refused):
+            call(runtime / node / "control.sock", "service", service)
+            return runtime / node
+    return None
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))
