@@ -5,7 +5,7 @@ from pathlib import Path
 from strongroom.lab.tasks.registry import TASKS
 from tests.bench.published import replaced
 
-_PAGE = Path(__file__).resolve().parent.parent / "lab" / "README.md"
+_PAGE = Path(__file__).resolve().parent.parent / "docs" / "tutorial" / "lab.md"
 
 
 def lab_page() -> str:

@@ -1,6 +1,6 @@
 """The generated parts of the docs: written from the code, compared with it by `--check`.
 
-They are pages of docs/reference, the list of tasks in lab/README.md, the column of tests in
+They are pages of docs/reference, the list of tasks in docs/tutorial/lab.md, the column of tests in
 docs/threat-model.md, and in packaging/ the manual pages and the completion of shells.
 """
 
@@ -56,7 +56,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "docs/reference/cli.md": commands_page,
     "docs/reference/config.md": settings_page,
     "docs/threat-model.md": threat_model_page,
-    "lab/README.md": lab_page,
+    "docs/tutorial/lab.md": lab_page,
     docs_completion.BASH: docs_completion.bash,
     docs_completion.ZSH: docs_completion.zsh,
     docs_completion.FISH: docs_completion.fish,

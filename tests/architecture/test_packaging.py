@@ -47,6 +47,19 @@ def test_archives_have_every_file_of_ours_and_no_other(root: Path, tmp_path: Pat
     assert code <= in_wheel, advice
 
 
+def test_shipped_manual_links_to_shipped_files_only(root: Path) -> None:
+    shipped = (root / "docs", root / "CHANGELOG.md")
+    strays = [
+        f"{page.name}: {target}"
+        for page in (*(root / "docs").rglob("*.md"), root / "CHANGELOG.md")
+        for target in re.findall(r"\]\((?![a-z]+:)([^)#\s]+)", page.read_text())
+        if not any((page.parent / target).resolve().is_relative_to(one) for one in shipped)
+    ]
+    assert strays == [], (
+        "the package has docs/ and the changelog only; name the file without a link"
+    )
+
+
 def test_build_context_has_every_package(root: Path, modules: Mapping[str, ast.Module]) -> None:
     needed = {f"!{Path(name).parent}/*.py" for name in modules}
     missing = needed - set((root / ".dockerignore").read_text().splitlines())

@@ -66,7 +66,7 @@ REPLACED: Final = (
     # file, a regular expression, its replacement
     ("docker-compose.yml", r"^services:\n", r"\g<0>  planted:\n    image: planted\n"),
     ("docs/reference/metrics.md", r"^\| reason \|.*\n.*\n", r"\g<0>| `planted` | a |\n"),
-    ("lab/README.md", r"^\| `\w[^\n]*\n", ""),
+    ("docs/tutorial/lab.md", r"^\| `\w[^\n]*\n", ""),
     ("packaging/man/strongroom-secret.1", r'^\.SS "strongroom secret create"\n', ""),
     ("pyproject.toml", r'^"packaging/man" = .*\n', ""),
     ("pyproject.toml", r'^    "\*",$', r'\g<0> "!*.txt",'),

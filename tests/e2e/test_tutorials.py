@@ -69,7 +69,7 @@ def missing_line(excerpts: list[str], output: list[str]) -> str:
 def in_place(command: str, place: Place) -> str:
     """Return a command of a page so that it means this test's lab."""
     lab = shlex.join(place.command())
-    return re.sub(r'make lab ARGS="([^"]*)"', rf"{lab} \1", command)
+    return command.replace("strongroom lab ", f"{lab} ")
 
 
 def run_typed(command: str, place: Place) -> str:
@@ -91,7 +91,7 @@ def test_scenario_shows_what_its_page_tells(place: Place, scenario: Scenario) ->
     """All observations hold, each quoted line appears in its order, each command does as quoted."""
     page = scenario.page
     (start, _), *others = typed(page)
-    assert start == f'make lab ARGS="--scenario {scenario.name}"'
+    assert start == f"strongroom lab --scenario {scenario.name}"
     words = [*shlex.split(in_place(start, place)), "--auto", "--stay-up"]
     with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as lab:
         assert lab.stdout is not None
@@ -111,10 +111,10 @@ def test_scenario_shows_what_its_page_tells(place: Place, scenario: Scenario) ->
 
 
 def test_every_scenario_has_a_page_and_every_page_a_scenario() -> None:
-    told = (REPOSITORY / "lab" / "README.md").read_text()
+    told = (REPOSITORY / "docs" / "tutorial" / "lab.md").read_text()
     for scenario in SCENARIOS:
         assert section(REPOSITORY / "docs" / "tutorial", scenario.page), scenario.name
-        assert f"(../{scenario.tutorial})" in told, scenario.name
+        assert f"({scenario.tutorial.removeprefix('docs/tutorial/')})" in told, scenario.name
 
 
 @pytest.mark.parametrize(
