@@ -26,7 +26,8 @@ tools: ## Unpack etcd and libfaketime into .tools; nothing is installed on the h
 	@tools/keep_ownership.sh tools/unpack_tools.sh
 
 .PHONY: lab
-lab: venv tools ## Run the guided lab (ARGS=--list names its scenarios, ARGS=--help the rest)
+lab: venv ## Run `strongroom lab` (ARGS=--list names its scenarios, ARGS=--help the rest)
+	@tools/keep_ownership.sh tools/unpack_tools.sh --etcd-only
 	@STRONGROOM_LAB_STARTED_BY=make tools/keep_ownership.sh .venv/bin/strongroom lab $(ARGS)
 
 .PHONY: test

@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from strongroom.cluster.protocol.system_calls import open_pidfd, send_pidfd_signal
 from strongroom.lab.layout import Layout
 
 STOP_TIMEOUT_S = 20.0
@@ -128,7 +129,7 @@ def end_leftovers(directory: Path) -> list[str]:
     for number in (signal.SIGTERM, signal.SIGKILL):
         for descriptor in found.values():
             with suppress(ProcessLookupError):
-                signal.pidfd_send_signal(descriptor, number)
+                send_pidfd_signal(descriptor, number)
         for descriptor in found.values():
             select.select([descriptor], [], [], STOP_TIMEOUT_S)
     for descriptor in found.values():
@@ -139,7 +140,7 @@ def end_leftovers(directory: Path) -> list[str]:
 def _open_exactly(pid: int, identity: str) -> int | None:
     """Return a descriptor of the very process that was started, or None when it is gone."""
     try:
-        descriptor = os.pidfd_open(pid)
+        descriptor = open_pidfd(pid)
     except OSError:
         return None
     # Looked at after the descriptor is open: what it names cannot change any more.
