@@ -17,6 +17,7 @@ from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.cli.output import ExitCode, complain, open_streams
 
 COMMANDS: Final = {
+    "dev": "start a temporary cluster on this machine, and a shell that uses it",
     "init": "create a cluster, with this machine's manager as its first",
     "join": "add this machine's manager to a cluster",
     "unlock": "unlock this machine's manager after a start",

@@ -1,7 +1,8 @@
 # Completion for strongroom and strongroom-agent. Written by `make docs`; do not edit.
 declare -gA _strongroom_words=(
-    ["strongroom"]="--context --version init join unlock status ui doctor secret config service rollout node image events token operator sign-on team project context key ca audit backup store upgrade hook manager compose lab completion"
+    ["strongroom"]="--context --version dev init join unlock status ui doctor secret config service rollout node image events token operator sign-on team project context key ca audit backup store upgrade hook manager compose lab completion"
     ["strongroom-agent"]="run join get ls exec spiffe doctor"
+    ["strongroom dev"]="--quiet"
     ["strongroom init"]="--engine --trust-domain --operator --node-ttl --service-ttl --unlock-key-file --service-ids --context --admin-socket"
     ["strongroom join"]="--manager --token-file --unlock-key-file --admin-socket"
     ["strongroom unlock"]="--unlock-key-file --key-file --detach --admin-socket"

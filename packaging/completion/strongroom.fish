@@ -2,9 +2,11 @@
 function __strongroom_words
     switch $argv[1]
         case 'strongroom'
-            string split -- ' ' '--context --version init join unlock status ui doctor secret config service rollout node image events token operator sign-on team project context key ca audit backup store upgrade hook manager compose lab completion'
+            string split -- ' ' '--context --version dev init join unlock status ui doctor secret config service rollout node image events token operator sign-on team project context key ca audit backup store upgrade hook manager compose lab completion'
         case 'strongroom-agent'
             string split -- ' ' 'run join get ls exec spiffe doctor'
+        case 'strongroom dev'
+            string split -- ' ' '--quiet'
         case 'strongroom init'
             string split -- ' ' '--engine --trust-domain --operator --node-ttl --service-ttl --unlock-key-file --service-ids --context --admin-socket'
         case 'strongroom join'

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from lab.compose.driver import ContainerLab, make_lab
-from lab.compose.story import play
-from lab.narrator import Narrator
+from strongroom.lab.compose.driver import ContainerLab, make_lab
+from strongroom.lab.compose.story import play
+from strongroom.lab.narrator import Narrator
 from tests.containers.machine import Machine
 
 REPOSITORY = Path(__file__).resolve().parents[2]
