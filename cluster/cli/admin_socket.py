@@ -70,10 +70,10 @@ def contents(answer: LineStream, changed_at: str = "") -> Iterator[Answer]:
         yield content
     if changed_at:
         raise OutcomeUnknown(
-            "the manager's answer ended before the work was done; check its state with "
+            "the manager's response ended before the work was done; check its state with "
             f"`strongroom status --admin-socket {changed_at}`"
         )
-    raise Unavailable("the manager's answer is incomplete; run the command again")
+    raise Unavailable("the manager's response is incomplete; run the command again")
 
 
 @contextmanager

@@ -89,7 +89,9 @@ def _rotate(args: Namespace) -> int:
     connection = connect(args)
     answer = connection.write("POST", path_of("authorities", args.authority, "rotate"))
     if args.detach:
-        print_result(args, answer, "the managers replace it; see `strongroom ca ls`", "id")
+        print_result(
+            args, answer, "the managers are replacing the authority; see `strongroom ca ls`", "id"
+        )
         return ExitCode.DONE
     tells = args.format == "table" and not args.quiet
     if tells and not answer.get("started"):
@@ -98,7 +100,7 @@ def _rotate(args: Namespace) -> int:
         _follow(connection, args.authority, answers.text(answer, "id"), tells=tells)
     except KeyboardInterrupt:
         return complain(
-            "interrupted; the managers continue, and `strongroom ca ls` shows how far they are",
+            "interrupted; the managers continue, and `strongroom ca ls` shows their progress",
             ExitCode.INTERRUPTED,
         )
     done = f"the new {args.authority} authority alone is trusted; the old one's key is deleted"
@@ -142,8 +144,9 @@ def _way_on(row: answers.Answer) -> str:
     """Return how the rotation continues without those that it waits for."""
     if row.get("step_ends_at") is None:
         return (
-            "start their agents, or have the operators run any command; who does not come back "
-            "keeps the old authority trusted until `strongroom node rm` or `operator rm`"
+            "start their agents, or have the operators run any command; the old authority stays "
+            "trusted until each of them has renewed or is removed with `strongroom node rm` or "
+            "`operator rm`"
         )
     ends_at = cell(row["step_ends_at"])
     return f"their old certificates expire by {ends_at}, and then it continues without them"

@@ -105,7 +105,10 @@ def _list(args: Namespace) -> int:
         try:
             rows.append(_shown(files, files.load(name), name == used))
         except InvalidName:
-            warn(f"{files.directory}/{name}.json has no name of a context; rename or delete it")
+            warn(
+                f"{files.directory}/{name}.json is not a valid file name for a context; rename or "
+                "delete it"
+            )
         except ClusterError as error:
             warn(error.message)
     print_rows(args, rows, _COLUMNS)

@@ -66,7 +66,7 @@ def _taken(answer: Answer, undo: str) -> SecretBytes:
     if not isinstance(token, str) or not token:
         # The first answer was lost. The answer to a repeated request does not contain the token.
         raise OutcomeUnknown(
-            f"the token was created, but the answer with its text was lost; run `{undo}`, "
+            f"the token was created, but the response that contained it was lost; run `{undo}`, "
             "then run this command again"
         )
     return SecretBytes(token.encode())
@@ -111,7 +111,10 @@ def warn_of_additions(value: SecretBytes, what: str) -> None:
     """Warn of a line end after a single line, and of a byte-order mark; `what` names the value."""
     line = value.reveal()
     if line.endswith(b"\n") and line.count(b"\n") == 1:
-        warn(f"{what} ends with a line end, which services will read; `printf` adds none")
+        warn(
+            f"{what} ends with a newline, which services will read as part of the value; `printf` "
+            "does not add one"
+        )
     if line.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         warn(f"{what} starts with a byte-order mark, which services will read")
 
@@ -134,7 +137,9 @@ def json_body(fields: Mapping[str, object], **secrets: SecretBytes) -> SecretByt
         revealed = {name: value.reveal().decode("ascii") for name, value in secrets.items()}
     except UnicodeDecodeError:
         names = " or ".join(secrets).replace("_", " ")
-        raise InvalidRequest(f"the input is not a valid {names}; copy it whole") from None
+        raise InvalidRequest(
+            f"the input is not a valid {names}; check that you copied all of it"
+        ) from None
     return SecretBytes(json.dumps({**fields, **revealed}).encode())
 
 
@@ -179,7 +184,7 @@ def keep_new_key(output: str | None, key: SecretBytes, what: str) -> None:
     """
     if output is None and not sys.stdout.isatty():
         raise InvalidRequest(
-            f"the {what} is printed on a terminal only, and standard output is none; write it to a "
+            f"standard output is not a terminal, so the {what} will not be printed; write it to a "
             "new file with --output FILE, or print it with --output -"
         )
     if output in {None, "-"}:

@@ -223,8 +223,8 @@ def _warn_of_removed(exposure: answers.Answer) -> None:
     rows = answers.rows(exposure, "receipts")
     if names := sorted({cell(row.get("secret")) for row in rows if _is_removed_secret(row)}):
         warn(
-            f"the node had secrets that were removed since: {', '.join(names)}; removing revokes "
-            "nothing, so check that their third parties refuse them"
+            f"the node had secrets that have since been removed: {', '.join(names)}; removing a "
+            "secret does not revoke it, so check that the external systems refuse these values"
         )
 
 

@@ -53,7 +53,7 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
             return _with_notes(error, error.message), exit_code(error)
         case TimeoutError():
             advice = _local_advice(admin_socket) or (
-                "see whether their machines are up and reachable from here"
+                "check that their machines are running and reachable from here"
             )
             message = f"no manager answered in time; {advice}"
             return _with_notes(error, message), ExitCode.UNAVAILABLE

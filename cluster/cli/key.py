@@ -96,14 +96,17 @@ def _rotate_root(args: Namespace) -> int:
         if tells:
             say("it is being replaced already")
     if args.detach:
-        line = "the managers replace it; `strongroom status` names those that it waits for"
+        line = (
+            "the managers are replacing the root key; `strongroom status` shows which managers it "
+            "is waiting for"
+        )
         print_result(args, answer, line, "replaced_at")
         return ExitCode.DONE
     try:
         found = _follow(connection, tells=tells)
     except KeyboardInterrupt:
         return complain(
-            "interrupted; the managers continue, and the same command shows how far they are",
+            "interrupted; the managers continue, and the same command shows their progress",
             ExitCode.INTERRUPTED,
         )
     line = "the root key is replaced; the old one opens nothing that is written from now on"
@@ -156,10 +159,10 @@ _COLUMNS: Final = (
     ("STATE", "state"),
 )
 LEAVER: Final = (
-    "a copy of a seal file or backup from before still opens with the old key. Its root key opens",
-    "every copy of the store, also a later one, until you replace it:",
+    "the old key still decrypts earlier copies of seal files and backups. The root key in them",
+    "decrypts every copy of the store, including later ones, until you replace the root key:",
     "  strongroom key rotate --root",
-    "Then delete old backups and copies of managers' disks. If somebody may have one, see",
+    "Then delete old backups and copies of managers' disks. If someone may have a copy, see",
     "docs/how-to/managers.md#somebody-leaves",
 )
 
@@ -265,7 +268,10 @@ def _create(args: Namespace, connection: Connection, method: str, path: str) -> 
     try:
         return connection.write(method, path, key.for_cluster())
     except ClusterError:
-        warn(f"see `strongroom key unlock ls`: unless it lists {key.half.id}, destroy the new key")
+        warn(
+            f"run `strongroom key unlock ls`; if it does not list {key.half.id}, destroy the new "
+            "key"
+        )
         raise
 
 
@@ -286,11 +292,14 @@ def _report(
     if args.format == "json" or args.quiet:
         return
     if waiting is None:
-        warn("no manager says who has taken it over; see `strongroom key unlock ls`")
+        warn(
+            "no manager reported which managers have applied the change; see `strongroom key "
+            "unlock ls`"
+        )
     elif waiting:
         say(
-            f"without this change: {', '.join(waiting)}; the keys of before still open it, and it "
-            "takes the change over when it is started and unlocked with one of them"
+            f"without this change: {', '.join(waiting)}; the previous keys still unlock such a "
+            "manager, and it applies the change when it is started and unlocked with one of them"
         )
     if leaver:
         for part in LEAVER:

@@ -70,8 +70,8 @@ def login(
 
         if offer.get("device_codes") is not True:
             raise InvalidRequest(
-                "this cluster takes no device codes; an admin allows them with `strongroom sign-on "
-                "set --device-codes`"
+                "this cluster does not accept device codes; an admin can allow them with "
+                "`strongroom sign-on set --device-codes`"
             )
         id_token = by_device_code(client, clock, _show_code)
     else:
@@ -88,8 +88,8 @@ def login(
     if text(reply, "role") == "member" and not texts(reply, "teams"):
         groups = ", ".join(texts(reply, "groups")) or "none"
         warn(
-            "you are in no team yet, so you reach nothing here; an admin adds you or one of your "
-            f"groups at the provider ({groups}) to a team"
+            "you are not in any team yet, so you have no access; ask an admin to add you, or one "
+            f"of your groups at the provider ({groups}), to a team"
         )
     again = dict.fromkeys((*place.managers, *texts(reply, "join_addresses")))
     place = place._replace(managers=tuple(again))
@@ -111,8 +111,9 @@ def _known_place(files: ContextFiles, name: str | None) -> SignOnPlace:
     context = files.chosen(name)
     if context.sign_on is None:
         raise InvalidRequest(
-            f"the operator of context {context.name} does not sign on, and the certificate is "
-            f"renewed by itself; for another context {_ASK}, and give it with --manager ADDRESS"
+            f"the operator of context {context.name} does not use single sign-on, and its "
+            f"certificate is renewed automatically; for another context {_ASK}, and give it with "
+            "--manager ADDRESS"
         )
     return context.sign_on
 
@@ -152,7 +153,7 @@ def _exchange(cluster: ProvenCluster, body: SecretBytes) -> Answer:
                 "the ID token is too large, usually because of many groups; have the provider send "
                 "only those that are assigned to this client"
             ) from None
-    raise OutcomeUnknown("the manager's answer was lost; run `strongroom operator login` again")
+    raise OutcomeUnknown("the manager's response was lost; run `strongroom operator login` again")
 
 
 def _opener(*, opens: bool) -> Callable[[str], None]:

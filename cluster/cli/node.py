@@ -172,8 +172,8 @@ def _ask(node: Answer) -> None:
         return
     name = printable(text(node, "name"))
     sys.stderr.write(
-        f"node {name} is ready and has {tasks} {'task' if tasks == 1 else 'tasks'}. It wipes their "
-        "secrets at once, and returns only by a new join.\nRemove it? [y/N] "
+        f"node {name} is ready and has {tasks} {'task' if tasks == 1 else 'tasks'}. It will wipe "
+        "their secrets immediately, and must join again to return.\nRemove it? [y/N] "
     )
     sys.stderr.flush()
     if sys.stdin.readline().strip().lower() not in {"y", "yes"}:

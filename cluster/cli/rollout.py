@@ -338,7 +338,7 @@ def _stopped(args: Namespace, answer: Answer, progress: Answer, what: str, wante
         return _report(args, {**answer, "progress": progress}, f"{what} is rolled back; {reason}")
     if args.format == "json":
         print_json({**answer, "progress": progress})
-    back = f", or take it back with `strongroom rollout rollback {rollout}`"
+    back = f", or roll it back with `strongroom rollout rollback {rollout}`"
     match progress.get("state"):
         case "paused":
             return complain(

@@ -228,13 +228,13 @@ def rotate(args: Namespace) -> ExitCode:
         return complain("give a file or --generate, not both", ExitCode.USAGE)
     if args.expires:
         return complain(
-            "--expires does not go with --generate; set it afterwards with "
-            f"`strongroom secret update {args.name} --expires`",
+            "--expires cannot be combined with --generate; set it afterwards with `strongroom "
+            f"secret update {args.name} --expires`",
             ExitCode.USAGE,
         )
     if policy_of(args).keys() - {"on_failure"}:
         return complain(
-            "--generate does not go with flags of a rollout such as --canary; set them for the "
+            "--generate cannot be combined with rollout flags such as --canary; set them for the "
             "service with `strongroom service update NAME --update-canary N`",
             ExitCode.USAGE,
         )

@@ -38,15 +38,15 @@ def _explain(loss: answers.Answer) -> None:
     for address in voters:
         if address not in {answers.text(loss, "own"), *unreachable}:
             warn(
-                f"{address} answers, but is removed too; if its data are newer, run this command "
-                "there instead"
+                f"{address} responds, but will be removed too; if its data is newer, run this "
+                "command there instead"
             )
     if answers.number(loss, "revision"):
         warn(f"this manager has the data up to revision {answers.number(loss, 'revision')}")
     warn(
-        "all other managers are removed; changes that only they have are lost, revocations "
-        "included, and also the last changes before this manager was killed, if it was; if one of "
-        "them is only down, locked or disconnected, stop here and repair it instead"
+        "all other managers will be removed. Changes that only they have will be lost, including "
+        "revocations. If this manager was killed, its last changes before that will be lost too. "
+        "If one of the others is only down, locked or disconnected, stop here and fix it instead"
     )
 
 

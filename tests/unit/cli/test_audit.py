@@ -246,7 +246,7 @@ def test_archives_name_what_is_broken_and_the_exit_code_says_it(run: Run, admin:
     [
         ({"done": True}, 0, "1 entries written"),
         ({"error": {"code": "audit_chain_broken", "message": "it was cut"}}, 1, "it was cut"),
-        (None, 5, "the manager's answer is incomplete"),
+        (None, 5, "the manager's response is incomplete"),
     ],
 )
 def test_archive_is_exported_whole_or_not_at_all(

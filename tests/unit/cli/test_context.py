@@ -137,7 +137,7 @@ def test_damaged_contexts_are_named_beside_the_others(
     (home / "current").write_bytes(b"\xff")
     listed = run("context", "ls", "-q")
     assert (listed.code, listed.out) == (0, "lab\n")
-    assert "lab (1).json has no name of a context" in listed.err
+    assert "lab (1).json is not a valid file name for a context" in listed.err
     for name in (*contents, "link", "pipe"):
         assert f"/{name}.json " in listed.err
         assert name == "newer" or f"`strongroom context rm {name}`" in listed.err

@@ -241,4 +241,4 @@ def test_evict_names_removed_secrets(run: Run, manager: Canned, context: Context
     receipts = [ROW, {**removed, "secret": "old"}, {**removed, "secret": "conf", "config": True}]
     manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
     manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, {**EXPOSURE, "receipts": receipts}))
-    assert "were removed since: old; " in run("node", "evict", "n1", "--rotate").err
+    assert "have since been removed: old; " in run("node", "evict", "n1", "--rotate").err

@@ -134,7 +134,7 @@ def test_folder_gives_its_files_as_they_are(
     warned = capsys.readouterr().err
     assert ".pgpass is hidden and left out; store the file as one value" in warned
     assert "more is a folder and left out" in warned
-    assert "password.txt ends with a line end" in warned
+    assert "password.txt ends with a newline" in warned
 
 
 def test_folder_takes_nothing_from_outside(tmp_path: Path) -> None:

@@ -63,8 +63,8 @@ def test_a_dash_after_flags_is_standard_input(run: Run, manager: Canned, context
 @pytest.mark.parametrize(
     ("value", "said"),
     [
-        (b"s3cret\n", "line end"),
-        (b"s3cret\r\n", "line end"),
+        (b"s3cret\n", "newline"),
+        (b"s3cret\r\n", "newline"),
         (b"\xef\xbb\xbfs3cret", "byte-order mark"),
         (b"s3cret", ""),
         (b"-----BEGIN-----\nx\n-----END-----\n", ""),

@@ -54,7 +54,7 @@ def test_another_survivor_is_named_before_it_is_given_up(
     done = run(*words)
     assert done.code == 1
     assert "2 of 4 managers do not answer: b:1, c:1" in done.err
-    assert "d:1 answers, but is removed too; if its data are newer, run this" in done.err
+    assert "d:1 responds, but will be removed too; if its data is newer, run this" in done.err
     assert "a:1 answers" not in done.err
 
 

@@ -77,7 +77,7 @@ def test_each_task_is_told_as_its_state_changes(
             6,
             (
                 "version 3 is paused on 0 of 2 nodes: web on n1: unhealthy; continue it with "
-                "`strongroom rollout resume r1`, or take it back with "
+                "`strongroom rollout resume r1`, or roll it back with "
                 "`strongroom rollout rollback r1`"
             ),
         ),

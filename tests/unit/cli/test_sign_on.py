@@ -64,7 +64,7 @@ def test_login_needs_an_address_once(
         0,
         "https://x  ABCD\nsigned on as bob (member)",
     )
-    assert "in no team yet" in done.err
+    assert "not in any team yet" in done.err
     lost, repeated = (one.json for one in cluster.asked if one.method == "POST")
     assert lost == repeated
     context = files.load("default")
@@ -94,7 +94,10 @@ def test_a_context_with_a_certificate_of_its_own_is_kept(
     files.save(context_for(authority, ("127.0.0.1:1",)))
     login = ("operator", "login", "--device", "--context", files.names()[0])
     address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"
-    for words, told in (((), "does not sign on"), (("--manager", address), "a new name")):
+    for words, told in (
+        ((), "does not use single sign-on"),
+        (("--manager", address), "a new name"),
+    ):
         done = run(*login, *words)
         assert (done.code, told in done.err) == (1, True), done
     other = ClusterAuthority(authority.trust_domain).bundle().root_digest()

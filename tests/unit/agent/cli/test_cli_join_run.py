@@ -72,7 +72,7 @@ async def test_join_prints_the_id_and_is_safe_to_repeat(
         assert "this machine is node node-one of" in done.stderr
         assert "`strongroom-agent run`" in done.stderr
     other = await join(manager, tmp_path / "data", token, "node-two")
-    assert (other.code, "is node node-one already" in other.stderr) == (1, True)
+    assert (other.code, "is already node node-one" in other.stderr) == (1, True)
     assert len(manager.joins) == 1
     assert stat.S_IMODE((tmp_path / "data").stat().st_mode) == 0o700
 
