@@ -56,10 +56,17 @@ def add_arguments(parser: Parser) -> None:
     _add_place_flags(shell)
     _add_task_flags(verbs.add_parser("task", help="set up a task for you, and check your solution"))
     _add_class_verbs(verbs.add_parser("class", help="for trainers: students, results, CTFd"))
-    reset = verbs.add_parser("reset", help="stop what a killed lab left, and remove its files")
+    reset = verbs.add_parser(
+        "reset", help="stop the processes that a killed lab left behind, and remove its files"
+    )
     _add_place_flags(reset)
     bundle = verbs.add_parser("bundle", help="pack a checkout for a classroom without a network")
-    bundle.add_argument("--output", type=Path, metavar="FILE", help="default: a file in build/")
+    bundle.add_argument(
+        "--output",
+        type=Path,
+        metavar="FILE",
+        help="the archive to write (default: a file in build/)",
+    )
 
 
 # The default SUPPRESS keeps a value that stands before the verb.
@@ -75,7 +82,8 @@ def _add_cluster_flags(parser: Parser) -> None:
         "--page",
         action=BooleanOptionalAction,
         default=SUPPRESS,
-        help="serve a live picture of the cluster for a browser (default: on a terminal)",
+        help="serve a live picture of the cluster for a browser (default: only if the output is a "
+        "terminal)",
     )
 
 
@@ -85,15 +93,16 @@ def _add_place_flags(parser: Parser) -> None:
         type=Path,
         default=SUPPRESS,
         metavar="DIR",
-        help="for data and logs (default: ~/.local/state/strongroom-lab; in a checkout, .lab)",
+        help="directory for data and logs (default: ~/.local/state/strongroom-lab; in a checkout, "
+        ".lab)",
     )
     parser.add_argument(
         "--runtime",
         type=Path,
         default=SUPPRESS,
         metavar="DIR",
-        help="for sockets, mounts and example values (default: strongroom-lab in /run for root, "
-        "else in $XDG_RUNTIME_DIR)",
+        help="directory for sockets, mounts and example values (default: strongroom-lab in /run "
+        "for root, else in $XDG_RUNTIME_DIR)",
     )
     parser.add_argument(
         "--port",
@@ -123,25 +132,37 @@ def _add_class_verbs(parser: Parser) -> None:
     file_help = "the file with the students' keys and results (default: class.key)"
     parser.add_argument("--file", type=Path, metavar="FILE", help=file_help)
     verbs = verbs_of(parser, "class_verb")
-    add = verbs.add_parser("add", help="add students, and print a line for each one's machine")
+    add = verbs.add_parser(
+        "add", help="add students, and print the line to put on each student's machine"
+    )
     add.add_argument("names", nargs="+", metavar="NAME", help="a student's name")
     board = verbs.add_parser("board", help="show who solved which task")
     board.add_argument(
         "results",
         nargs="*",
         metavar="FILE",
-        help="enter the results in these files first; - is standard input",
+        help="record the results in these files first; - is standard input",
     )
     page = verbs.add_parser("page", help="serve the board, with a form for results")
     page.add_argument(
-        "--listen", default=HOST, metavar="ADDRESS", help=f"default: {HOST}; 0.0.0.0 for the room"
+        "--listen",
+        default=HOST,
+        metavar="ADDRESS",
+        help=f"the address to listen on (default: {HOST}); use 0.0.0.0 to serve the classroom",
     )
     page.add_argument(
-        "--listen-port", type=int, default=BOARD_PORT, metavar="PORT", help=f"default: {BOARD_PORT}"
+        "--listen-port",
+        type=int,
+        default=BOARD_PORT,
+        metavar="PORT",
+        help=f"the port to listen on (default: {BOARD_PORT})",
     )
     ctfd = verbs.add_parser("ctfd", help="write the tasks as CSV for CTFd 3.7.1 or later")
     ctfd.add_argument(
-        "output", type=Path, metavar="FILE", help="gets mode 0600: it has every student's flags"
+        "output",
+        type=Path,
+        metavar="FILE",
+        help="the CSV file to write (0600); it contains every student's flags",
     )
     for verb in (add, board, page, ctfd):
         verb.add_argument("--file", type=Path, default=SUPPRESS, metavar="FILE", help=file_help)

@@ -61,7 +61,8 @@ _TOUR = (founding, placing, files, isolation, disk, rotation, failover, unlockin
 
 TOUR = Scenario(
     name="tour",
-    summary="the whole way: found, place, read, attack, search, rotate, lose the leader, unlock",
+    summary="the basics: create a cluster, deliver secrets, attack, rotate, kill the leader, "
+    "unlock",
     steps=tuple(part.STEP for part in _TOUR),
     page="first-secret",
 )
@@ -69,7 +70,7 @@ TOUR = Scenario(
 ENCRYPTION = Scenario(
     name="encryption",
     page="attacks#encryption",
-    summary="look into engine, disks and network for names and values; see what stays visible",
+    summary="search the store, disks and network for names and values; see what stays visible",
     steps=(
         setting.STEP,
         reading.PLANT,
@@ -82,7 +83,7 @@ ENCRYPTION = Scenario(
 STOLEN_WORKER = Scenario(
     name="stolen-worker",
     page="attacks#stolen-worker",
-    summary="a worker's disk is stolen: what its key opens, evict it, what it opens then",
+    summary="a node's disk is stolen: what its key gives access to, before and after eviction",
     steps=(
         setting.STEP,
         theft.COPY_DISK,
@@ -96,7 +97,7 @@ STOLEN_WORKER = Scenario(
 FAILOVER = Scenario(
     name="failover",
     page="failures#failover",
-    summary="kill -9 the leader while rotations run, then the next; nothing acknowledged is lost",
+    summary="kill -9 two leaders in turn during rotations; no acknowledged write is lost",
     steps=(
         setting.STEP,
         leader_loss.ROTATE_AND_KILL,
@@ -109,7 +110,7 @@ FAILOVER = Scenario(
 LOCKED = Scenario(
     name="locked",
     page="failures#locked-managers",
-    summary="power cut: the cluster comes back locked; what a thief of the disk gets; unlock it",
+    summary="after a power cut the cluster restarts locked; a stolen disk is useless; unlock it",
     steps=(
         setting.STEP,
         power_cut.CUT_POWER,
@@ -122,7 +123,7 @@ LOCKED = Scenario(
 HOSTILE_APP = Scenario(
     name="hostile-app",
     page="attacks#hostile-application",
-    summary="blue is taken over: what it tries on its node, what stops it, what it does get",
+    summary="blue is compromised: what it tries on its node, what stops it, and what it gets",
     steps=(
         setting.STEP,
         walls.TRY_RED,
@@ -136,7 +137,8 @@ HOSTILE_APP = Scenario(
 TWO_TEAMS = Scenario(
     name="two-teams",
     page="attacks#two-teams",
-    summary="red and blue share a node: what an operator of red tries on blue, and what stops it",
+    summary="red and blue share a node: how red's operator attacks blue, and what stops each "
+    "attack",
     steps=(
         two_teams.FOUND,
         two_teams.CHOOSE_ACCOUNT,
@@ -152,7 +154,7 @@ TWO_TEAMS = Scenario(
 BY_ITSELF = Scenario(
     name="by-itself",
     page="failures#scheduled-rotation",
-    summary="the cluster changes a credential at the third party by itself; then its hook fails",
+    summary="a hook rotates a credential at the third party automatically; then the hook fails",
     steps=(
         setting.STEP,
         by_itself.SCHEDULE,
@@ -166,7 +168,7 @@ BY_ITSELF = Scenario(
 BAD_ROTATION = Scenario(
     name="bad-rotation",
     page="failures#bad-rotation",
-    summary="a wrong credential reaches one node, fails its check, and is taken back by itself",
+    summary="a wrong credential reaches one node, fails its health check, and is rolled back",
     steps=(
         setting.STEP,
         bad_rotation.ASK_WHETHER_IT_WORKS,
@@ -180,7 +182,7 @@ BAD_ROTATION = Scenario(
 COMPROMISE = Scenario(
     name="compromise",
     page="attacks#compromised-node",
-    summary="somebody is root on node2, what now? list what it had, evict it, rotate all of it",
+    summary="an attacker is root on node2: list its secrets, evict the node, rotate the secrets",
     steps=(
         setting.STEP,
         compromise.SPREAD,
@@ -196,7 +198,7 @@ COMPROMISE = Scenario(
 DEADMAN = Scenario(
     name="deadman",
     page="failures#dead-mans-switch",
-    summary="pull node2's cable: a lent credential is wiped in time, others stay, all comes back",
+    summary="disconnect node2: a leased credential is wiped, other files stay, and it recovers",
     steps=(
         setting.STEP,
         deadman.LEND,
@@ -210,7 +212,7 @@ DEADMAN = Scenario(
 DISASTER = Scenario(
     name="disaster",
     page="failures#lost-site",
-    summary="a whole site is lost, its backup restored elsewhere; then the first site comes back",
+    summary="a site is lost and its backup is restored elsewhere; then the first site comes back",
     steps=(
         setting.STEP,
         disaster.BACK_UP,
@@ -226,7 +228,8 @@ DISASTER = Scenario(
 RED_TO_RED = Scenario(
     name="red-to-red",
     page="attacks#mutual-tls",
-    summary="two reds talk mutual TLS while their certificates are renewed; blue is refused",
+    summary="two copies of red use mutual TLS while their certificates are renewed; blue is "
+    "refused",
     steps=(
         setting.STEP,
         red_to_red.GIVE,
@@ -241,7 +244,7 @@ RED_TO_RED = Scenario(
 RAFTOS = Scenario(
     name="raftos",
     page="raftos#raftos-beside-etcd",
-    summary="why not raftos: it acknowledges on both sides of a split, votes twice, loses answers",
+    summary="why not raftos: it commits on both sides of a partition, votes twice, loses responses",
     steps=(
         raftos.INSTALL,
         raftos.WRITE,
@@ -249,7 +252,7 @@ RAFTOS = Scenario(
         raftos.VOTE,
     ),
     managers=("m1",),
-    cast="no cluster of ours, but nodes of raftos and members of etcd",
+    cast="raftos nodes and etcd members, without a Strongroom cluster",
     needs_etcd=True,
 )
 

@@ -29,7 +29,9 @@ def run(layout: Layout, name: str) -> int:
         )
     run_dir = layout.run_dir(service.node)
     if not (run_dir / "control.sock").exists():
-        raise LabError(f"the agent of {service.node} does not run now; it is a part of the story")
+        raise LabError(
+            f"the agent of {service.node} is not running now, because the scenario has stopped it"
+        )
     if sys.stdin.isatty():
         sys.stderr.write(
             f"You are service {service.name}, uid {service.uid}. Its secrets are in /run/secrets. "

@@ -22,7 +22,7 @@ VERBS = {
     "ls": "list this service's secrets",
     "exec": "run a program as a service, isolated",
     "spiffe": "serve the SPIFFE Workload API for one service",
-    "doctor": "check what this node can protect",
+    "doctor": "check how well this node protects its secrets",
 }
 _REPEATED: Final = re.compile(r"(invalid (?:choice|\w+ value)): .*?(?= \(choose from|$)", re.DOTALL)
 """The part of argparse's messages that quotes an argument."""

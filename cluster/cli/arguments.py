@@ -265,7 +265,7 @@ def add_join_addresses(parser: Parser) -> None:
         required=True,
         type=flag(join_address),
         metavar="HOST:7444",
-        help="a manager's join address; repeatable",
+        help="a manager's join address, by default on port 7444; repeatable",
     )
 
 
@@ -277,8 +277,8 @@ def add_connection_or_admin_socket(parser: Parser) -> None:
         metavar="PATH",
         nargs="?",
         const=DEFAULT_ADMIN_SOCKET,
-        help="as root, use the admin socket of this machine's manager, for when no operator can "
-        f"connect (default: {DEFAULT_ADMIN_SOCKET})",
+        help="use the admin socket of this machine's manager instead of a context; needs root, "
+        f"and works when no operator can connect (default PATH: {DEFAULT_ADMIN_SOCKET})",
     )
 
 
@@ -290,8 +290,8 @@ def add_waiting(parser: Parser) -> None:
         default=DEFAULT_TIMEOUT_S,
         action=_StoreAndMark,
         metavar="TIME",
-        help="how long to wait for the nodes; then exit 4, and the change continues (default: 30s, "
-        "or no limit for a rollout in groups)",
+        help="how long to wait for the nodes; after the timeout the command exits with 4 and the "
+        "change continues (default: 30s, or no limit for a staged rollout)",
     )
     parser.set_defaults(timeout_given=False)
     parser.add_argument("--detach", action="store_true", help="do not wait for the nodes")
@@ -303,7 +303,7 @@ def add_consent(parser: Parser, change: str) -> None:
     consent.add_argument(
         "--dry-run", action="store_true", help=f"only show which containers {change} affects"
     )
-    consent.add_argument("--yes", action="store_true", help=f"agree to {change}; do not ask")
+    consent.add_argument("--yes", action="store_true", help=f"confirm {change} without a prompt")
 
 
 def add_signing_policy(parser: Parser, *, change: bool) -> None:
@@ -313,8 +313,8 @@ def add_signing_policy(parser: Parser, *, change: bool) -> None:
         action="append",
         default=[],
         metavar="TEAM",
-        help="mount only for images that a member of this team signed, in addition to the teams "
-        "that are required already; repeatable; admins only",
+        help="mount the files only for images signed by a member of this team; teams that are "
+        "already required stay required; repeatable; admins only",
     )
     if change:
         parser.add_argument(
@@ -360,9 +360,10 @@ def add_labels(parser: Parser, *flags: str, help_text: str = "set a label") -> N
 def add_label_change(parser: Parser, noun: str) -> None:
     """Add the flags that change the labels of a secret or config."""
     parser.description = (
-        f"Labels decide which deployers may use a {noun}. Which services get it is in their specs. "
-        f"A change that takes the {noun} from a deployer is refused while a service in that "
-        "deployer's scope uses it, unless you give --keep-services."
+        f"Labels decide which deployers may use a {noun}. They do not decide which services "
+        "receive it: each service's spec does. A change that removes a deployer's access is "
+        f"refused while a service in that deployer's scope uses the {noun}, unless you pass "
+        "--keep-services."
     )
     parser.add_argument(
         "labels",

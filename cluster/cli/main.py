@@ -18,11 +18,11 @@ from strongroom.cluster.cli.output import ExitCode, complain, open_streams
 
 COMMANDS: Final = {
     "dev": "start a temporary cluster on this machine, and a shell that uses it",
-    "init": "create a cluster, with this machine's manager as its first",
+    "init": "create a cluster, with this machine as its first manager",
     "join": "add this machine's manager to a cluster",
     "unlock": "unlock this machine's manager after a start",
-    "status": "show managers, nodes, and what is unhealthy or weak",
-    "ui": "open a web page that shows who has which secret, and what needs attention",
+    "status": "show managers, nodes, health problems and security warnings",
+    "ui": "open a web page that shows which node has which secret, and any problems",
     "doctor": "check how well this machine's manager protects its secrets",
     "secret": "create, rotate, list and remove secrets",
     "config": "manage configs: files for services that are not secret",
@@ -32,22 +32,22 @@ COMMANDS: Final = {
     "image": "sign container images; list, check and withdraw their signatures",
     "events": "show who created, changed or removed which objects",
     "token": "create, list and remove join tokens for nodes and managers",
-    "operator": "add and remove operators; enrol yourself on this machine, or sign on",
-    "sign-on": "connect the identity provider at which people sign on",
-    "team": "let groups of operators view, use or control what has a label",
-    "project": "limit how many secrets, bytes and services may have a label",
+    "operator": "add and remove operators; enrol or log in on this machine",
+    "sign-on": "set up single sign-on with an OpenID Connect provider",
+    "team": "manage teams: groups of operators with access to labelled objects",
+    "project": "set quotas for the secrets, bytes and services that have a label",
     "context": "choose the cluster that commands talk to",
-    "key": "rotate the key that seals the store, and manage unlock keys",
-    "ca": "list the certificate authorities, and replace them",
+    "key": "rotate the store's encryption key, and manage unlock keys",
+    "ca": "list and rotate the certificate authorities",
     "audit": "show, search, verify and export the audit log",
     "backup": "create, verify and restore backups of the whole cluster",
     "store": "maintain the storage engine of this machine's manager",
     "upgrade": "finish an upgrade once every manager runs the new release",
-    "hook": "list and test the hooks that change credentials at third parties",
+    "hook": "list and test the hooks that change credentials in external systems",
     "manager": "run this machine's manager; list and remove managers",
-    "compose": "declare services from a compose file; docker compose runs it",
+    "compose": "create services from a compose file (called by docker compose)",
     "lab": "learn on a cluster on this machine: a guided tour, scenarios and tasks",
-    "completion": "print the completion of commands for bash, zsh or fish",
+    "completion": "print the shell completion script for bash, zsh or fish",
 }
 """Maps each command, and so the module that implements it, to its line in the help."""
 
@@ -58,21 +58,16 @@ _COLLECT_AT: Final = 50_000
 """Objects between two runs of the cyclic garbage collector. Most commands end before the first, and
 with Python's default of 700 each spends a tenth of its time on them."""
 
-_EXAMPLES = """\
-examples:
-  strongroom secret create db-password password.txt
-  strongroom service create web --secret db-password --constraint node.labels.zone==a
-  strongroom secret rotate db-password new-password.txt
-  strongroom service ps web
-
-`strongroom help COMMAND` shows more. --context, --format, --quiet and --verbose may also stand
-before the command. Pages named docs/... are in share/doc/strongroom of the
-installation.
-
-exit codes: 0 done, 1 failed or refused, 2 wrong usage, 3 not permitted or not authenticated,
-4 timed out while waiting (the change stays and continues), 5 no manager can answer (unreachable,
-locked, no quorum), 6 the change was paused or rolled back (see `strongroom rollout ls`)
-"""
+_EXAMPLES = (
+    "examples:\n  strongroom secret create db-password password.txt\n  strongroom service create "
+    "web --secret db-password --constraint node.labels.zone==a\n  strongroom secret rotate "
+    "db-password new-password.txt\n  strongroom service ps web\n\n`strongroom help COMMAND` shows "
+    "more. --context, --format, --quiet and --verbose may also come\nbefore the command. Paths "
+    "that start with docs/ are under share/doc/strongroom in the\ninstallation.\n\nexit codes: 0 "
+    "done, 1 failed or refused, 2 wrong usage, 3 not permitted or not authenticated,\n4 timed out "
+    "while waiting (the change continues), 5 no manager is available (unreachable,\nlocked, no "
+    "quorum), 6 the change was paused or rolled back (see `strongroom rollout ls`)\n"
+)
 
 
 class _CommandModule(Protocol):
@@ -155,7 +150,7 @@ def _parse_front(words: list[str], given: Namespace) -> list[str]:
     """Parse the flags before the command; return the command and the words after it, or exit."""
     parser = Parser(
         prog="strongroom",
-        description="Hands each secret only to the node and the service that need it.",
+        description="Delivers each secret only to the nodes and services that need it.",
         epilog=_EXAMPLES,
     )
     parser.add_argument("--version", action="store_true", help="print the version and exit")
@@ -165,7 +160,7 @@ def _parse_front(words: list[str], given: Namespace) -> list[str]:
         commands.add_parser(name, help=help_line, add_help=False)
     flag = words[0].partition("=")[0] if words else ""
     if flag.startswith("-") and flag not in {"--version", "--context", "--help", "-h"}:
-        parser.error(f"unknown flag {flag}, or it belongs behind the command")
+        parser.error(f"unknown flag {flag}, or it must come after the command")
     args, rest = parser.parse_known_args(words, given)
     if args.version:
         sys.stdout.write(f"strongroom {__version__}\n")

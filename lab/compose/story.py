@@ -42,11 +42,13 @@ def bring_up(lab: ContainerLab) -> None:
     wait_for_bootstrap(lab)
     unlocking.show_all_ready(lab)
     told = {one["level"] for one in lab.status()["findings"] if "unlocks by itself" in one["why"]}
-    lab.narrator.observe("unlocking by itself is called", seen=told, expected={"weak"})
+    lab.narrator.observe("`status` rates automatic unlocking as", seen=told, expected={"weak"})
     lab.shell.run("strongroom", "node", "ls")
     nodes = {node["name"]: node["strength"] for node in lab.shell.ask("strongroom", "node", "ls")}
     proven = dict.fromkeys(NODES, "secure")
-    lab.narrator.observe("nodes prove memory without a capability", seen=nodes, expected=proven)
+    lab.narrator.observe(
+        "nodes verify their tmpfs without any capability", seen=nodes, expected=proven
+    )
     save_unlock_key(lab)
     show_nothing_leaked(lab)
 
@@ -69,7 +71,9 @@ def show_nothing_leaked(lab: ContainerLab) -> None:
     known = {name: lab.engine.logs(name) + json.dumps(lab.engine.inspect(name))
              for name in CONTAINERS}  # fmt: skip
     tellers = [name for name, text in known.items() if "SRTKN-1" in text or key in text]
-    lab.narrator.observe("logs and words that hold a token or the key", seen=tellers, expected=[])
+    lab.narrator.observe(
+        "containers whose logs or settings hold a token or the key", seen=tellers, expected=[]
+    )
 
 
 def show_files(lab: ContainerLab) -> None:
@@ -91,8 +95,8 @@ def _show_mount(lab: ContainerLab, enter: tuple[str, ...], place: str, wanted: s
     done = lab.shell.run(*enter, "findmnt", "-n", "-o", "FSTYPE,OPTIONS", place)
     kind, _, options = done.stdout.strip().partition(" ")
     missing = sorted(wanted - set(options.strip().split(",")))
-    lab.narrator.observe(f"{enter[-1]} has it on", seen=kind, expected="tmpfs")
-    lab.narrator.observe(f"options that {enter[-1]} lacks", seen=missing, expected=[])
+    lab.narrator.observe(f"the file system in {enter[-1]} is", seen=kind, expected="tmpfs")
+    lab.narrator.observe(f"mount options that {enter[-1]} lacks", seen=missing, expected=[])
 
 
 def attack(lab: ContainerLab) -> None:
@@ -106,7 +110,11 @@ def attack(lab: ContainerLab) -> None:
     told = lab.control(*_ATTACKER, "remount", "/run/secrets").stdout
     _control(lab, "a container that may mount gets it", told)
     _try(lab, "namespaces of its own", "namespace")
-    _control(lab, "with that right they are made", lab.control(*_ATTACKER, "namespace").stdout)
+    _control(
+        lab,
+        "a container with that right can create them",
+        lab.control(*_ATTACKER, "namespace").stdout,
+    )
     _try(
         lab,
         "blue's secret over red's socket",
@@ -115,7 +123,7 @@ def attack(lab: ContainerLab) -> None:
         "password",
     )
     told = _as(lab, BLUE, "socket", "/run/strongroom/workload.sock", "password").stdout
-    _control(lab, "blue gets it over its own", told)
+    _control(lab, "blue gets it over its own socket", told)
 
 
 def _try(lab: ContainerLab, what: str, *words: str) -> None:
@@ -157,13 +165,17 @@ def restart_all(lab: ContainerLab) -> None:
     lab.shell.run("docker-compose", "up", "-d", "--no-build")
     wait_for_bootstrap(lab)
     told = lab.engine.logs("bootstrap")
-    lab.narrator.observe("the bootstrap touches nothing", seen=told.count("is locked"), expected=3)
+    lab.narrator.observe(
+        "the bootstrap changes nothing; managers that it finds locked",
+        seen=told.count("is locked"),
+        expected=3,
+    )
     for name in MANAGERS:
         socket = str(lab.layout.admin_socket(name))
         state = lab.shell.look(
             "strongroom", "status", "--admin-socket", socket, "-q"
         ).stdout.strip()
-        lab.narrator.observe(f"{name} is up, and", seen=state, expected="locked")
+        lab.narrator.observe(f"{name} is running, and its state is", seen=state, expected="locked")
     empty = [service.name for service in SERVICES if not lab.digest_in_place(service)]
     everyone = [service.name for service in SERVICES]
     lab.narrator.observe("services without a secret", seen=empty, expected=everyone)
@@ -189,21 +201,23 @@ def wait_for_secret(lab: ContainerLab, service: Service) -> None:
 STORY = (
     Part(
         "Bring the lab up",
-        """One command. The service bootstrap stands in for an operator: it founds the cluster on
-        m1, lets m2, m3 and the nodes in by tokens of their own, and ends.""",
+        """One command starts everything. The service `bootstrap` acts as the operator: it creates
+        the cluster on m1, joins m2, m3 and the nodes with a token each, and exits.""",
         bring_up,
     ),
     _as_at_home(placing.STEP),
     Part(
         "Secrets are files in memory",
-        """The agent was given a tmpfs volume for each service and proves it before it writes. The
-        engine mounts the same volume into the application, read-only.""",
+        """The agent is given a tmpfs volume for each service, and verifies that the volume is in
+        memory before it writes to it. Docker mounts the same volume read-only into the
+        application's container.""",
         show_files,
     ),
     Part(
         "Root of red's container",
-        """Red was taken over, and the attacker is even root inside: uid 0, without capabilities.
-        Each attempt has a control that shows the way itself works.""",
+        """Red is compromised, and the attacker is root inside its container: uid 0, without
+        capabilities. Each attack is repeated by an authorised user (the control), to prove that it
+        would otherwise succeed.""",
         attack,
     ),
     Part(disk.STEP.title, disk.STEP.text, search),
@@ -211,14 +225,16 @@ STORY = (
     _as_at_home(failover.STEP),
     Part(
         "A killed manager comes back",
-        """It starts locked, finds the key on a volume in memory that the other managers kept alive,
-        and unlocks by itself. That is convenient, and weak: `status` says so.""",
+        """The manager starts locked and unlocks automatically. It reads the key from a tmpfs volume
+        that still exists because the other managers use it. That is convenient but less secure, and
+        `status` reports it as weak.""",
         come_back,
     ),
     Part(
-        "All down, all up",
-        """Without a container that holds it a volume in memory is gone, and the unlock key with it.
-        The managers' data are on disk, sealed. Their owner unlocks them by standard input.""",
+        "Restart everything",
+        """A tmpfs volume disappears when no container uses it, and the unlock key disappears with
+        it. The managers' data is still on disk, encrypted. The operator unlocks the managers
+        through standard input.""",
         restart_all,
     ),
 )

@@ -12,7 +12,7 @@ _COPIES = (on_node(TWITTER, NODES[0]), TWITTER)
 _PROCESSES = {NODES[0]: f"{TWITTER.name}-{NODES[0]}", NODES[1]: TWITTER.name}
 _ACCEPTED = "twitter: the API answers 200"
 _REFUSED = "twitter: the API answers 401"
-_NOT_SHOWN = "a service's own check decides about a rotation"
+_NOT_SHOWN = "a service's health check decides whether a rotation continues"
 
 
 def _ask_whether_it_works(lab: Lab) -> None:
@@ -30,7 +30,9 @@ def _ask_whether_it_works(lab: Lab) -> None:
     )
     lab.wait_until("both are healthy", lambda: _health(lab) == ["healthy"] * 2, *NODES)
     lab.shell.run("strongroom", "service", "ps", TWITTER.name)
-    lab.narrator.look_at("HEALTH: what the check says of the version that is mounted now.")
+    lab.narrator.look_at(
+        "HEALTH: the result of the health check for the version that is mounted now."
+    )
     lab.narrator.observe("twitter is healthy on", seen=_nodes(lab), expected=list(NODES))
 
 
@@ -42,15 +44,17 @@ def _rotate_well(lab: Lab) -> None:
     lab.shell.run(*lab.third_party("issue", socket, str(new)))
     done = lab.shell.run("strongroom", "secret", "rotate", TWITTER.secret, str(new))
     canary, *others = _released(done)
-    lab.narrator.observe("one node takes it first, alone", seen=len(others), expected=1)
+    lab.narrator.observe(
+        "one node, the canary, gets the new credential first", seen=len(others), expected=1
+    )
     proven = done.stdout.index(f"{canary} (service twitter): done")
     later = done.stdout.index(f"{others[0]} (service twitter): released")
-    lab.narrator.observe("the other one, when that is healthy", seen=proven < later)
+    lab.narrator.observe("the other node gets it after the canary is healthy", seen=proven < later)
     wanted = lab.digest_of(new)
     everywhere = [lab.digest_in_place(copy) == wanted for copy in _COPIES]
     lab.narrator.observe("both files hold the new credential", seen=all(everywhere))
     lab.narrator.observe("calls that were refused", seen=lab.usage()["refused"], expected=0)
-    lab.narrator.say("The old one is revoked where it was issued.")
+    lab.narrator.say("The old credential is revoked at the third party.")
     lab.shell.run(*lab.third_party("revoke", socket, "1"))
 
 
@@ -62,18 +66,20 @@ def _rotate_badly(lab: Lab) -> None:
     bad, before = lab.value_file("twitter-credential.mistyped"), _answers(lab)
     accepted = _accepted(lab)
     done = lab.shell.attempt("strongroom", "secret", "rotate", TWITTER.secret, str(bad))
-    lab.narrator.observe("the command says that it was taken back (6)", seen=done.code, expected=6)
+    lab.narrator.observe(
+        "the command reports the rollback (exit code 6)", seen=done.code, expected=6
+    )
     released = _released(done)
-    lab.narrator.observe("nodes that were given it", seen=len(released), expected=1)
+    lab.narrator.observe("nodes that received the bad credential", seen=len(released), expected=1)
     good = lab.digest_of(lab.value_file("twitter-credential.2"))
     in_place = [lab.digest_in_place(copy) == good for copy in _COPIES]
     lab.narrator.observe("both files hold the good credential", seen=in_place == [True, True])
     lab.wait_until("the canary works again", lambda: _works(lab, released[0]), *_involved_apps())
-    lab.wait_until("calls go on", lambda: _accepted(lab) > accepted + 10, *_involved_apps())
+    lab.wait_until("calls continue", lambda: _accepted(lab) > accepted + 10, *_involved_apps())
     told = {node: lines[len(before[node]) :] for node, lines in _answers(lab).items()}
     canary = told.pop(released[0])
     came_back = canary == [_REFUSED, _ACCEPTED]
-    lab.narrator.observe("twitter on the canary was refused for a moment", seen=came_back)
+    lab.narrator.observe("twitter on the canary was refused briefly", seen=came_back)
     (noticed,) = told.values()
     lab.narrator.observe("what twitter on the other node noticed", seen=noticed, expected=[])
 
@@ -91,7 +97,7 @@ def _look_back(lab: Lab) -> None:
     good = str(lab.value_file("twitter-credential.4"))
     lab.shell.run(*lab.third_party("issue", str(lab.layout.third_party_socket), good))
     done = lab.shell.attempt("strongroom", "secret", "rotate", TWITTER.secret, good)
-    lab.narrator.observe("the next good one goes out as ever", seen=done.code, expected=0)
+    lab.narrator.observe("the next good credential rolls out normally", seen=done.code, expected=0)
     lab.shell.run("strongroom", "service", "ps", TWITTER.name)
 
 
@@ -113,7 +119,7 @@ def _released(done: Done) -> list[str]:
     end = " (service twitter): released"
     found = [line.removesuffix(end) for line in done.stdout.splitlines() if line.endswith(end)]
     if not found:
-        raise LabError("the rotation was given to no node")
+        raise LabError("the rotation reached no node")
     return found
 
 
@@ -135,31 +141,31 @@ def _involved_apps() -> tuple[str, ...]:
 
 
 ASK_WHETHER_IT_WORKS = Step(
-    "Let twitter say whether it works",
-    """Twitter now runs on both nodes. A file in place is not a credential that works: so each node
-    runs a check as twitter, which uses what is in the file. A change goes to one node first; if
-    the check fails, it is taken back everywhere.""",
+    "Give twitter a health check",
+    """Twitter now runs on both nodes. A delivered credential may still be wrong, so each node runs
+    a health check as twitter that uses the credential in the file. A change goes to one node first,
+    the canary. If the check fails there, the change is rolled back everywhere.""",
     _ask_whether_it_works,
     _INVOLVED,
 )
 ROTATE_WELL = Step(
     "A good rotation",
-    """The third party issues another credential. One command brings it to the canary, asks there
-    for a while, and then goes on.""",
+    """The third party issues a new credential. One command delivers it to the canary, watches the
+    canary's health check for a while, and then continues with the other node.""",
     _rotate_well,
     _INVOLVED,
 )
 ROTATE_BADLY = Step(
     "A bad rotation",
-    """Somebody pastes the wrong line: a credential that the third party never issued. Strongroom
-    cannot know that. The canary's check can.""",
+    """An operator pastes the wrong line: a credential that the third party never issued. Strongroom
+    cannot detect that, but the canary's health check can.""",
     _rotate_badly,
     _INVOLVED,
 )
 LOOK_BACK = Step(
-    "What is on record",
-    """The failed version keeps its number and is issued to nobody any more. Who may have had it is
-    known, because the record of that is written before a value leaves a manager.""",
+    "What was recorded",
+    """The failed version keeps its number and is no longer delivered to any node. You can see which
+    nodes may have had it, because each delivery is recorded before the value leaves a manager.""",
     _look_back,
     _INVOLVED,
 )

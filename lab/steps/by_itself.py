@@ -15,7 +15,9 @@ def _schedule(lab: Lab) -> None:
     program, socket = lab.app("third_party_api.py"), lab.layout.third_party_socket
     _write_hook(lab, f"exec {PYTHON} -I {program} hook {socket}")
     lab.shell.run("cat", str(lab.layout.hooks / _HOOK))
-    lab.narrator.look_at("what is not there: a value. It comes by standard input.")
+    lab.narrator.look_at(
+        "the hook's script contains no secret value. The hook receives values on standard input."
+    )
     lab.shell.run("strongroom", "hook", "ls")
     schedule = ("--rotate-every", "30d", "--generate", "password", "--hook", _HOOK)
     lab.shell.run("strongroom", "secret", "update", TWITTER.secret, *schedule)
@@ -29,14 +31,14 @@ def _rotate(lab: Lab) -> None:
     before = lab.digest_in_place(TWITTER)
     lab.shell.run("strongroom", "secret", "rotate", TWITTER.secret, "--generate")
     lab.narrator.observe(
-        "twitter's file holds another credential", seen=lab.digest_in_place(TWITTER) != before
+        "twitter's file holds a new credential", seen=lab.digest_in_place(TWITTER) != before
     )
     lab.wait_until("twitter uses the new one", lambda: lab.usage()["accepted"][-1] > 0, "twitter")
     lab.wait_until("the rotation is over", lambda: bool(rotation(lab)["done"]), "m1")
     _observe_never_refused(lab)
     call = [LAB_PYTHON, lab.app("twitter.py"), str(old), lab.third_party_url, "--once"]
     refused = lab.shell.attempt(*call)
-    lab.narrator.observe("the API refuses the old one (401)", seen="401" in refused.stdout)
+    lab.narrator.observe("the API refuses the old credential (401)", seen="401" in refused.stdout)
     lab.narrator.observe("twitter is the same process", seen=lab.program_pid(TWITTER) == pid)
 
 
@@ -49,12 +51,16 @@ def _break(lab: Lab) -> None:
     before = lab.digest_in_place(TWITTER)
     words = ("strongroom", "secret", "rotate", TWITTER.secret, "--generate", "--timeout", "1s")
     failing = lab.shell.attempt(*words)
-    lab.narrator.observe("the command says that it still waits (4)", seen=failing.code, expected=4)
+    lab.narrator.observe(
+        "the command reports a timeout (exit code 4)", seen=failing.code, expected=4
+    )
     lab.shell.run("strongroom", "secret", "ls")
     lab.narrator.look_at("the warning below the table.")
-    lab.narrator.observe("twitter's file is as it was", seen=lab.digest_in_place(TWITTER) == before)
+    lab.narrator.observe("twitter's file is unchanged", seen=lab.digest_in_place(TWITTER) == before)
     accepted = lab.usage()["accepted"][-1]
-    lab.wait_until("twitter goes on", lambda: lab.usage()["accepted"][-1] > accepted, "twitter")
+    lab.wait_until(
+        "twitter keeps calling", lambda: lab.usage()["accepted"][-1] > accepted, "twitter"
+    )
 
 
 def _repair(lab: Lab) -> None:
@@ -67,14 +73,16 @@ def _repair(lab: Lab) -> None:
     lab.wait_until("the rotation is over", lambda: bool(rotation(lab)["done"]), "m1")
     found = rotation(lab)
     lab.shell.run("strongroom", "secret", "rotation", TWITTER.secret)
-    claim = "the same operation went on by itself, and is done"
+    claim = "the same rotation resumed automatically and finished"
     same = (found["operation"], found["step"]) == (operation, "done")
     lab.narrator.observe(claim, seen=same)
     lab.narrator.observe(
-        "twitter's file holds another credential", seen=lab.digest_in_place(TWITTER) != before
+        "twitter's file holds a new credential", seen=lab.digest_in_place(TWITTER) != before
     )
     refused = lab.usage()["refused"]
-    lab.narrator.observe("one call was refused so far: ours", seen=refused, expected=1)
+    lab.narrator.observe(
+        "calls refused so far (only the lab's test of the old credential)", seen=refused, expected=1
+    )
 
 
 def _observe_never_refused(lab: Lab) -> None:
@@ -99,29 +107,32 @@ def _write_hook(lab: Lab, line: str) -> None:
 
 
 SCHEDULE = Step(
-    "Say how the credential is changed",
-    """The third party has a console; a hook speaks to it. It lies in a directory of the manager's
-    that only root can write to. The secret is told to rotate every thirty days.""",
+    "Set up a hook and a schedule",
+    """A hook is a program that changes a credential, here through the third party's admin console.
+    The hook is in a directory on the manager that only root can write to. The secret is set to
+    rotate every thirty days.""",
     _schedule,
     _INVOLVED,
 )
 ROTATE = Step(
     "Rotate it now",
-    """The manager makes a password that nobody sees. The hook is called three times: prepare, so
-    that the third party accepts it; confirm, when the nodes have it; retire, when nobody uses the
-    old one. Twitter calls the API all the time.""",
+    """The manager generates a password that nobody sees, and calls the hook three times. `prepare`
+    makes the third party accept the new password. `confirm` runs when the nodes have it. `retire`
+    revokes the old password when nobody uses it any more. Twitter keeps calling the API
+    throughout.""",
     _rotate,
     _INVOLVED,
 )
 BREAK = Step(
     "The hook fails",
-    """Now the hook says no. The old credential stays, in the file and at the third party.""",
+    """Now the hook exits with an error. The old credential stays in the file, and stays valid at
+    the third party.""",
     _break,
     _INVOLVED,
 )
 REPAIR = Step(
-    "The hook is repaired",
-    """Nobody has to start anything again: the rotation is a record, and makes its next attempt.""",
+    "The hook is fixed",
+    "Nobody has to restart the rotation. The cluster has stored it and retries automatically.",
     _repair,
     _INVOLVED,
 )

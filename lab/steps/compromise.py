@@ -40,7 +40,7 @@ def _break_in(lab: Lab) -> None:
     copied.touch(0o600)
     copied.write_bytes((mount / TWITTER.target).read_bytes())
     taken = lab.shell.attempt(*_call(lab))
-    lab.narrator.observe("what was read is accepted at the third party", seen=taken.code == 0)
+    lab.narrator.observe("the third party accepts the copied credential", seen=taken.code == 0)
 
 
 def _ask(lab: Lab) -> None:
@@ -67,10 +67,12 @@ def _evict(lab: Lab) -> None:
     mount = lab.mount_of(TWITTER) / TWITTER.target
     before = lab.digest_of(lab.value_file(TWITTER.secret))
     lab.shell.run("strongroom", "node", "evict", _NODE, "--rotate")
-    lab.narrator.look_at("OUTCOME: what rotates by itself has begun to, and the rest is yours.")
+    lab.narrator.look_at(
+        "OUTCOME: secrets with a schedule are being rotated. You must rotate the others."
+    )
     lab.wait_until(f"{_NODE} wiped what it held", lambda: not mount.exists())
     lab.narrator.observe(f"the agent of {_NODE} wiped its files", seen=not mount.exists())
-    lab.narrator.say("Twitter's task has moved to node1; its program is started there.")
+    lab.narrator.say("Twitter's task has moved to node1, and the lab starts its program there.")
     moved = on_node(TWITTER, NODES[0])
     lab.wait_until(
         "twitter's files are on node1", lambda: bool(lab.digest_in_place(moved)), NODES[0]
@@ -78,7 +80,7 @@ def _evict(lab: Lab) -> None:
     start_copy(lab, moved)
     lab.wait_until("the rotation is over", lambda: bool(by_itself.rotation(lab)["settled"]), "m1")
     changed = lab.digest_in_place(moved) != before
-    lab.narrator.observe("twitter on node1 has another credential", seen=changed)
+    lab.narrator.observe("twitter on node1 has a new credential", seen=changed)
     lab.shell.attempt("strongroom", "secret", "ls")
     lab.narrator.look_at("the warning below the table.")
 
@@ -94,7 +96,7 @@ def _rotate_the_rest(lab: Lab) -> None:
     lab.narrator.observe("nothing is left to rotate", seen="must be rotated" not in listed.said)
     lab.shell.run("strongroom", "node", "exposure", _NODE)
     exposure = lab.shell.ask("strongroom", "node", "exposure", _NODE)
-    claim = "of the versions that it had, in use"
+    claim = "versions that the node had and that are still in use"
     lab.narrator.observe(claim, seen=exposure["live"], expected=0)
 
 
@@ -106,14 +108,16 @@ def _try(lab: Lab) -> None:
     lab.narrator.observe("the copied credential is refused (401)", seen="401" in refused.stdout)
     issue = ("issue", RED.name, RED.secret)
     thief = lab.shell.attempt(*_PROBE, _loot(lab), *issue)
-    lab.narrator.observe("the copied identity is issued nothing", seen=thief.code != 0)
+    lab.narrator.observe("the copied node certificate gets no secret", seen=thief.code != 0)
     own = lab.shell.attempt(*_PROBE, str(lab.layout.node_data(NODES[0])), *issue)
-    lab.narrator.observe("control: node1's own is", seen=own.code == 0)
+    lab.narrator.observe("control: node1's certificate gets the secret", seen=own.code == 0)
     new = _where(lab, RED.secret, "2") + _where(lab, TWITTER.secret, "2")
     lab.narrator.observe("the new versions went to", seen=sorted(set(new)), expected=[NODES[0]])
     accepted = sum(lab.usage()["accepted"])
-    lab.wait_until("calls go on", lambda: sum(lab.usage()["accepted"]) > accepted, "twitter-node1")
-    lab.narrator.observe("twitter works, on node1", seen=True)
+    lab.wait_until(
+        "calls continue", lambda: sum(lab.usage()["accepted"]) > accepted, "twitter-node1"
+    )
+    lab.narrator.observe("twitter works on node1", seen=True)
 
 
 def _loot(lab: Lab) -> str:
@@ -133,41 +137,43 @@ def _where(lab: Lab, secret: str, version: str = "1") -> list[str]:
 
 SPREAD = Step(
     "A cluster with something to lose",
-    """Red now runs on both nodes. Twitter may run on any; its credential is made by the cluster,
-    and a hook changes it at the third party. Red's password is changed by people.""",
+    """Red now runs on both nodes, and twitter may run on either. The cluster generates twitter's
+    credential, and a hook changes it at the third party. Red's password is rotated by hand.""",
     _spread,
     _INVOLVED,
 )
 BREAK_IN = Step(
     "Somebody is root on node2",
-    """No secrets manager helps a node against its own root: root reads what is mounted there.
-    The attacker copies the files, and the node's key and certificate.""",
+    """No secrets manager can protect a node from its own root user, who can read everything that is
+    mounted there. The attacker copies the secret files and the node's key and certificate.""",
     _break_in,
     _INVOLVED,
 )
 ASK = Step(
     "What does the attacker have?",
-    """Each delivery was put on record before the value left a manager. So the answer is a list,
-    and not a search through logs.""",
+    """Each delivery was recorded before the value left a manager. One command lists the deliveries,
+    so you need not search any logs.""",
     _ask,
     _INVOLVED,
 )
 EVICT = Step(
-    "Take the node out",
-    """One command: the node is issued nothing any more and told to wipe; what it had is marked;
-    what the cluster can change by itself, it changes.""",
+    "Evict the node",
+    """One command does it all. The node receives no more secrets and is told to wipe its files. The
+    secrets that it had are flagged for rotation, and those with a schedule are rotated
+    automatically.""",
     _evict,
     _INVOLVED,
 )
 ROTATE_THE_REST = Step(
     "What is left to do",
-    """Red's password has no hook, so a person changes it. Until then the cluster says so.""",
+    """Red's password has no hook, so an operator must rotate it. The cluster shows a warning until
+    then.""",
     _rotate_the_rest,
     _INVOLVED,
 )
 TRY = Step(
-    "What the attacker has is worth nothing",
-    """The attacker still has all that was copied, and tries it.""",
+    "The stolen copies no longer work",
+    "The attacker still has the copied credential and certificate, and tries to use them.",
     _try,
     _INVOLVED,
 )

@@ -64,14 +64,16 @@ def _pull(lab: Lab) -> None:
     lab.processes.send(_CABLE, signal.SIGSTOP)
     _rotate_meanwhile(lab)
     lent = _path(lab)
-    lab.wait_until("the lent file is gone", lambda: not lent.exists(), _NODE)
-    lab.narrator.say(f"The file went {time.monotonic() - pulled_at:.0f} s after the cable.")
+    lab.wait_until("the leased file is gone", lambda: not lent.exists(), _NODE)
+    lab.narrator.say(
+        f"The file was wiped {time.monotonic() - pulled_at:.0f} s after the cable was pulled."
+    )
     lab.shell.run(*_listing(lab))
     lab.narrator.observe("twitter's files", seen=_files(lab), expected=[_KEPT])
     lab.wait_until("twitter noticed", lambda: output_of(lab, "twitter")[-1] == _WITHOUT, "twitter")
-    lab.narrator.observe("twitter runs on, and makes no calls", seen=True)
+    lab.narrator.observe("twitter keeps running, and makes no calls", seen=True)
     lent_to_red = lab.digest_in_place(RED) == lab.digest_of(lab.value_file(RED.secret))
-    claim = "control: red's is lent as well, its node has its managers, and it is there"
+    claim = "control: red's leased file is still there, because its node reaches the managers"
     lab.narrator.observe(claim, seen=lent_to_red)
 
 
@@ -81,8 +83,10 @@ def _rotate_meanwhile(lab: Lab) -> None:
     words = ("strongroom", "secret", "rotate", TWITTER.secret, str(new), "--timeout", "2s")
     done = lab.shell.attempt(*words)
     named = done.code == 4 and f"{_NODE} (service twitter)" in done.said
-    lab.narrator.observe("a rotation names the node that does not answer (4)", seen=named)
-    lab.narrator.say("Now the lease runs out: thirty seconds after the last one was granted.")
+    lab.narrator.observe(
+        "a rotation names the node that does not respond (exit code 4)", seen=named
+    )
+    lab.narrator.say("Now the lease expires, thirty seconds after its last renewal.")
 
 
 def _plug_in_again(lab: Lab) -> None:
@@ -93,16 +97,20 @@ def _plug_in_again(lab: Lab) -> None:
     lab.narrator.command(["kill", "-CONT", str(cable.popen.pid)])
     lab.processes.send(_CABLE, signal.SIGCONT)
     lent = _path(lab)
-    lab.wait_until("the lent file is back", lent.exists, _NODE)
+    lab.wait_until("the leased file is back", lent.exists, _NODE)
     wanted = lab.digest_of(lab.value_file(f"{TWITTER.secret}.2"))
     newest = lab.digest_in_place(TWITTER) == wanted
-    lab.narrator.observe("it is the version that was made meanwhile", seen=newest)
+    lab.narrator.observe(
+        "the file holds the version that was created during the outage", seen=newest
+    )
     lab.narrator.observe("twitter's files", seen=_files(lab), expected=_both())
-    lab.wait_until("twitter goes on", lambda: output_of(lab, "twitter")[-1] == _ACCEPTED, "twitter")
+    lab.wait_until(
+        "twitter calls again", lambda: output_of(lab, "twitter")[-1] == _ACCEPTED, "twitter"
+    )
     lab.narrator.output("\n".join(output_of(lab, "twitter")))
     told = output_of(lab, "twitter")
     wanted_lines = [_ACCEPTED, _WITHOUT, _ACCEPTED]
-    lab.narrator.observe("twitter went on by itself", seen=told == wanted_lines)
+    lab.narrator.observe("twitter resumed without a restart", seen=told == wanted_lines)
     refused = lab.usage()["refused"]
     lab.narrator.observe("calls that were refused", seen=refused, expected=0)
 
@@ -129,31 +137,31 @@ def _listing(lab: Lab) -> list[str]:
 
 
 LEND = Step(
-    "Lend a credential",
-    """Twitter gets a second file. The credential is lent for thirty seconds at a time: the agent
-    asks a manager again and again, and lets it go when nobody answers. The settings are given:
-    without more words a node keeps what it has, so that an outage of managers is no outage of
-    services.""",
+    "Lease a credential",
+    """Twitter's credential now has a lease of thirty seconds. The agent keeps renewing the lease,
+    and wipes the file if no manager responds in time. Twitter also gets a second file, its
+    settings, without a lease. That is the default: a node keeps its files, so an outage of the
+    managers does not stop the services.""",
     _lend,
     _INVOLVED,
 )
 PLUG_IN = Step(
     "A cable that can be pulled",
-    """All is on one machine here, so node2's agent gets a cable of its own: a relay in front of
-    the manager. The agent starts again for that; twitter does not notice.""",
+    """Everything here runs on one machine, so a relay between node2's agent and the manager stands
+    in for a network cable. The agent is restarted to use the relay. Twitter does not notice.""",
     _plug_in,
     _INVOLVED,
 )
 PULL = Step(
     "Pull the cable",
-    """The machine was carried away, or its network is down: the agent cannot tell. Nothing comes
-    back any more, not even an error.""",
+    """The agent cannot tell whether its machine was stolen or its network is down. It gets no
+    response at all, not even an error.""",
     _pull,
     _INVOLVED,
 )
 PLUG_IN_AGAIN = Step(
     "Plug it in again",
-    """It was only the cable. Nobody has to do anything on the node.""",
+    "It was only a network outage. The node recovers without any manual step.",
     _plug_in_again,
     _INVOLVED,
 )

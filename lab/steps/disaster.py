@@ -26,7 +26,9 @@ def _back_up(lab: Lab) -> None:
     lab.shell.run("strongroom", "backup", "create", str(_backup(lab)))
     words = ("backup", "verify", str(_backup(lab)), "--recovery-key-file", str(_recovery_key(lab)))
     lab.shell.run("strongroom", *words)
-    lab.narrator.say("Work goes on after the backup: red's password changes, and a secret is new.")
+    lab.narrator.say(
+        "Work continues after the backup: red's password is rotated, and a new secret is created."
+    )
     for name in (_newer(RED.secret), _LATE):
         make_value(lab, name)
     lab.shell.run("strongroom", "secret", "create", _LATE, str(lab.value_file(_LATE)))
@@ -40,7 +42,9 @@ def _lose(lab: Lab) -> None:
     for name in lost:
         lab.processes.kill(name)
     age_s = time.time() - _backup(lab).stat().st_mtime
-    lab.narrator.say(f"The last backup is {age_s:.0f} s old. What was written since is lost.")
+    lab.narrator.say(
+        f"The last backup is {age_s:.0f} s old. Everything written since then is lost."
+    )
     if not lab.capabilities.delivery:
         kept = lab.digest_in_place(RED) == lab.digest_of(lab.value_file(_newer(RED.secret)))
         lab.narrator.observe(f"red on {_MOVES} reads its newest password", seen=kept)
@@ -68,11 +72,11 @@ def _restore(lab: Lab) -> None:
         claim = f"{_MOVES} had a newer version of"
         lab.narrator.observe(claim, seen=lost, expected=[RED.secret])
         new = str(lab.value_file(_newer(RED.secret)))
-        lab.narrator.say("Red's owner has that password, and brings it again.")
+        lab.narrator.say("Red's owner still has the newer password, and stores it again.")
         _second(lab, "secret", "rotate", RED.secret, new)
-        lab.narrator.observe("red reads it", seen=_reads(lab, new))
+        lab.narrator.observe("red reads the newer password", seen=_reads(lab, new))
     took_s = time.monotonic() - began_at
-    lab.narrator.say(f"From the first command to red's file: {took_s:.1f} s.")
+    lab.narrator.say(f"Time from the first restore command until red had its file: {took_s:.1f} s.")
     _second(lab, "secret", "ls")
     names = {one["name"] for one in lab.shell.ask(*_WORDS, "secret", "ls")}
     lab.narrator.observe("lost: the secret that is newer than the backup", seen=_LATE not in names)
@@ -87,16 +91,16 @@ def _return(lab: Lab) -> None:
         return
     _start(lab, _LOST, _FIRST)
     lab.wait_until(f"{_LOST} is back", lambda: _LOST in _ready(lab, "strongroom"), _FIRST, _LOST)
-    lab.narrator.say(f"Somebody also sends {_MOVES} to the first site.")
+    lab.narrator.say(f"An operator also points {_MOVES} at the first site.")
     _move(lab, _MOVES, _FIRST)
-    lab.wait_until(f"{_MOVES} has called", lambda: bool(_said_later(lab)), _FIRST, _MOVES)
+    lab.wait_until(f"{_MOVES} has connected", lambda: bool(_said_later(lab)), _FIRST, _MOVES)
     lab.shell.run("strongroom", "status")
     _second(lab, "status")
     first, second = lab.status(), lab.shell.ask(*_WORDS, "status")
     named = second["incarnation"] in _said_later(lab)
-    lab.narrator.observe("the first site names the life of the second", seen=named)
+    lab.narrator.observe("the first site reports the second site's incarnation", seen=named)
     named = second["previous_incarnation"] == first["incarnation"]
-    lab.narrator.observe("the second site names the life of the first", seen=named)
+    lab.narrator.observe("the second site reports the first site's incarnation", seen=named)
 
 
 def _disobey(lab: Lab) -> None:
@@ -106,11 +110,11 @@ def _disobey(lab: Lab) -> None:
     before = str(lab.value_file(_newer(RED.secret)))
     wrong = str(lab.value_file(BLUE.secret))
     done = _rotate_in_vain(lab, "strongroom", "secret", "rotate", RED.secret, wrong)
-    claim = f"the first site rotates, and {_MOVES} does not follow"
+    claim = f"the first site rotates a secret, and {_MOVES} does not apply the change"
     lab.narrator.observe(claim, seen=done.code == _STILL_WAITING and _reads(lab, before))
     done = _rotate_in_vain(lab, *_WORDS, "secret", "rotate", TWITTER.secret, wrong)
     issued = lab.digest_of(lab.value_file(TWITTER.secret))
-    claim = f"the second site rotates, and {_LOST} does not follow"
+    claim = f"the second site rotates a secret, and {_LOST} does not apply the change"
     lab.narrator.observe(claim, seen=lab.digest_in_place(TWITTER) == issued)
 
 
@@ -128,7 +132,7 @@ def _end(lab: Lab) -> None:
     _admit(lab, _LOST)
     lab.wait_until("both are ready", lambda: _ready(lab, *_WORDS) == set(NODES), *NODES)
     _second(lab, "node", "ls")
-    lab.narrator.observe("both nodes obey the second site", seen=True)
+    lab.narrator.observe("both nodes follow the second site", seen=True)
 
 
 _WORDS = ("strongroom", "--context", _CONTEXT)
@@ -193,45 +197,47 @@ def _recovery_key(lab: Lab) -> Path:
 
 
 BACK_UP = Step(
-    "Back up, and work on",
-    """A recovery key opens every later backup. It stays offline; the managers keep only what seals
-    backups to it. The backup is ciphertext, and can lie anywhere.""",
+    "Create a backup, then keep working",
+    """A recovery key decrypts every backup that is created after it. The key stays offline; the
+    managers hold only the part that encrypts backups. The backup is encrypted, so you can store it
+    anywhere.""",
     _back_up,
     _INVOLVED,
 )
 LOSE = Step(
     "Lose the first site",
-    f"""The manager and {_LOST} do not answer any more. For all that anybody knows, their disks are
-    gone, and the unlock key too. {_MOVES} is elsewhere, and its services keep their files.""",
+    f"""The manager and {_LOST} no longer respond. As far as anyone knows, their disks and the
+    unlock key are gone. {_MOVES} is at another location, and its services keep their files.""",
     _lose,
     _INVOLVED,
 )
 RESTORE = Step(
     "Restore at the second site",
-    """One empty manager, the backup and the recovery key. The restored cluster is a new life of the
-    old one, called an incarnation. It admits nobody by itself: somebody may have been evicted after
-    the backup.""",
+    """A restore needs an empty manager, the backup and the recovery key. The restored cluster is a
+    new incarnation of the old one. It admits no node or operator automatically, because some may
+    have been evicted after the backup.""",
     _restore,
     _INVOLVED,
 )
 RETURN = Step(
     "The first site returns",
-    """It was only cut off, and knows nothing of the restore. Two clusters now have the same name,
-    authorities and nodes.""",
+    """The first site was only disconnected, and does not know about the restore. Two clusters now
+    have the same name, certificate authorities and nodes.""",
     _return,
     _INVOLVED,
 )
 DISOBEY = Step(
-    "Two lives, and no node between them",
-    """A node obeys the latest life that it has seen, and no other. What it says of that life is
-    shown, and decides nothing: one stolen node could end a cluster otherwise.""",
+    "Each node follows only one cluster",
+    """A node follows only the latest incarnation that it has seen. If a node reports a later
+    incarnation, the old cluster shows a warning but keeps running. Otherwise one stolen node could
+    shut down a cluster.""",
     _disobey,
     _INVOLVED,
 )
 END = Step(
-    "End the first life",
-    f"""That is for people to decide. Here the second site stays: the first manager is switched off,
-    and {_LOST} is admitted.""",
+    "Shut down the first site",
+    f"""Operators must decide which site continues. Here it is the second site: the first manager is
+    shut down, and {_LOST} is admitted.""",
     _end,
     _INVOLVED,
 )

@@ -33,22 +33,24 @@ def search_disks(
     for needle in needles:
         words += ["--value", str(needle)]
     done = lab.shell.attempt(*words, str(directory))
-    lab.narrator.look_at("`planted` is found in three forms, and the others nowhere.")
+    lab.narrator.look_at(
+        "`planted` is found in all three encodings, and the real secrets are not found."
+    )
     lab.narrator.observe("the search finds the planted value and no secret", seen=done.code == 0)
     (scratch / "planted.txt").unlink()
     if not control:
         return
     blind = lab.shell.look(*words, str(directory))
     proves_nothing = blind.code == 1 and "proves nothing" in blind.stdout
-    claim = "control: without the planted value the search says that it proves nothing"
+    claim = "control: without the planted value, the search reports that it proves nothing"
     lab.narrator.observe(claim, seen=proves_nothing)
 
 
 STEP = Step(
     "The store on disk holds no value",
-    """Everything that the managers and the nodes have on disk is searched:
-    databases, logs, keys, contexts. As it is, in hexadecimal, in base64. First a value is planted
-    that the search must find.""",
+    """The lab searches everything that the managers and the nodes have on disk: databases, logs,
+    keys and contexts. It looks for each value as plain text, in hexadecimal and in base64. To prove
+    that the search works, it first plants a value that must be found.""",
     _run,
     MANAGERS,
 )

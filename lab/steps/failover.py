@@ -61,7 +61,7 @@ def _run(lab: Lab) -> None:
     make_value(lab, new)
     members = [(child, identity_of(child)) for child in children_of(pid)]
     lab.narrator.say(
-        f"The leader is {leader}: its manager, and with it its etcd member, is killed."
+        f"The leader is {leader}. Its manager is killed, which also kills its etcd member."
     )
     lab.narrator.command(["kill", "-9", str(pid)])
     killed_at = time.monotonic()
@@ -74,11 +74,11 @@ def _run(lab: Lab) -> None:
     def noticed() -> bool:
         return leader in lab.managers_in_state("down or locked")
 
-    lab.wait_until("the others miss it", noticed)
+    lab.wait_until("the other managers notice that the leader is down", noticed)
     lab.shell.run("strongroom", "status")
     down = lab.managers_in_state("down or locked")
     lab.narrator.observe("managers that are down", seen=down, expected=[leader])
-    lab.narrator.observe("another one leads", seen=lab.status()["leader"] != leader)
+    lab.narrator.observe("another manager is the leader", seen=lab.status()["leader"] != leader)
 
 
 def _show_reads(lab: Lab) -> None:
@@ -96,7 +96,7 @@ def _rotate(lab: Lab, new: str, killed_at: float) -> None:
     with watch:
         lab.shell.run("strongroom", "secret", "rotate", BLUE.secret, str(lab.value_file(new)))
     took_s = time.monotonic() - killed_at
-    lab.narrator.say(f"Time: {took_s:.2f} s from the kill until the command said that it is done.")
+    lab.narrator.say(f"Time from the kill until the rotation finished: {took_s:.2f} s.")
     if lab.capabilities.delivery:
         lab.narrator.observe("a rotation is stored", seen=True)
         return
@@ -104,7 +104,7 @@ def _rotate(lab: Lab, new: str, killed_at: float) -> None:
         file_s = watch.seen_at - killed_at
         lab.narrator.say(f"Blue's file held the new value {file_s:.2f} s after the kill.")
     in_place = lab.digest_in_place(BLUE) == lab.digest_of(lab.value_file(new))
-    lab.narrator.observe("a rotation reached blue without the leader", seen=in_place)
+    lab.narrator.observe("a rotation reached blue without the old leader", seen=in_place)
     if lab.capabilities.isolation:
         lab.narrator.not_shown("blue was sent a signal", lab.capabilities.isolation)
         return
@@ -129,8 +129,9 @@ def _state(pid: int) -> str:
 
 STEP = Step(
     "Kill the leader",
-    """SIGKILL, as a power cut would. Files on the nodes do not depend on managers. The two that
-    remain are a majority: they elect a leader and go on writing.""",
+    """The leader gets SIGKILL, which is as abrupt as a power cut. The files on the nodes do not
+    depend on the managers. The two remaining managers are a majority, so they elect a new leader
+    and keep accepting writes.""",
     _run,
     (*MANAGERS, *NODES, "blue"),
 )

@@ -26,19 +26,23 @@ def _show_mount(lab: Lab) -> None:
     done = lab.shell.run(*lab.exec_words(RED, "findmnt", "-o", "FSTYPE,OPTIONS", place))
     kind, _, options = done.stdout.splitlines()[-1].partition(" ")
     found = set(options.strip().split(","))
-    lab.narrator.look_at("tmpfs: memory. noswap: its pages never reach a swap device.")
+    lab.narrator.look_at(
+        "tmpfs means that the files are in memory. noswap means that they are never written to "
+        "swap."
+    )
     lab.narrator.observe("the file system is", seen=kind, expected="tmpfs")
     wanted = {"nosuid", "nodev", "noexec"}
     if lab.capabilities.means is Means.KERNEL:
         # A service gets a read-only view; the agent's own one is somewhere else.
         wanted |= {"ro"}
     missing = ", ".join(sorted(wanted - found)) or "none"
-    lab.narrator.observe("protecting mount options that are missing", seen=missing, expected="none")
+    lab.narrator.observe("missing protective mount options", seen=missing, expected="none")
     if "noswap" in found:
-        lab.narrator.observe("the kernel keeps it out of swap", seen=True)
+        lab.narrator.observe("the kernel keeps the files out of swap", seen=True)
     else:
         lab.narrator.say(
-            "No noswap here (Linux 6.4): accepted, and called weak, without swap only."
+            "This mount lacks noswap, which needs Linux 6.4. The agent accepts that only on a "
+            "machine without swap, and reports it as weak."
         )
 
 
@@ -52,7 +56,7 @@ def _show_file(lab: Lab) -> None:
         *lab.exec_words(RED, "grep", "-E", "^(Cap|NoNew|Uid)", "/proc/self/status")
     )
     lab.narrator.look_at(
-        "no capability is left (all zeros), and none can be gained (NoNewPrivs 1)."
+        "the process has no capabilities (all zeros), and cannot gain any (NoNewPrivs 1)."
     )
     capable = [line for line in status.stdout.splitlines() if line.startswith("Cap")]
     none_left = bool(capable) and all(int(line.split()[1], 16) == 0 for line in capable)
@@ -60,7 +64,9 @@ def _show_file(lab: Lab) -> None:
 
 
 def _show_socket(lab: Lab) -> None:
-    lab.narrator.say("The same over the service's own socket, for programs that want no file:")
+    lab.narrator.say(
+        "Programs that do not want files can get the same secrets from the service's own socket:"
+    )
     agent = [PYTHON, "-I", str(lab.layout.agent_program)]
     done = lab.shell.run(*lab.exec_words(RED, *agent, "ls"))
     listed = RED.secret in done.stdout and "blue" not in done.stdout
@@ -69,8 +75,8 @@ def _show_socket(lab: Lab) -> None:
 
 STEP = Step(
     "The files, as the service sees them",
-    """A service sees a read-only tmpfs of its own at /run/secrets, complete from the first moment.
-    The lab compares digests: it never prints a value.""",
+    """Each service sees its own read-only tmpfs at /run/secrets, with all its files in place before
+    it starts. The lab compares digests and never prints a value.""",
     _run,
     (*MANAGERS, *NODES, "red"),
 )

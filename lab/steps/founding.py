@@ -20,8 +20,9 @@ def _run(lab: Lab) -> None:
 def _found(lab: Lab) -> None:
     lab.start_managers(*lab.managers)
     lab.narrator.say(
-        """Each manager starts empty and listens on its admin socket only. The first founds the
-        cluster: it makes the keys, and the unlock key goes to its owner, never beside the data."""
+        """Each manager starts empty and listens only on its admin socket. The first manager creates
+        the cluster and generates its keys. The unlock key goes to the operator and is never stored
+        with the data."""
     )
     first = str(lab.layout.admin_socket(lab.managers[0]))
     options = ["--engine", lab.storage.engine, "--context", "lab", *lab.init_options]
@@ -38,7 +39,7 @@ def _join_managers(lab: Lab) -> None:
         lab.shell.run("strongroom", "token", "create", "--role", "manager", "--output", token)
         if spent and not lab.narrator.is_brief:
             refused = lab.shell.attempt(*_join_words(lab, name, spent))
-            claim = "a manager token admits once: a second manager is refused"
+            claim = "a manager token works only once: a second manager is refused"
             lab.narrator.observe(claim, seen=refused.code != 0)
         lab.shell.run(*_join_words(lab, name, token))
         spent = token
@@ -54,7 +55,7 @@ def _join_words(lab: Lab, name: str, token: str) -> list[str]:
 
 def _show_managers(lab: Lab) -> None:
     lab.shell.show("strongroom", "status")
-    lab.narrator.look_at("every manager is ready, one of them the leader.")
+    lab.narrator.look_at("every manager is ready, and one of them is the leader.")
     status = lab.status()
     ready = [one["name"] for one in status["managers"] if one["state"] == "ready"]
     leaders = [one["name"] for one in status["managers"] if one["leader"]]
@@ -78,7 +79,9 @@ def _join_agent(lab: Lab, node: str) -> None:
 
 def _show_nodes(lab: Lab) -> None:
     lab.shell.show("strongroom", "node", "ls")
-    lab.narrator.look_at("MEMORY: what the agent could prove of the tmpfs it will use.")
+    lab.narrator.look_at(
+        "MEMORY: how well the agent's tmpfs protects secrets, as the agent has verified."
+    )
     lab.narrator.observe("nodes are ready", seen=_ready_nodes(lab), expected=list(NODES))
 
 
@@ -88,9 +91,10 @@ def _ready_nodes(lab: Lab) -> list[str]:
 
 
 STEP = Step(
-    "Found the cluster",
-    """Three managers on this machine's loopback, each with its own etcd member beside it, and two
-    agents. Tokens and keys go by files: a command line is there for everybody to read.""",
+    "Create the cluster",
+    """The lab starts three managers, each with its own etcd member, and two agents, all on this
+    machine's loopback. Tokens and keys are passed in files, because every user can read a command
+    line.""",
     _run,
     (*MANAGERS, *NODES),
     text_on_sqlite="""One manager on this machine's loopback, with its store in a SQLite file, and

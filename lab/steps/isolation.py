@@ -44,8 +44,9 @@ def try_neighbour(lab: Lab, attacker: Service, victim: Service) -> None:
     way = f"over {victim.name}'s socket"
     attempt(lab, attacker, way, ["socket", socket, victim.target], own)
     lab.narrator.look_at(
-        f"""who the controls are. {victim.name.capitalize()}'s own uid, or root for the debugger:
-        root on a node reads everything that is mounted there, and nothing here claims otherwise."""
+        f"""who runs the controls: {victim.name}'s own uid, or root for the debugger. Root on a node
+        can read everything that is mounted there, and Strongroom does not claim to prevent
+        that."""
     )
 
 
@@ -61,7 +62,7 @@ def attempt(lab: Lab, attacker: Service, way: str, words: list[str], control: Co
     kept_out = done.code == 1 and done.stdout.startswith("kept out")
     lab.narrator.observe(f"{attacker.name} is kept out {way}", seen=kept_out)
     allowed = lab.shell.attempt(*control.prefix, *program, *(control.words or words))
-    claim = f"control: {control.who} outside of {attacker.name}'s view gets in {way}"
+    claim = f"control: {control.who}, outside {attacker.name}'s sandbox, gets in {way}"
     lab.narrator.observe(claim, seen=allowed.stdout.startswith("got in"))
 
 
@@ -80,15 +81,16 @@ def _try_with_stolen_certificate(lab: Lab) -> None:
     ask = ["issue", RED.name, RED.secret]
     thief = lab.shell.attempt(*probe, str(lab.layout.node_data("node2")), *ask)
     refused = thief.code == 1 and ": 403 " in thief.stdout
-    lab.narrator.observe("node2's certificate does not yield red's secret (403)", seen=refused)
+    lab.narrator.observe("node2's certificate does not get red's secret (403)", seen=refused)
     owner = lab.shell.attempt(*probe, str(lab.layout.node_data("node1")), *ask)
-    lab.narrator.observe("control: node1's certificate does", seen=owner.code == 0)
+    lab.narrator.observe("control: node1's certificate gets red's secret", seen=owner.code == 0)
 
 
 STEP = Step(
     "Red cannot read blue's secret",
-    """Red and blue share a node. Red is taken over: it runs what an attacker would run, with red's
-    uid, inside red's namespaces. Each attempt has a control that shows the way itself works.""",
+    """Red and blue share a node. Red is compromised: it runs an attacker's code with red's uid,
+    inside red's namespaces. Each attack is repeated by an authorised user (the control), to prove
+    that it would otherwise succeed.""",
     _run,
     (*MANAGERS, *NODES, "red", "blue"),
 )

@@ -35,8 +35,8 @@ def _rotate_and_kill(lab: Lab) -> None:
             lab.narrator.command(["kill", "-9", str(pid)])
             lab.processes.kill(leader)
     lab.narrator.say(
-        f"""The slowest of these commands took {slowest_s:.2f} s, its own start included: it waited
-        for the new leader, and sent its transaction again under the same request id."""
+        f"""The slowest of these commands took {slowest_s:.2f} s, including its start-up. It waited
+        for the new leader, and retried its request with the same request id."""
     )
     _judge_rotations(lab, told, files[-1])
 
@@ -44,7 +44,7 @@ def _rotate_and_kill(lab: Lab) -> None:
 def _judge_rotations(lab: Lab, told: list[str], last: str) -> None:
     versions = [int(found[1]) for line in told if (found := re.match(r"version (\d+) on", line))]
     expected = list(range(2, 2 + _ROTATIONS))
-    claim = "each rotation was acknowledged, as the version it is"
+    claim = "versions that the rotations acknowledged"
     lab.narrator.observe(claim, seen=versions, expected=expected)
     shown = lab.shell.ask("strongroom", "secret", "inspect", BLUE.secret)
     stored = sorted(int(one["number"]) for one in shown["versions"])
@@ -53,9 +53,9 @@ def _judge_rotations(lab: Lab, told: list[str], last: str) -> None:
     if lab.capabilities.delivery:
         return
     in_place = lab.digest_in_place(BLUE) == lab.digest_of(lab.value_file(last))
-    lab.narrator.observe("blue's file holds the last one", seen=in_place)
+    lab.narrator.observe("blue's file holds the last version", seen=in_place)
     ended = [one.name for one in SERVICES if not lab.processes[one.name].is_running]
-    lab.narrator.observe("services that ended meanwhile", seen=ended, expected=[])
+    lab.narrator.observe("services that stopped during the failover", seen=ended, expected=[])
 
 
 def _lose_majority(lab: Lab) -> None:
@@ -68,14 +68,14 @@ def _lose_majority(lab: Lab) -> None:
     with lab.shell.beside(*words) as rotation:
         _wait_in_vain(lab, rotation)
         done = rotation.finish()
-    lab.narrator.observe("the rotation that waited is done", seen=done.code == 0)
+    lab.narrator.observe("the waiting rotation has finished", seen=done.code == 0)
     if not lab.capabilities.delivery:
         in_place = lab.digest_in_place(RED) == lab.digest_of(new)
         lab.narrator.observe("red's file holds the new value", seen=in_place)
 
 
 def _wait_in_vain(lab: Lab, rotation: Running) -> None:
-    lab.narrator.say("The command waits, and so does the lab, for three seconds.")
+    lab.narrator.say("The command is waiting for a majority. The lab watches it for three seconds.")
     pause(3)
     claim = "without a majority the rotation is not acknowledged"
     lab.narrator.observe(claim, seen=rotation.is_running)
@@ -97,21 +97,22 @@ def _bring_back(lab: Lab) -> None:
 
 ROTATE_AND_KILL = Step(
     "Kill the leader while rotations run",
-    """Eight rotations, one after another. In between the leader is killed with SIGKILL, as a power
-    cut would: its manager and with it its etcd member. Nobody repeats a command by hand.""",
+    """Eight rotations run one after another. Partway through, the leader and its etcd member are
+    killed with SIGKILL, as in a power cut. Nobody has to repeat a command.""",
     _rotate_and_kill,
     (*MANAGERS, *NODES, "blue"),
 )
 LOSE_MAJORITY = Step(
     "Kill the next leader, too",
-    """One of three is no majority. It cannot know whether the other two agreed on something else,
-    so it acknowledges nothing. What is on the nodes stays there.""",
+    """One manager of three is not a majority. It cannot know whether the other two have agreed on
+    something else, so it acknowledges no writes. The nodes keep their files.""",
     _lose_majority,
     (*MANAGERS, *NODES, "red"),
 )
 BRING_BACK = Step(
-    "Bring the other one back",
-    """It comes back locked, with what it had on its disk, and catches up.""",
+    "Restart the remaining manager",
+    """The manager restarts locked, with the data on its disk. Once it is unlocked, it catches up
+    with the others.""",
     _bring_back,
     (*MANAGERS, *NODES),
 )

@@ -27,7 +27,9 @@ def _run(lab: Lab) -> None:
 def _start_third_party(lab: Lab) -> None:
     socket = str(lab.layout.third_party_socket)
     words = lab.third_party("serve", str(lab.layout.third_party_port), socket)
-    lab.narrator.say("The third party whose API twitter calls; it issues its own credentials.")
+    lab.narrator.say(
+        "This is the third party whose API twitter calls. It issues its own credentials."
+    )
     lab.narrator.command(words, " &")
     lab.processes.start("third-party", words)
 
@@ -45,7 +47,9 @@ def _create_secrets(lab: Lab) -> None:
         file = str(lab.value_file(service.secret))
         lab.shell.run("strongroom", "secret", "create", service.secret, file)
     lab.shell.show("strongroom", "secret", "ls")
-    lab.narrator.look_at("names, sizes and versions. No command brings a value back out.")
+    lab.narrator.look_at(
+        "the list shows names, sizes and versions. No operator command prints a value."
+    )
     listed = [one["name"] for one in lab.shell.ask("strongroom", "secret", "ls")]
     wanted = sorted(service.secret for service in SERVICES)
     lab.narrator.observe("secrets are stored", seen=sorted(listed), expected=wanted)
@@ -85,8 +89,8 @@ def _start_service(lab: Lab, service: Service) -> None:
 
 STEP = Step(
     "Create secrets, place services",
-    """Red and blue run on node1, twitter on node2. A constraint over node labels decides. A node is
-    sent the versions that a service placed on it refers to, and no others.""",
+    """Red and blue run on node1, and twitter on node2, as constraints on node labels specify. A
+    node receives only the secret versions that its services refer to.""",
     _run,
     (*MANAGERS, *NODES, "third-party", "red", "blue", "twitter"),
 )

@@ -23,7 +23,7 @@ def _cut_power(lab: Lab) -> None:
     for name in lab.managers:
         lab.processes.kill(name)
     done = lab.shell.attempt("strongroom", "secret", "ls")
-    claim = "no manager answers: the command ends with"
+    claim = "no manager responds: the command's exit code is"
     lab.narrator.observe(claim, seen=done.code, expected=_NO_MANAGER_CAN_ANSWER)
     if lab.capabilities.delivery:
         return
@@ -38,7 +38,7 @@ def _value(lab: Lab, name: str) -> Path:
 def _start_locked(lab: Lab) -> None:
     start_locked(lab, missing(lab))
     done = lab.shell.attempt("strongroom", "secret", "ls")
-    claim = "still no manager answers: the command ends with"
+    claim = "still no manager responds: the command's exit code is"
     lab.narrator.observe(claim, seen=done.code, expected=_NO_MANAGER_CAN_ANSWER)
     open_ports = sorted(set(ports.busy(lab.layout.ports)) - {lab.layout.third_party_port})
     lab.narrator.observe("ports on which a locked manager listens", seen=open_ports, expected=[])
@@ -65,7 +65,7 @@ def _steal_disk(lab: Lab) -> None:
     done = lab.shell.attempt("strongroom", "unlock", *socket, "--key-file", key)
     lab.narrator.observe("another unlock key is refused", seen=done.code != 0)
     state = lab.shell.ask("strongroom", "status", *socket)["state"]
-    lab.narrator.observe("and the thief's manager stays", seen=state, expected="locked")
+    lab.narrator.observe("the thief's manager is still", seen=state, expected="locked")
     lab.processes.kill(_THIEF)
     shutil.rmtree(loot)
 
@@ -83,7 +83,7 @@ def _thiefs_command(lab: Lab, loot: Path) -> list[str]:
 def _unlock(lab: Lab) -> None:
     key = lab.layout.unlock_key
     first, *others = lab.managers
-    claim = "one unlocked manager of three is no majority: it is not ready"
+    claim = "one unlocked manager of three is not a majority, so it is not ready"
     if others:
         lab.shell.run(*unlock_words(lab, first), "--detach", stdin=key)
         socket = ["--admin-socket", str(lab.layout.admin_socket(first))]
@@ -101,34 +101,35 @@ def _unlock(lab: Lab) -> None:
     new = lab.value_file(f"{RED.secret}.2")
     lab.shell.run("strongroom", "secret", "rotate", RED.secret, str(new))
     in_place = lab.digest_in_place(RED) == lab.digest_of(new)
-    lab.narrator.observe("the nodes came back by themselves, and get a rotation", seen=in_place)
+    lab.narrator.observe(
+        "the nodes reconnected automatically, and receive a rotation", seen=in_place
+    )
 
 
 CUT_POWER = Step(
     "Cut the power",
-    """Every manager dies at once. The services' files do not depend on them: they lie in the
-    nodes' memory.""",
+    "Every manager stops at once. The services keep their files, which are in the nodes' memory.",
     _cut_power,
     (*MANAGERS, *NODES),
 )
 START_LOCKED = Step(
-    "Start again: locked",
-    """What lies on the disk does not open itself. A locked manager runs its admin socket, for root
-    on its machine, and nothing else.""",
+    "The managers restart locked",
+    """The data on disk cannot be decrypted without the unlock key. A locked manager serves only its
+    admin socket, which only root on its machine can use.""",
     _start_locked,
     MANAGERS,
 )
 STEAL_DISK = Step(
-    "What a thief of the disk gets",
-    """The thief has all of a manager's data directory: the store, the log, the seal file. And all
-    the time in the world.""",
+    "What a stolen disk reveals",
+    """The thief has a manager's whole data directory (the store, the log and the seal file) and
+    unlimited time.""",
     _steal_disk,
     (*MANAGERS, _THIEF),
 )
 UNLOCK = Step(
-    "Unlock, by standard input",
-    """The key comes from where its owner keeps it, over standard input: never as a word of a
-    command, which everybody on a machine can read. Each manager is unlocked by itself.""",
+    "Unlock through standard input",
+    """The operator passes the unlock key on standard input. It is never an argument, because every
+    user on a machine can read a command line. Each manager is unlocked separately.""",
     _unlock,
     (*MANAGERS, *NODES, "red"),
 )

@@ -21,7 +21,7 @@ def _install(lab: Lab) -> None:
     if reason:
         lab.narrator.not_shown(_NOT_SHOWN, f"it could not be installed ({reason})")
         return
-    lab.narrator.observe("raftos is installed, apart from everything else", seen=True)
+    lab.narrator.observe("raftos is installed in its own virtual environment", seen=True)
 
 
 def _write(lab: Lab) -> None:
@@ -29,7 +29,7 @@ def _write(lab: Lab) -> None:
         return
     told = _exhibit(lab, "together")
     (row,) = told.values()
-    claim = "raftos: writes that were never answered, of five at once"
+    claim = "raftos: writes without a response, of five concurrent writes"
     lab.narrator.observe(claim, seen=int(row["raftos"]) < 5)
     lab.narrator.observe("etcd acknowledges all five", seen=int(row["etcd"]), expected=5)
     acknowledged, read = _exhibit(lab, "large").values()
@@ -50,13 +50,13 @@ def judge_split(narrator: Narrator, told: Table) -> None:
     _names, sides, gone, after = told.values()
     narrator.observe("raftos: sides that acknowledge", seen=int(sides["raftos"]), expected=2)
     narrator.observe(
-        "raftos: acknowledged writes that are gone", seen=int(gone["raftos"]), expected=1
+        "raftos: acknowledged writes that were lost", seen=int(gone["raftos"]), expected=1
     )
     narrator.observe(
-        "control: with the majority counted right", seen=int(sides["repaired"]), expected=0
+        "control: with the majority counted correctly", seen=int(sides["repaired"]), expected=0
     )
     narrator.observe("etcd: sides that acknowledge", seen=int(sides["etcd"]), expected=0)
-    claim = "control: etcd goes on once the cut has healed"
+    claim = "control: etcd continues once the partition has healed"
     narrator.observe(claim, seen=after["etcd"] == "True")
 
 
@@ -71,9 +71,9 @@ def judge_votes(narrator: Narrator, told: Table) -> None:
     before, after = told.values()
     claim = "control: without a restart, both vote once in a term"
     narrator.observe(claim, seen=(before["raftos"], before["etcd"]), expected=("1", "1"))
-    claim = "raftos: candidates with its vote after a restart"
+    claim = "raftos: candidates that got one node's vote after a restart"
     narrator.observe(claim, seen=int(after["raftos"]), expected=2)
-    claim = "etcd: candidates with its vote after a restart"
+    claim = "etcd: candidates that got one node's vote after a restart"
     narrator.observe(claim, seen=int(after["etcd"]), expected=1)
 
 
@@ -103,32 +103,34 @@ def _scratch(lab: Lab, check: str) -> Path:
 
 
 INSTALL = Step(
-    "Install it as far as it can be",
-    """raftos 0.2.6 is of 2017. It pins a cryptography of 2016, and wants a Python before 3.10. So
-    it gets a venv of its own without what it depends on, and a shim for the four names that went
-    away since. What it decides is left as it is.""",
+    "Install raftos",
+    """raftos 0.2.6 was released in 2017. It pins a 2016 release of cryptography and needs a Python
+    older than 3.10. The lab installs it in its own virtual environment, without its dependencies,
+    and adds a shim for four names that have since been removed. Its logic is unchanged.""",
     _install,
     (),
 )
 WRITE = Step(
-    "Write, with no fault at all",
-    """Three nodes each. Five writes at once, each under a name of its own; then one value of 70,000
-    characters. raftos sends datagrams, and a datagram has room for 65,507 bytes.""",
+    "Write without any fault",
+    """Each system has three nodes. The lab sends five concurrent writes to different keys, then one
+    value of 70,000 characters. raftos sends datagrams, and a datagram holds at most 65,507
+    bytes.""",
     _write,
     (),
 )
 SPLIT = Step(
-    "Cut four nodes into two and two",
-    """A majority of four is three, so neither side may go on. raftos leaves the node itself out
-    when it counts the nodes, and takes two for a majority. The column in the middle is raftos with
-    that one line repaired: the cut is the same.""",
+    "Partition four nodes into two and two",
+    """A majority of four is three, so neither side may accept writes. raftos leaves the node itself
+    out when it counts the nodes, so it treats two as a majority. The middle column shows raftos
+    with that one line fixed, under the same partition.""",
     _split,
     (),
 )
 VOTE = Step(
     "Ask for the same vote twice",
-    """A node has one vote a term, or two leaders can be elected in one. Two candidates ask one
-    node; then its power fails; then the second candidate asks again.""",
+    """A node must vote only once per term, or two leaders can be elected in that term. Two
+    candidates ask one node for its vote. Then that node loses power and restarts, and the second
+    candidate asks again.""",
     _vote,
     (),
 )

@@ -46,15 +46,16 @@ def _read_engine(lab: Lab) -> None:
     words = [LAB_PYTHON, "-m", "strongroom.lab.probes.engine_keys", str(lab.find_engine())]
     done = lab.shell.attempt(*words, *(str(file) for file in _needles(lab)))
     lab.narrator.look_at(
-        """what one can still count: how many records of some kind, how large, and by asking twice,
-        how often they change. Which kind, and whose, does not show."""
+        """what is still visible: how many records of each kind exist, how large they are and, by
+        comparing two reads, how often they change. You cannot tell which kind is which, or who owns
+        a record."""
     )
-    claim = "neither names nor values are in the engine, and the fixed name of the keyring is"
+    claim = "the engine holds no names or values in clear, only the fixed name of the keyring"
     lab.narrator.observe(claim, seen=done.code == 0)
     lab.narrator.say(
-        f"""The secrets' values have {", ".join(str(size) for size in _ALL_SIZES)} bytes. Sizes are
-        rounded up to classes: five of the six look alike, and the large one can be told from them.
-        That is a size class, and it stays visible."""
+        f"""The secrets' values have {", ".join(str(size) for size in _ALL_SIZES)} bytes. Sizes
+        are rounded up to size classes, so five of the six look alike and only the large one stands
+        out. The size class stays visible."""
     )
     values = re.search(r"^[0-9a-f]{16}  6  +(\d+) x 5, (\d+) x 1$", done.stdout, re.MULTILINE)
     claim = "six records of one kind: five of one size, one of another"
@@ -62,11 +63,11 @@ def _read_engine(lab: Lab) -> None:
 
 
 def _search_disks(lab: Lab) -> None:
-    lab.narrator.say("First the managers' own disks, for names and for values.")
+    lab.narrator.say("First, the lab searches the managers' own disks for names and values.")
     search_disks(lab, _needles(lab), lab.layout.state / "managers")
     lab.narrator.say(
-        """Then everything: the nodes' disks, the logs, the operator's context. For values; names
-        may be logged."""
+        """Then it searches everything else too: the nodes' disks, the logs and the operator's
+        context. It looks only for values, because names may be logged."""
     )
     values = [lab.value_file(one) for one in (_NAME, *_service_values())]
     search_disks(lab, values, lab.layout.state, control=False)
@@ -89,9 +90,9 @@ def _listen(lab: Lab) -> None:
         lab.narrator.not_shown("what passes on the wire", done.stdout.strip())
         return
     lab.narrator.look_at(
-        """the third party's port. Twitter calls it over plain HTTP, so there the credential is
-        seen: the listener works. On the managers' ports the same credential passed at the same
-        time."""
+        """the third party's port. Twitter calls it over plain HTTP, so the credential is visible
+        there, which proves that the capture works. The same credential passed through the managers'
+        ports at the same time."""
     )
     _judge_wire(lab, done.stdout)
 
@@ -110,43 +111,43 @@ def _judge_wire(lab: Lab, told: str) -> None:
         expected="the third party's API",
     )
     uses = {what.split()[-1] for what, size, _found in rows.values() if size}
-    lab.narrator.observe("traffic was heard between clients and managers", seen="API" in uses)
-    claim = "traffic was heard between the managers"
+    lab.narrator.observe("traffic was captured between clients and managers", seen="API" in uses)
+    claim = "traffic was captured between the managers"
     if lab.storage.engine == "sqlite":
         lab.narrator.not_shown(claim, NEEDS_THREE_MANAGERS)
     else:
         lab.narrator.observe(claim, seen="engine" in uses)
     clear = [what for what, _size, found in rows.values() if found != "nothing"]
     lab.narrator.observe(
-        "ports of managers where it or its name is in clear", seen=clear, expected=[]
+        "manager ports on which the credential or its name is in clear", seen=clear, expected=[]
     )
 
 
 PLANT = Step(
-    "Give it something to find",
-    """Names tell a thief as much as values do: what there is, and what it is worth. So names worth
-    finding are stored, and values of three sizes.""",
+    "Store secrets to search for",
+    """Names are sensitive too: they tell a thief what exists and what it is worth. The lab stores
+    secrets with revealing names, and with values of three sizes.""",
     _plant,
     MANAGERS,
 )
 READ_ENGINE = Step(
     "Read the engine's records",
-    """The storage engine is asked for everything it has, past the manager. It stores what it was
-    given: records that were sealed above it, under keys that are digests.""",
+    """The lab bypasses the manager and reads everything in the storage engine. The engine holds
+    only what the manager gave it: encrypted records, stored under keys that are digests.""",
     _read_engine,
     MANAGERS,
 )
 SEARCH_DISKS = Step(
     "Search every disk",
-    """Databases, write-ahead logs, seal files, logs: as it is, in hexadecimal, in base64. Each
-    time a value is planted first that the search must find.""",
+    """The lab searches databases, write-ahead logs, seal files and logs: as plain text, in
+    hexadecimal and in base64. Before each search it plants a value that must be found.""",
     _search_disks,
     MANAGERS,
 )
 LISTEN = Step(
     "Listen on the network",
-    """A rotation passes from the command to a manager, between the managers, and to a node. A
-    listener on the machine's loopback hears all of it.""",
+    """A rotation travels from the command to a manager, between the managers, and to a node. The
+    lab captures all of that traffic on the machine's loopback.""",
     _listen,
     (*MANAGERS, *NODES, "twitter", "third-party"),
 )

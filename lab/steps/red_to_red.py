@@ -23,11 +23,13 @@ def _give(lab: Lab) -> None:
     lab.shell.run(*update, RED.name, *everywhere, "--certificate")
     lab.shell.run(*update, BLUE.name, "--certificate")
     lab.shell.run(*lab.exec_words(RED, "ls", "-l", "/run/secrets/..data/"))
-    lab.narrator.look_at("tls.key: each node made its own, and sent it nowhere.")
+    lab.narrator.look_at(
+        "tls.key: each node generated its own private key, which never leaves the node."
+    )
     keys = [_digest(lab, service, "tls.key") for service in (RED, _FAR, BLUE)]
-    lab.narrator.observe("keys, all different", seen=len(set(keys) - {""}), expected=3)
+    lab.narrator.observe("distinct private keys", seen=len(set(keys) - {""}), expected=3)
     anchors = [_digest(lab, service, "ca.crt") for service in (RED, _FAR, BLUE)]
-    lab.narrator.observe("whom they trust: the same authority", seen=len(set(anchors)) == 1)
+    lab.narrator.observe("both trust the same certificate authority", seen=len(set(anchors)) == 1)
 
 
 def _talk(lab: Lab) -> None:
@@ -36,7 +38,7 @@ def _talk(lab: Lab) -> None:
         return
     start_copy(lab, RED, _app(lab, "listen", 0))
     start_copy(lab, _FAR, _app(lab, "call", 0))
-    lab.wait_until("red answers red", lambda: len(output_of(lab, _CLIENT)) >= 3, *_ends())
+    lab.wait_until("red responds to red", lambda: len(output_of(lab, _CLIENT)) >= 3, *_ends())
     lab.narrator.output("\n".join(output_of(lab, _SERVER)[1:4]))
     lab.narrator.observe("requests that failed", seen=_failed(lab), expected=[])
 
@@ -46,18 +48,18 @@ def _refuse(lab: Lab) -> None:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
     blue = lab.shell.attempt(*lab.exec_words(BLUE, *_app(lab, "call", 0), "3"))
-    lab.narrator.observe("blue gets no answer from red", seen=blue.code == 1)
+    lab.narrator.observe("blue gets no response from red", seen=blue.code == 1)
     met = [line for line in output_of(lab, _SERVER) if line.startswith(f"{_BLUE} ")]
     lab.narrator.output("\n".join(met))
     refused = len(met) == 3 and all(line.endswith(" refused") for line in met)
-    lab.narrator.observe("red saw a valid certificate, and who it is: blue", seen=refused)
+    lab.narrator.observe("red saw a valid certificate that identifies blue", seen=refused)
     red = lab.shell.attempt(*lab.exec_words(RED, *_app(lab, "call", 0), "1"))
-    lab.narrator.observe("control: red on the same node is answered", seen=red.code == 0)
-    lab.narrator.say("The other way: blue listens, and red calls it by mistake.")
+    lab.narrator.observe("control: red on the same node gets a response", seen=red.code == 0)
+    lab.narrator.say("Now the other direction: blue listens, and red calls it by mistake.")
     start_copy(lab, BLUE, _app(lab, "listen", 1))
     deceived = lab.shell.attempt(*lab.exec_words(RED, *_app(lab, "call", 1), "1"))
     mismatch = deceived.code == 1 and "certificate is not valid for 'red'" in deceived.stdout
-    lab.narrator.observe("red says nothing to a certificate of blue's", seen=mismatch)
+    lab.narrator.observe("red sends nothing to a server with blue's certificate", seen=mismatch)
 
 
 def _renew(lab: Lab) -> None:
@@ -67,17 +69,20 @@ def _renew(lab: Lab) -> None:
     make_value(lab, f"{RED.secret}.2")
     new = str(lab.value_file(f"{RED.secret}.2"))
     lab.shell.run("strongroom", "secret", "rotate", RED.secret, new)
-    lab.narrator.say("A secret beside the certificate was changed as well: it is one set of files.")
+    lab.narrator.say(
+        "A secret of the same service was rotated too: secrets and certificate are one set of "
+        "files."
+    )
 
     def renewed() -> bool:
         answered = len(output_of(lab, _CLIENT))
         return min(len(_serials(lab, end)) for end in _ends()) > _RENEWALS and answered > _MANY
 
-    lab.wait_until("both ends were renewed twice, among many requests", renewed, *_ends())
+    lab.wait_until("both certificates were renewed twice, during many requests", renewed, *_ends())
     for end, whose in ((_CLIENT, RED), (_SERVER, _FAR)):
         serials = _serials(lab, end)
         lab.narrator.output(f"certificates of red on {whose.node}: {', '.join(serials)}")
-        claim = f"renewed while they talk: red on {whose.node}"
+        claim = f"renewed during the requests: red on {whose.node}"
         lab.narrator.observe(claim, seen=len(serials) > _RENEWALS)
     lab.narrator.observe("requests that failed", seen=_failed(lab), expected=[])
     running = [lab.processes[end].is_running for end in _ends()]
@@ -118,30 +123,30 @@ def _digest(lab: Lab, service: Service, name: str) -> str:
 
 GIVE = Step(
     "Certificates for services",
-    """Red runs on both nodes now. One flag gives a service a certificate: its name and nothing
-    else, for servers and clients. In this lab it lives for twenty seconds instead of an hour, so
-    that you can watch.""",
+    """Red now runs on both nodes. One flag gives a service a certificate that contains only its
+    name and works for both servers and clients. In this lab a certificate lasts twenty seconds
+    instead of an hour, so that you can watch it being renewed.""",
     _give,
     _INVOLVED,
 )
 TALK = Step(
     "Red talks to red",
-    """Red on node2 calls red on node1, ten times a second, each time over a new connection. Both
-    ends ask for a certificate, and look who it is.""",
+    """Red on node2 calls red on node1 ten times a second, each time over a new connection. Both
+    ends require a certificate and check the name in it.""",
     _talk,
     _INVOLVED,
 )
 REFUSE = Step(
     "Blue is refused",
     """Blue is a service of the same cluster, on the same node as red. Its certificate is as valid
-    as red's. It only is not red's.""",
+    as red's, but it has the wrong name.""",
     _refuse,
     _INVOLVED,
 )
 RENEW = Step(
     "Through several renewals",
-    """The agents renew at a random point between 50 and 80 % of a certificate's life, and swap
-    the whole set of files. The reds load it again for their next connection.""",
+    """The agents renew a certificate at a random point between 50 and 80 % of its lifetime, and
+    swap the whole set of files. Both copies of red reload the files for their next connection.""",
     _renew,
     _INVOLVED,
 )

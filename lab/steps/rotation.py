@@ -13,14 +13,16 @@ def _run(lab: Lab) -> None:
     before = _processes(lab)
     socket = str(lab.layout.third_party_socket)
     old, new = lab.value_file(TWITTER.secret), lab.value_file("twitter-credential.2")
-    lab.narrator.say("The third party issues a second credential; both are good for a while.")
+    lab.narrator.say("The third party issues a second credential. Both are valid for a while.")
     lab.shell.run(*lab.third_party("issue", socket, str(new)))
     lab.shell.run("strongroom", "secret", "rotate", TWITTER.secret, str(new))
-    lab.narrator.look_at("the time: the file was swapped in place, and the agent acknowledged it.")
+    lab.narrator.look_at(
+        "the time. In that time the file was replaced and the agent confirmed the change."
+    )
     in_place = lab.digest_in_place(TWITTER) == lab.digest_of(new)
     lab.narrator.observe("twitter's file holds the new credential", seen=in_place)
     lab.wait_until("twitter uses the new one", lambda: lab.usage()["accepted"][1] > 0, "twitter")
-    lab.narrator.say("The old one is revoked where it was issued.")
+    lab.narrator.say("The old credential is revoked at the third party.")
     lab.shell.run(*lab.third_party("revoke", socket, "1"))
     _compare(lab, old, new)
     _show_undisturbed(lab, before)
@@ -35,7 +37,9 @@ def _compare(lab: Lab, old: object, new: object) -> None:
     lab.narrator.observe("the API refuses the old one (401)", seen="401" in refused.stdout)
     lab.narrator.observe("twitter's own calls were never refused", seen=refused_before == 0)
     accepted = lab.usage()["accepted"][1]
-    lab.wait_until("twitter goes on", lambda: lab.usage()["accepted"][1] > accepted, "twitter")
+    lab.wait_until(
+        "twitter keeps calling", lambda: lab.usage()["accepted"][1] > accepted, "twitter"
+    )
     lab.shell.run(*lab.third_party("usage", str(lab.layout.third_party_socket)))
 
 
@@ -57,8 +61,8 @@ def _processes(lab: Lab) -> dict[str, str]:
 
 STEP = Step(
     "Rotate twitter's credential",
-    """One command changes the credential in the file of every node that holds it. Twitter opens the
-    file for each call, so it needs no restart and no signal. No node is logged in to.""",
+    """One command changes the credential on every node that has it, without anyone logging in to a
+    node. Twitter opens the file for each call, so it needs no restart and no signal.""",
     _run,
     (*MANAGERS, *NODES, "twitter", "third-party"),
 )

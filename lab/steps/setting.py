@@ -23,9 +23,8 @@ def _running(lab: Lab) -> int:
 
 STEP = Step(
     "Set the stage",
-    """A cluster and two nodes. Red and blue run on node1, twitter on node2; each has a secret of
-    its own. How that is done is the story of the tour (`strongroom lab`); here it is
-    done at once.""",
+    """The lab starts a cluster with two nodes. Red and blue run on node1, twitter on node2; each
+    has its own secret. The tour (`strongroom lab`) explains this setup step by step.""",
     _run,
     (*NODES, "third-party", *(service.name for service in SERVICES)),
 )

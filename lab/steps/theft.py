@@ -24,7 +24,9 @@ def _copy_disk(lab: Lab) -> None:
     loot.parent.mkdir(mode=0o700, exist_ok=True)
     shutil.copytree(source, loot)
     lab.shell.run("ls", "-l", str(loot))
-    lab.narrator.look_at("the list: a key, a certificate, whom to trust. There is no secret.")
+    lab.narrator.look_at(
+        "the files: a key, a certificate and the trusted authorities. There are no secrets."
+    )
     search_disks(
         lab, [lab.value_file(one.secret) for one in (TWITTER, RED, BLUE)], loot, control=False
     )
@@ -32,7 +34,7 @@ def _copy_disk(lab: Lab) -> None:
 
 def _ask(lab: Lab) -> None:
     if lab.capabilities.delivery:
-        lab.narrator.not_shown("what a stolen key opens", lab.capabilities.delivery)
+        lab.narrator.not_shown("what a stolen key gives access to", lab.capabilities.delivery)
         return
     loot = str(_loot(lab))
     own = lab.shell.attempt(*_PROBE, loot, "issue", TWITTER.name, TWITTER.secret)
@@ -40,9 +42,9 @@ def _ask(lab: Lab) -> None:
     lab.narrator.observe(claim, seen=own.code == 0)
     other = lab.shell.attempt(*_PROBE, loot, "issue", RED.name, RED.secret)
     none = lab.shell.attempt(*_PROBE, loot, "issue", "no-such-service", "no-such-secret")
-    lab.narrator.observe("the thief does not get red's (403)", seen=": 403 " in other.stdout)
+    lab.narrator.observe("the thief does not get red's secret (403)", seen=": 403 " in other.stdout)
     lab.narrator.observe(
-        "what exists elsewhere and what does not exist read the same",
+        "another node's secret and a secret that does not exist get the same response",
         seen=other.stdout == none.stdout,
     )
     for what, path in (
@@ -68,7 +70,7 @@ def _evict(lab: Lab) -> None:
     control = lab.shell.attempt(
         *_PROBE, str(lab.layout.node_data(NODES[0])), "issue", RED.name, RED.secret
     )
-    lab.narrator.observe("control: node1's own key still gets red's", seen=control.code == 0)
+    lab.narrator.observe("control: node1's own key still gets red's secret", seen=control.code == 0)
 
 
 def _rotate(lab: Lab) -> None:
@@ -79,42 +81,42 @@ def _rotate(lab: Lab) -> None:
     old, new = lab.value_file(TWITTER.secret), lab.value_file("twitter-credential.2")
     call = [LAB_PYTHON, lab.app("twitter.py")]
     taken = lab.shell.attempt(*call, str(old), lab.third_party_url, "--once")
-    claim = "what the thief has read before still works at the third party"
+    claim = "the credential that the thief copied still works at the third party"
     lab.narrator.observe(claim, seen=taken.code == 0)
     lab.shell.run(*lab.third_party("issue", socket, str(new)))
     lab.shell.run("strongroom", "secret", "rotate", TWITTER.secret, str(new))
     lab.shell.run(*lab.third_party("revoke", socket, "1"))
     refused = lab.shell.attempt(*call, str(old), lab.third_party_url, "--once")
-    lab.narrator.observe("now it is refused (401)", seen="401" in refused.stdout)
+    lab.narrator.observe("now the copied credential is refused (401)", seen="401" in refused.stdout)
     good = lab.shell.attempt(*call, str(new), lab.third_party_url, "--once")
-    lab.narrator.observe("control: the new credential is taken", seen=good.code == 0)
+    lab.narrator.observe("control: the new credential is accepted", seen=good.code == 0)
 
 
 COPY_DISK = Step(
     "Steal the disk of node2",
-    """The thief has a copy of everything that rests on the node: its data directory. Secrets are
-    not there: they are files in memory.""",
+    """The thief has a copy of everything that the node stores on disk: its data directory. The
+    secrets are not in it, because they are only in memory.""",
     _copy_disk,
     (*MANAGERS, *NODES),
 )
 ASK = Step(
     "What the thief gets",
-    """With the node's key the thief is the node, and so gets what a node gets: the secrets of the
-    services that are placed on it. Nothing less, and nothing more.""",
+    """With the node's key, the thief can act as the node. The thief gets exactly what that node
+    gets: the secrets of the services that are placed on it.""",
     _ask,
     (*MANAGERS, *NODES),
 )
 EVICT = Step(
     "Evict the node",
-    """One command. Every manager refuses the certificate from then on, whatever its dates say; the
-    real node is told to wipe what it holds, and cut off.""",
+    """After one command, every manager refuses the node's certificate, even though it has not
+    expired. The real node is told to wipe its files, and is disconnected.""",
     _evict,
     (*MANAGERS, *NODES),
 )
 ROTATE = Step(
-    "What the thief has read",
-    """The thief may have copied the credential before. That cannot be recalled by anybody: it must
-    be changed where it is good for something.""",
+    "Rotate what the thief has read",
+    """The thief may have copied the credential before the eviction, and nobody can undo that. The
+    credential must be changed in the system that accepts it.""",
     _rotate,
     (*MANAGERS, "third-party"),
 )

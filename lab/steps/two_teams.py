@@ -45,7 +45,7 @@ def _found(lab: Lab) -> None:
     _create_secret(lab, "blue", "blue-db")
     _create_service(lab, "blue", "pay", "--secret", "blue-db")
     seen = _as(lab, "red", "service", "inspect", "pay")
-    lab.narrator.observe("to red, blue's service is not there", seen=seen.code != 0)
+    lab.narrator.observe("red cannot see blue's service", seen=seen.code != 0)
     lab.narrator.observe(
         "control: blue sees it", seen=_as(lab, "blue", "service", "ps", "pay").code == 0
     )
@@ -68,14 +68,19 @@ def _choose_account(lab: Lab) -> None:
     )
     named = _as(lab, "red", *spy, "--account", _ACCOUNT)
     lab.narrator.observe("red is refused the account by name", seen=named.code != 0)
-    lab.narrator.say("Without either, red's service has a uid of its own, and its check fails.")
+    lab.narrator.say(
+        "Without those flags, red's service gets its own uid, and its health check fails."
+    )
     _must(lab, "red", *spy, "--detach")
     lab.wait_until("the check has failed", lambda: _health(lab, "spy") == "unhealthy", NODES[0])
     lab.narrator.observe("red's check cannot read the key", seen=_health(lab, "spy") == "unhealthy")
-    lab.narrator.say("The control: an admin lets this one service run as that account.")
+    lab.narrator.say("As a control, an admin lets this one service run as that account.")
     lab.shell.run("strongroom", "service", "update", "spy", "--account", _ACCOUNT)
     lab.wait_until("the check has passed", lambda: _health(lab, "spy") == "healthy", NODES[0])
-    lab.narrator.observe("control: as the account it can", seen=_health(lab, "spy") == "healthy")
+    lab.narrator.observe(
+        "control: running as that account, the check can read the key",
+        seen=_health(lab, "spy") == "healthy",
+    )
     lab.shell.run("strongroom", "service", "rm", "spy", "--context", "red")
 
 
@@ -99,15 +104,15 @@ def _leave_behind(lab: Lab) -> None:
     till = ("service", "create", "till", *_labelled("blue"), *_HERE)
     wanted = (*till, "--secret", "source=blue-till,target=key")
     refused = _as(lab, "blue", *wanted)
-    lab.narrator.observe("the name is red's, who might come back", seen=refused.code != 0)
+    lab.narrator.observe("the name stays reserved for red", seen=refused.code != 0)
     _must(lab, "red", "service", "names", "--give-up", "till")
     _must(lab, "blue", *wanted)
-    lab.narrator.say(f"Red's command had been started for each change. {_LEFT_S:g} s later:")
+    lab.narrator.say(f"Red's command was started for each change. {_LEFT_S:g} s later:")
     pause(_LEFT_S)
     stolen = loot.read_text()
     own, others = (lab.value_file(name).read_text() for name in ("red-till.2", "blue-till"))
-    lab.narrator.observe("red's commands read nothing of blue's", seen=others not in stolen)
-    lab.narrator.observe("control: before, they read red's own", seen=own in stolen)
+    lab.narrator.observe("red's commands did not read blue's secret", seen=others not in stolen)
+    lab.narrator.observe("control: earlier, they read red's own secret", seen=own in stolen)
 
 
 def _take_back(lab: Lab) -> None:
@@ -121,16 +126,19 @@ def _take_back(lab: Lab) -> None:
     give = ("strongroom", "secret", "label", "lent", "--add", "team=blue")
     refused = lab.shell.attempt(*give)
     lab.narrator.observe(
-        "the admin is told who has it", seen=refused.code != 0 and "web" in refused.said
+        "the label change is refused, and names the service that uses the secret",
+        seen=refused.code != 0 and "web" in refused.said,
     )
     lab.shell.run("strongroom", "service", "update", "web", "--secret-rm", "lent")
     lab.shell.run(*give)
     make_value(lab, "lent.2")
     _must(lab, "blue", "secret", "rotate", "lent", str(lab.value_file("lent.2")))
     files = lab.layout.run_dir(NODES[0]) / "secrets" / "web"
-    lab.narrator.observe("red's service has it no more", seen=not (files / "lent").exists())
+    lab.narrator.observe(
+        "red's service no longer has the secret", seen=not (files / "lent").exists()
+    )
     again = _as(lab, "red", "service", "update", "web", "--secret", "lent")
-    lab.narrator.observe("red may not refer to it any more", seen=again.code != 0)
+    lab.narrator.observe("red may no longer refer to the secret", seen=again.code != 0)
 
 
 def _be_slow(lab: Lab) -> None:
@@ -142,18 +150,18 @@ def _be_slow(lab: Lab) -> None:
         with lab.narrator.briefly() if number else nullcontext():
             _create_service(lab, "red", f"slow{number}", *sleep, "--detach")
     lab.narrator.say(
-        f"Red has {_SLOW} services like this one. Blue rotates, and wants to be asked."
+        f"Red has {_SLOW} services like this one. Blue adds a health check and rotates its secret."
     )
     _must(lab, "blue", "service", "update", "pay", "--health-cmd", "/bin/true")
     make_value(lab, "blue-db.2")
     new = str(lab.value_file("blue-db.2"))
     done = _as(lab, "blue", "secret", "rotate", "blue-db", new)
-    lab.narrator.observe("blue's rotation is through", seen=done.code == 0)
+    lab.narrator.observe("blue's rotation has finished", seen=done.code == 0)
     lab.narrator.observe(
-        "blue's service was asked, and works", seen=_health(lab, "pay") == "healthy"
+        "blue's health check ran and passed", seen=_health(lab, "pay") == "healthy"
     )
     lab.narrator.observe(
-        "control: red's services were, and have not answered",
+        "control: red's health checks have not finished",
         seen=_health(lab, "slow0") == "unknown",
     )
 
@@ -165,11 +173,11 @@ def _crowd(lab: Lab) -> None:
         lab.narrator.output(holding.popen.stdout.readline())
         another = lab.shell.attempt(*crowd, "1")
         refused = another.stdout.startswith("red holds 0 of 1")
-        lab.narrator.observe("control: red has no place left", seen=refused)
+        lab.narrator.observe("control: red has reached its connection limit", seen=refused)
         served = lab.shell.attempt("strongroom", "operator", "rm", "red")
-        lab.narrator.observe("the admin is served, and removes red", seen=served.code == 0)
+        lab.narrator.observe("the admin can still connect, and removes red", seen=served.code == 0)
     gone = _as(lab, "red", "secret", "ls", "-q")
-    lab.narrator.observe("red's certificate opens nothing any more", seen=gone.code != 0)
+    lab.narrator.observe("red's certificate no longer works", seen=gone.code != 0)
 
 
 def _drop(lab: Lab) -> Path:
@@ -207,43 +215,43 @@ def _health(lab: Lab, service: str) -> str:
 
 FOUND = Step(
     "Two teams, one node",
-    """Red and blue have an operator each, of role deployer: what carries the label of their team is
-    theirs. Their services may share a node.""",
+    """Red and blue each have an operator with the role deployer, who manages the objects that have
+    their team's label. Their services may share a node.""",
     _found,
     _INVOLVED,
 )
 CHOOSE_ACCOUNT = Step(
-    "Red chooses who it is",
-    """A health check runs on the node, as its service. Were its uid red's choice, it would read the
-    files of any account there.""",
+    "Red tries to choose its uid",
+    """A health check runs on the node with its service's uid. If red could choose that uid, it
+    could read the files of any account on the node.""",
     _choose_account,
     _INVOLVED,
 )
 LEAVE_BEHIND = Step(
-    "Red leaves something behind",
-    """Commands that follow a change take their time. Red has some under way, removes its service,
-    and blue creates one of the same name.""",
+    "Red leaves commands running",
+    """An on-change command can take a while. Red removes its service while such commands are still
+    running, and blue creates a service with the same name.""",
     _leave_behind,
     _INVOLVED,
 )
 TAKE_BACK = Step(
-    "What was lent is taken back",
-    """Labels decide who may refer to a secret. Somebody who refers to it already is not forgotten
-    when they change.""",
+    "Red loses access to a secret",
+    """Labels decide who may refer to a secret. When the labels change, the cluster also checks the
+    services that already refer to it.""",
     _take_back,
     _INVOLVED,
 )
 BE_SLOW = Step(
-    "Red is slow",
-    """A rotation waits until the service says that it works. Red has the node ask many services
-    that do not answer.""",
+    "Red tries to slow down blue",
+    """A rotation waits until the service's health check passes. Red tries to delay blue's rotation
+    by creating many services whose health checks hang.""",
     _be_slow,
     _INVOLVED,
 )
 CROWD = Step(
-    "Red is many",
-    """Red opens connections and brings half a request over each. Whoever could fill the manager so
-    could not be removed.""",
+    "Red floods the manager",
+    """Red opens many connections and sends half a request on each. If that could exhaust the
+    manager, no admin could connect to remove red.""",
     _crowd,
     ("m1",),
 )

@@ -17,7 +17,7 @@ def _run(lab: Lab) -> None:
     start_locked(lab, [name])
     if not is_alone:
         ready = lab.managers_in_state("ready")
-        claim = "managers that are ready without it"
+        claim = "other managers that are ready"
         lab.narrator.observe(claim, seen=len(ready), expected=len(lab.managers) - 1)
     lab.shell.run(*unlock_words(lab, name), "--key-file", str(lab.layout.unlock_key))
     show_all_ready(lab)
@@ -27,7 +27,7 @@ def missing(lab: Lab) -> list[str]:
     """Return the managers that do not run; raise LabError if all do."""
     found = [name for name in lab.managers if name not in lab.processes]
     if not found:
-        raise LabError("a manager should be down, and all run")
+        raise LabError("a manager should be down, but all are running")
     return found
 
 
@@ -37,7 +37,7 @@ def start_locked(lab: Lab, names: Sequence[str]) -> None:
     for name in names:
         done = lab.shell.run("strongroom", "status", "--admin-socket", str(_socket(lab, name)))
         locked = "the manager is locked" in done.stdout
-        lab.narrator.observe(f"{name}, which came back, is locked", seen=locked)
+        lab.narrator.observe(f"{name} restarted and is locked", seen=locked)
 
 
 def _socket(lab: Lab, name: str) -> Path:
@@ -64,8 +64,9 @@ def show_all_ready(lab: Lab) -> None:
 
 STEP = Step(
     "A restarted manager is locked",
-    """Its seal file holds the root key, wrapped by the unlock key, which does not lie beside it.
-    Until somebody brings that key the manager serves nothing, to whoever took its disk neither.""",
+    """A manager's seal file holds the root key, encrypted with the unlock key, which is stored
+    elsewhere. The manager serves nothing until it is unlocked. A stolen disk is useless without the
+    key.""",
     _run,
     MANAGERS,
 )

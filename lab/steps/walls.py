@@ -9,14 +9,14 @@ _INVOLVED = (*NODES, "red", "blue")
 
 def _try_red(lab: Lab) -> None:
     if lab.capabilities.isolation:
-        lab.narrator.not_shown("blue cannot get at red's", lab.capabilities.isolation)
+        lab.narrator.not_shown("blue cannot read red's secret", lab.capabilities.isolation)
     else:
         try_neighbour(lab, BLUE, RED)
 
 
 def _try_walls(lab: Lab) -> None:
     if lab.capabilities.isolation:
-        lab.narrator.not_shown("blue's view has walls", lab.capabilities.isolation)
+        lab.narrator.not_shown("blue cannot leave its sandbox", lab.capabilities.isolation)
         return
     # Outside there is no /run/secrets: the control takes the mount that blue's is a copy of, in a
     # mount namespace of its own, so that nothing outlives it.
@@ -37,7 +37,7 @@ def _ask_manager(lab: Lab) -> None:
         lab.narrator.not_shown("blue asks a manager", lab.capabilities.delivery)
         return
     done = lab.shell.attempt(*lab.exec_words(BLUE, *attack))
-    lab.narrator.observe("the manager does not talk to blue", seen="kept out" in done.stdout)
+    lab.narrator.observe("the manager refuses blue's connection", seen="kept out" in done.stdout)
     control = lab.shell.attempt("strongroom", "secret", "ls", "-q")
     lab.narrator.observe("control: it does to an operator", seen=RED.secret in control.stdout)
 
@@ -48,39 +48,43 @@ def _show_own(lab: Lab) -> None:
         return
     attack = [PYTHON, "-I", lab.app("attacker.py"), "file", lab.secret_path(BLUE)]
     done = lab.shell.attempt(*lab.exec_words(BLUE, *attack))
-    lab.narrator.observe("blue's own secret is lost", seen=done.stdout.startswith("got in"))
+    lab.narrator.observe(
+        "the attacker can read blue's own secret", seen=done.stdout.startswith("got in")
+    )
     lab.narrator.say(
-        """No secrets manager helps against that: an application that may read a secret can give it
-        away. What remains is to find out quickly and to rotate: a file is changed in one
+        """No secrets manager can prevent that: an application that may read a secret can leak it.
+        What you can do is detect the leak quickly and rotate the secret, which takes one
         command."""
     )
     lab.shell.run("strongroom", "service", "ps", BLUE.name)
 
 
 TRY_RED = Step(
-    "Blue tries red",
+    "Blue attacks red",
     """An attacker runs code as blue: with blue's uid, inside blue's namespaces, on the node where
-    red runs as well. Each attempt has a control that shows the way itself works.""",
+    red also runs. Each attack is repeated by an authorised user (the control), to prove that it
+    would otherwise succeed.""",
     _try_red,
     _INVOLVED,
 )
 TRY_WALLS = Step(
-    "Blue tries its walls",
-    """A mount that can be made writable takes planted files; a namespace of one's own makes one
-    root in it; the agent's control socket tells about services.""",
+    "Blue tries to leave its sandbox",
+    """Blue tries to make its mount writable, which would let it plant files. It tries to create a
+    namespace, in which it would be root. It also tries to signal red, and to reach the agent's
+    control socket, which has information about other services.""",
     _try_walls,
     _INVOLVED,
 )
 ASK_MANAGER = Step(
     "Blue asks a manager",
-    """The network is open: blue reaches a manager's API like everybody on this machine. It has no
-    certificate, and the connection ends before a request is read.""",
+    """The network is open, so blue can reach a manager's API like any process on this machine. Blue
+    has no certificate, so the manager closes the connection before it reads a request.""",
     _ask_manager,
     (*MANAGERS, *_INVOLVED),
 )
 SHOW_OWN = Step(
     "What blue does get",
-    """Its own secret, of course: it was given to it.""",
+    "Blue can read its own secret, as intended.",
     _show_own,
     _INVOLVED,
 )

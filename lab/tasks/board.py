@@ -82,9 +82,9 @@ def _accept(file: Path, line: str) -> tuple[str, int]:
     try:
         name, task = group.accept(line)
     except LabError as error:
-        return f"Not entered: {error}.", 400
+        return f"Not recorded: {error}.", 400
     group.save(file)
-    return f"Entered: {name} solved {task}.", 200
+    return f"Recorded: {name} solved {task}.", 200
 
 
 def serve(file: Path, address: str, port: int, out: TextIO) -> None:

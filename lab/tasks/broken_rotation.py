@@ -38,19 +38,19 @@ TASK = Task(
     title="A rotation that breaks the service",
     difficulty=Difficulty.EASY,
     minutes=5,
-    text="""Two minutes ago somebody rotated `twitter-credential`, and went home. Since then the
-    third party refuses each call of twitter. Nobody has the old value in a file. Make the calls
-    work again.""",
+    text="""Two minutes ago somebody rotated `twitter-credential` and went home. Since then the
+    third party has refused every call from twitter. Nobody has the old value in a file. Make the
+    calls work again.""",
     hints=(
-        "`strongroom secret versions twitter-credential` shows what is kept.",
+        "`strongroom secret versions twitter-credential` shows which versions are retained.",
         "`strongroom secret --help`: a rotation can be undone.",
     ),
     solution="""\
 strongroom secret rollback twitter-credential
 """,
-    lesson="""The version before is kept for this. With a health check and an update policy, the
-    cluster tries a new value on one node first and takes it back by itself: `strongroom lab
-    --scenario bad-rotation`.""",
+    lesson="""The previous version is retained for this purpose. With a health check and an update
+    policy, the cluster tries a new value on one node first and rolls it back automatically if it
+    fails: `strongroom lab --scenario bad-rotation`.""",
     set_up=_set_up,
     missing=_missing,
 )

@@ -104,7 +104,7 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     lines = answer.read_text(errors="replace").split() if answer.is_file() else []
     found = {_digest(line) for line in lines}
     wrong = found - set(facts["sha256"])
-    places = ("a container's configuration", "a layer of the image", "the project's folder")
+    places = ("a container's configuration", "a layer of the image", "the project's directory")
     for place, digest in zip(places, facts["sha256"], strict=True):
         if digest not in found:
             yield f"`found` does not have the password from {place}"
@@ -114,13 +114,13 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
 
 TASK = Task(
     name="leaked-password",
-    title="The passwords that compose left",
+    title="The passwords that compose left behind",
     difficulty=Difficulty.EASY,
     minutes=10,
-    text="""A shop ran under Docker Compose, and its disk is here: `docker/` is the engine's
-    directory (/var/lib/docker), `shop/` the project. Three passwords lie there in clear: one in the
-    configuration of a container, one in a layer of the image, one in the project. Write them to the
-    file `found`, one on each line.""",
+    text="""A shop ran under Docker Compose, and you have a copy of its disk: `docker/` is Docker's
+    data directory (/var/lib/docker), and `shop/` is the project. Three passwords are stored there
+    in clear text: one in a container's configuration, one in a layer of the image, and one in the
+    project. Write them to the file `found`, one per line.""",
     hints=(
         "`docker inspect` prints what is in `docker/containers/*/config.v2.json`.",
         """`shop/Dockerfile` copies a file into the image, and removes it in a later layer. The
@@ -133,9 +133,9 @@ grep -oh 'DB_PASSWORD=[^"]*' docker/containers/*/config.v2.json | cut -d= -f2- >
 cat docker/overlay2/*/diff/app/registry.token >> found
 cat shop/smtp.txt >> found
 """,
-    lesson="""An environment variable, a file in an image and a file on the host are all in clear on
-    the disk, in its backups, and for everybody who may talk to the engine. Deleting one later
-    removes it from the view, not from the disk.""",
+    lesson="""Environment variables, files in an image and files on the host are all stored in clear
+    text. Anyone who has the disk, a backup or access to Docker can read them. Deleting a file in a
+    later layer hides it, but does not remove it from the disk.""",
     set_up=_set_up,
     missing=_missing,
     managers=(),

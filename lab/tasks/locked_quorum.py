@@ -23,10 +23,10 @@ def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
     for name in left:
         socket = str(lab.layout.admin_socket(name))
         if not lab.shell.ask("strongroom", "status", "--admin-socket", socket)["ready"]:
-            yield f"{name} does not serve"
+            yield f"{name} is not serving requests"
             return
     if lost in [manager["name"] for manager in lab.status()["managers"]]:
-        yield f"the cluster counts on {lost}"
+        yield f"{lost} is still a member of the cluster"
 
 
 TASK = Task(
@@ -34,11 +34,11 @@ TASK = Task(
     title="A locked quorum",
     difficulty=Difficulty.HARD,
     minutes=15,
-    text="""The power was out for three managers. m1 and m2 run again, m3's disk is dead. No command
-    works. Bring the cluster back, and let it no longer count on m3. The unlock key is in
-    `unlock.key`, the admin sockets are `$LAB/m1/admin.sock` and `$LAB/m2/admin.sock`.""",
+    text="""Three managers lost power. m1 and m2 are running again, but m3's disk is dead. No
+    command works. Bring the cluster back, and make it stop depending on m3. The unlock key is in
+    `unlock.key`. The admin sockets are `$LAB/m1/admin.sock` and `$LAB/m2/admin.sock`.""",
     hints=(
-        "How many of three managers are a majority? Each is unlocked by itself.",
+        "How many of three managers are a majority? Each manager must be unlocked separately.",
         "`strongroom unlock` waits for a majority; with `--detach` it does not.",
         "`strongroom manager --help`: a lost manager can be removed.",
     ),
@@ -47,8 +47,9 @@ strongroom unlock --detach --admin-socket $LAB/m1/admin.sock --key-file unlock.k
 strongroom unlock --admin-socket $LAB/m2/admin.sock --key-file unlock.key
 strongroom manager rm m3
 """,
-    lesson="""One unlocked manager of three acknowledges nothing: the others might have agreed on
-    something else. Two are a majority, but tolerate no failure: a third one should join soon.""",
+    lesson="""One unlocked manager of three acknowledges no writes, because the other two might have
+    agreed on something else. Two managers are a majority, but tolerate no failure, so add a third
+    one soon.""",
     set_up=_set_up,
     missing=_missing,
     managers=MANAGERS,

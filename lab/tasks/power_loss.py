@@ -25,7 +25,7 @@ def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
     (name,) = lab.managers
     socket = str(lab.layout.admin_socket(name))
     if not lab.shell.ask("strongroom", "status", "--admin-socket", socket)["ready"]:
-        yield f"{name} does not serve"
+        yield f"{name} is not serving requests"
 
 
 TASK = Task(
@@ -33,9 +33,10 @@ TASK = Task(
     title="Unlock after a power loss",
     difficulty=Difficulty.EASY,
     minutes=5,
-    text="""The power was out. The manager m1 runs again, but every command fails. The owner's safe
-    is the directory `safe`. Make the cluster work again. On this machine m1's admin socket is
-    `$LAB/m1/admin.sock`; commands for local root take it with `--admin-socket`.""",
+    text="""After a power cut, the manager m1 is running again, but every command fails. The
+    directory `safe` stands for the operator's safe. Make the cluster work again. m1's admin socket
+    is `$LAB/m1/admin.sock`; pass it with `--admin-socket` to commands that run on the manager
+    itself.""",
     hints=(
         "`strongroom status --admin-socket $LAB/m1/admin.sock` says why nothing works.",
         "`strongroom unlock --help`. A wrong key is refused and changes nothing.",
@@ -44,9 +45,9 @@ TASK = Task(
 strongroom status --admin-socket $LAB/m1/admin.sock
 strongroom unlock --admin-socket $LAB/m1/admin.sock --key-file safe/envelope-2
 """,
-    lesson="""What lies on a manager's disk does not open itself, so its thief has nothing. The
-    price is a person, or another machine, that brings the key after each start. Services kept their
-    files meanwhile.""",
+    lesson="""A manager's disk cannot be decrypted without the unlock key, so a stolen disk is
+    useless. In return, a person or another machine must supply the key after each start. The
+    services kept their files while the manager was locked.""",
     set_up=_set_up,
     missing=_missing,
 )

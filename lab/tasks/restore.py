@@ -34,17 +34,17 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     (name,) = lab.managers
     socket = str(lab.layout.admin_socket(name))
     if not lab.shell.ask("strongroom", "status", "--admin-socket", socket)["ready"]:
-        yield f"{name} does not serve"
+        yield f"{name} is not serving requests"
         return
     if lab.status()["cluster_id"] != facts["cluster"]:
         yield "this is not the cluster that was lost; leave with `exit` and start the task again"
         return
     for kind in ("secret", "node"):
         for name in sorted(set(facts[f"{kind}s"]) - set(_names(lab, kind))):
-            yield f"the {kind} {name} is not there"
+            yield f"the {kind} {name} is missing"
     for node in lab.shell.ask("strongroom", "node", "ls"):
         if node["waits_for_admission"] or node["state"] != "ready":
-            yield f"{node['name']} gets nothing from the cluster"
+            yield f"{node['name']} receives nothing from the cluster"
 
 
 TASK = Task(
@@ -52,12 +52,12 @@ TASK = Task(
     title="Restore a lost cluster",
     difficulty=Difficulty.MEDIUM,
     minutes=15,
-    text="""The disk of m1, the only manager, is gone, and the operator's laptop with it. A new m1
-    runs with an empty disk. Here are two backups and the unlock key. Bring the cluster back, with
+    text="""The disk of m1, the only manager, is lost, and so is the operator's laptop. A new m1 is
+    running with an empty disk. You have two backups and the unlock key. Restore the cluster, with
     its secrets and its nodes. m1's admin socket is `$LAB/m1/admin.sock`, and the operator's context
     was called `lab`.""",
     hints=(
-        "`strongroom backup verify` says whether a backup is whole. One of the two is not.",
+        "`strongroom backup verify` checks whether a backup is intact. One of the two is damaged.",
         "`strongroom backup restore --help`. This cluster's engine is in `$LAB_ENGINE`.",
         "The command prints what is left to do: nodes get nothing until you admit them.",
     ),
@@ -70,8 +70,8 @@ do
     until strongroom node admit $node; do sleep 1; done
 done
 """,
-    lesson="""A backup that was never verified is a hope. Nodes that were evicted after the backup
-    are in it too: that is why each is admitted again by a person.""",
+    lesson="""Verify backups before you need them. A backup also contains nodes that were evicted
+    after it was created, which is why an operator must admit each node again.""",
     set_up=_set_up,
     missing=_missing,
 )

@@ -36,7 +36,7 @@ class Student:
         """Return the student of a file with their line; raise LabError if it has none."""
         key, _, name = file.read_text(errors="replace").strip().partition(" ")
         if not re.fullmatch("[0-9a-f]{64}", key) or not is_name(name):
-            raise LabError(f"{file} does not have a student's line, as `class add` prints it")
+            raise LabError(f"{file} does not contain a student's line, as printed by `class add`")
         return cls(name, key)
 
     def __str__(self) -> str:
@@ -79,7 +79,9 @@ class Class:
     def add(self, name: str) -> Student:
         """Add a student, once; return the line for their machine. Raises LabError."""
         if not is_name(name):
-            raise LabError(f"{name!r} is no name: 1 to {NAME_LIMIT} printable characters are")
+            raise LabError(
+                f"{name!r} is not a valid name: use 1 to {NAME_LIMIT} printable characters"
+            )
         if name not in self.students:
             self.students.append(name)
         return self.student(name)
@@ -96,9 +98,9 @@ class Class:
         flag, _, rest = line.strip().partition(" ")
         task, _, name = rest.partition(" ")
         if name not in self.students or task not in {one.name for one in TASKS}:
-            raise LabError("no student or no task of this class is in the line")
+            raise LabError("the line does not name a student and a task of this class")
         if not hmac.compare_digest(flag.encode(), self.student(name).flag(task).encode()):
-            raise LabError("the flag is not this student's")
+            raise LabError("the flag does not belong to this student")
         now = datetime.now(UTC).isoformat(timespec="seconds")
         self.solved.setdefault(name, {}).setdefault(task, now)
         return name, task

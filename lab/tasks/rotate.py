@@ -16,11 +16,11 @@ def _set_up(lab: Lab) -> Facts:
 def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     usage = lab.usage()
     if usage["refused"] > facts["refused"]:
-        yield "a call of twitter was refused; leave with `exit` and start the task again"
+        yield "a call from twitter was refused; leave with `exit` and start the task again"
     if not any(usage["accepted"][facts["issued"] :]):
-        yield "twitter does not call with a new credential"
+        yield "twitter is not using a new credential"
     if lab.is_accepted(lab.value_file("replaced-credential")):
-        yield "the third party still takes the old credential"
+        yield "the third party still accepts the old credential"
 
 
 TASK = Task(
@@ -29,11 +29,15 @@ TASK = Task(
     difficulty=Difficulty.EASY,
     minutes=10,
     text="""The service twitter calls a third party ten times a second, with the secret
-    `twitter-credential`. This credential is a year old. Replace it by a new one and revoke it,
-    without a single refused call. `third-party issue FILE` writes a new credential to a file,
-    `third-party revoke` revokes all but the newest one, and `third-party usage` counts calls.""",
+    `twitter-credential`. This credential is a year old. Replace it with a new one and revoke the
+    old one, without a single refused call. `third-party issue FILE` writes a new credential to a
+    file, `third-party revoke` revokes all but the newest one, and `third-party usage` counts
+    calls.""",
     hints=(
-        "Both credentials can be valid at the same time. In which order does nothing fail?",
+        (
+            "Both credentials can be valid at the same time. Which order of steps avoids a failed "
+            "call?"
+        ),
         "`strongroom secret rotate` returns when the new value is in place on the nodes.",
     ),
     solution="""\
@@ -42,9 +46,9 @@ strongroom secret rotate twitter-credential new
 third-party revoke
 rm new
 """,
-    lesson="""Issue, distribute, revoke: in this order there is always one credential that works.
-    Nobody logged in to a node, and nothing was restarted. With a hook the cluster does all three
-    steps by itself: `strongroom lab --scenario by-itself`.""",
+    lesson="""Issue, distribute, revoke: in this order, twitter always has a valid credential.
+    Nobody logged in to a node, and nothing was restarted. With a hook, the cluster does all three
+    steps automatically: `strongroom lab --scenario by-itself`.""",
     set_up=_set_up,
     missing=_missing,
 )

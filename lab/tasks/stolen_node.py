@@ -23,12 +23,12 @@ def _set_up(lab: Lab) -> Facts:
 def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
     nodes = [node["name"] for node in lab.shell.ask("strongroom", "node", "ls")]
     if _NODE in nodes:
-        yield f"{_NODE} is admitted to the cluster"
+        yield f"{_NODE} is still a member of the cluster"
     live = lab.shell.ask("strongroom", "node", "exposure", _NODE)["live"]
     if live:
-        yield f"values that {_NODE} had are in use: {live}"
+        yield f"values that {_NODE} had and that are still in use: {live}"
     if lab.is_accepted(lab.value_file("stolen-credential")):
-        yield "the third party takes the credential that the thief has"
+        yield "the third party still accepts the stolen credential"
 
 
 TASK = Task(
@@ -36,14 +36,14 @@ TASK = Task(
     title="Evict a stolen node",
     difficulty=Difficulty.MEDIUM,
     minutes=15,
-    text="""Node2 was stolen from its rack while it ran. Shut it out, and make all that it had
-    worthless: in the cluster, and at the third party that takes twitter's credential. There,
+    text="""Node2 was stolen from its rack while it was running. Remove it from the cluster, and
+    replace every secret that it had. Twitter's credential must also be revoked at the third party:
     `third-party issue FILE` writes a new credential to a file, and `third-party revoke` revokes all
     but the newest one.""",
     hints=(
-        "`strongroom node --help`: one command removes a node and marks what it had.",
-        "`strongroom secret ls` warns until all marked secrets have a new value.",
-        "The old credential stays good at the third party until it is revoked there.",
+        "`strongroom node --help`: one command removes a node and flags its secrets for rotation.",
+        "`strongroom secret ls` warns until all flagged secrets have a new value.",
+        "The old credential stays valid at the third party until it is revoked there.",
     ),
     solution="""\
 strongroom node evict node2 --rotate
@@ -55,8 +55,9 @@ do
     head -c 24 /dev/urandom | base64 -w0 | strongroom secret rotate "$secret"
 done
 """,
-    lesson="""An eviction stops what comes, not what was read. The receipts say which secrets those
-    are, and the third party decides whether their values still open anything.""",
+    lesson="""Eviction stops future deliveries. Secrets that were already delivered must be rotated,
+    and the delivery receipts show which ones they are. An old credential works until the third
+    party revokes it.""",
     set_up=_set_up,
     missing=_missing,
 )

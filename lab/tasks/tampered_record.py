@@ -97,20 +97,22 @@ TASK = Task(
     title="Find the tampered record",
     difficulty=Difficulty.MEDIUM,
     minutes=10,
-    text="""Somebody was root on m1 for a minute, and wrote into the storage engine behind the
-    manager's back. Which kind of record did they change? Write the kind to the file `found`.""",
+    text="""An attacker was root on m1 for a minute, and wrote directly to the storage engine,
+    bypassing the manager. Which kind of record did they change? Write the kind to the file
+    `found`.""",
     hints=(
         "`strongroom status` says what the manager noticed.",
-        "`strongroom audit --help`: one command compares all records with the audit.",
+        "`strongroom audit --help`: one command compares all records with the audit log.",
     ),
     solution="""\
 strongroom audit verify || true
 strongroom audit verify --format json | grep '"kind":' | cut -d'"' -f4 > found
 """,
-    lesson="""Each record is sealed with its place and its age, and the audit is a chain. Without
-    the keys one can destroy a record, but not change it unnoticed, nor bring an old one back. The
-    manager refuses whatever needs that record, because it may be a revocation, and serves the rest.
-    No command repairs it: the way back is another manager or a backup.""",
+    lesson="""Each record's encryption covers its key and version, and the audit log is a hash
+    chain, so changing, moving or replaying a record is detected. Without the keys, an attacker can
+    only destroy a record. The manager refuses every request that needs the damaged record, because
+    it could be a revocation, and serves all other requests. No command repairs the record: recover
+    from another manager or from a backup.""",
     set_up=_set_up,
     missing=_missing,
 )

@@ -27,21 +27,22 @@ TASK = Task(
     title="Keep red out of blue",
     difficulty=Difficulty.MEDIUM,
     minutes=10,
-    text="""Red and blue belong to two companies and run on one node. Their walls hold, but somebody
-    copied a line too much: the service red gets `blue-password`. Mend that, and make what red may
-    have noted worthless. Blue needs its password all the time.""",
+    text="""Red and blue belong to two companies and run on one node. They are isolated from each
+    other, but somebody copied one line too many: the service red receives `blue-password`. Remove
+    red's access, then rotate the password: red may have copied it. Blue must have its password at
+    all times.""",
     hints=(
         "`strongroom secret where blue-password` shows which services had which version.",
-        "`strongroom service update --help`: what was added can be removed.",
-        "Red has read the password. Only another value helps against that.",
+        "`strongroom service update --help`: a secret can be removed from a service.",
+        "Red has already read the password, so the password needs a new value.",
     ),
     solution="""\
 strongroom service update red --secret-rm blue-password
 head -c 24 /dev/urandom | base64 -w0 | strongroom secret rotate blue-password
 """,
-    lesson="""A wall between two services is worth as much as the list of what each is given. In
-    this order red never sees the new value. Labels limit who may give what to whom:
-    `strongroom lab --scenario two-teams`.""",
+    lesson="""Isolation does not help if a service is given the wrong secret. Remove the access
+    first and rotate second, so that red never sees the new value. Labels limit which operators may
+    give a secret to a service: `strongroom lab --scenario two-teams`.""",
     set_up=_set_up,
     missing=_missing,
 )

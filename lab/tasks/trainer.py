@@ -53,7 +53,7 @@ def _show(file: Path, results: list[str]) -> int:
                 group.accept(line)
             except LabError as error:
                 refused = 1
-                sys.stderr.write(f"lab: not entered: {error}: {printable(line)}\n")
+                sys.stderr.write(f"lab: not recorded: {error}: {printable(line)}\n")
     if results:
         group.save(file)
     board.write(group, sys.stdout)

@@ -46,7 +46,7 @@ class Memory:
             if leftovers.is_up(layout):
                 return cls(**json.loads((layout.private / "task.json").read_text()))
         except PermissionError:
-            raise LabError("the task was started with root's rights: use sudo") from None
+            raise LabError("the task was started as root: use sudo") from None
         except FileNotFoundError:
             pass
         raise LabError("no task is up; start one with `strongroom lab task NAME`")
@@ -143,7 +143,7 @@ def answer(layout: Layout, word: str, name: str | None, student: Path | None) ->
     """
     running = Memory.load(layout).task
     if name not in {None, running}:
-        raise LabError(f"the task that is up is {running}, not {name}")
+        raise LabError(f"the running task is {running}, not {name}")
     code = WORDS[word](layout)
     if word == "check" and code == SOLVED and student is not None:
         result = Student.load(student).result(running)

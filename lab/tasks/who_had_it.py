@@ -32,9 +32,9 @@ def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
     answer = lab.layout.task / "found"
     found = set(answer.read_text(errors="replace").split()) if answer.is_file() else set()
     if had - found:
-        yield f"secrets that {_NODE} had and `found` does not name: {len(had - found)}"
+        yield f"secrets that {_NODE} had but that are missing from `found`: {len(had - found)}"
     if found - had:
-        yield f"lines in `found` that are no secret that {_NODE} had: {len(found - had)}"
+        yield f"names in `found` that were never sent to {_NODE}: {len(found - had)}"
 
 
 TASK = Task(
@@ -43,19 +43,23 @@ TASK = Task(
     difficulty=Difficulty.EASY,
     minutes=10,
     text="""Somebody copied the memory of node2, and nobody knows when. Which secrets may be in the
-    copy? Services have come and gone there. Write the names of all secrets that node2 ever had to
-    the file `found`, one on each line.""",
+    copy? Several services have run there over time. Write the names of all secrets that node2 ever
+    had to the file `found`, one per line.""",
     hints=(
-        "`strongroom service ls` shows what is there now. That is not enough.",
-        "A receipt is written before a value leaves a manager. `strongroom node --help`.",
+        "`strongroom service ls` shows only what runs there now. That is not enough.",
+        (
+            "Each delivery is recorded in a receipt before the value leaves a manager. See "
+            "`strongroom node --help`."
+        ),
         "`strongroom node exposure node2` lists the receipts of a node.",
     ),
     solution="""\
 strongroom node exposure node2
 strongroom node exposure node2 --format json | grep '"secret":' | cut -d'"' -f4 > found
 """,
-    lesson="""The list is complete, because a receipt is on record before the value is sent. It has
-    secrets of removed services too. `strongroom secret where NAME` asks the other way round.""",
+    lesson="""The list is complete, because a receipt is recorded before the value is sent. It
+    includes the secrets of removed services. `strongroom secret where NAME` does the reverse: it
+    lists the nodes that had a secret.""",
     set_up=_set_up,
     missing=_missing,
 )

@@ -42,10 +42,10 @@ def test_result_counts_once_and_for_its_student_and_task_only(group: Class, tmp_
     line = alice.result("rotate")
     flag = line.split()[0]
     for forged in (f"{flag} rotate {HOSTILE}", f"{flag} restore alice", f"{'0' * 64} rotate alice"):
-        with pytest.raises(LabError, match="not this student's"):
+        with pytest.raises(LabError, match="does not belong to this student"):
             group.accept(forged)
     for strange in ("", "x", f"{flag} rotate", f"{flag} nonsense alice", f"{flag} rotate eve"):
-        with pytest.raises(LabError, match="no student or no task"):
+        with pytest.raises(LabError, match="does not name a student and a task"):
             group.accept(strange)
     assert group.solved == {}
     assert group.accept(f"{line}\n") == ("alice", "rotate")
@@ -56,7 +56,7 @@ def test_result_counts_once_and_for_its_student_and_task_only(group: Class, tmp_
 
 @pytest.mark.parametrize("name", ["", " alice", "a\nb", "\x1b[2J", "\u202eecila", "a" * 65])
 def test_name_that_could_hide_or_move_something_is_refused(group: Class, name: str) -> None:
-    with pytest.raises(LabError, match="is no name"):
+    with pytest.raises(LabError, match="is not a valid name"):
         group.add(name)
 
 
@@ -64,7 +64,7 @@ def test_name_that_could_hide_or_move_something_is_refused(group: Class, name: s
 def test_line_that_is_no_students_is_refused(line: str, tmp_path: Path) -> None:
     file = tmp_path / "student.key"
     file.write_text(line)
-    with pytest.raises(LabError, match=r"student\.key does not have a student's line"):
+    with pytest.raises(LabError, match=r"student\.key does not contain a student's line"):
         Student.load(file)
 
 
@@ -115,7 +115,7 @@ def test_page_refuses_what_proves_nothing(group: Class, tmp_path: Path, line: st
     browser = Browser(board.application(file), "trainer:8000")
     refused = browser.send("POST", "/hand-in", b"line=" + line.encode(errors="surrogateescape"))
     assert refused.status == 400
-    assert "Not entered: no student or no task of this class" in refused.text
+    assert "Not recorded: the line does not name a student and a task of this class" in refused.text
     assert Class.load(file) == group
 
 
