@@ -1,0 +1,34 @@
+"""The last step of `strongroom join`: waits until the other managers list the new one as ready.
+
+A manager is ready while it has a liveness record, which it writes after it has begun to serve.
+Every manager reads these records from the quorum, so one that is found here is found everywhere.
+"""
+
+import asyncio
+import contextlib
+from typing import Final
+
+from strongroom.cluster.control.operations.upgrade import live_managers
+from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.protocol.errors import ClusterError, Unavailable
+
+READY_TIMEOUT_S: Final = 60.0
+POLL_S: Final = 0.05
+
+
+async def wait_until_listed_ready(
+    engine: Engine, manager_id: str, timeout_s: float = READY_TIMEOUT_S
+) -> None:
+    """Wait for a manager's liveness record. Raises Unavailable after `timeout_s`."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            while True:
+                with contextlib.suppress(ClusterError):
+                    if manager_id in live_managers(await engine.holders()):
+                        return
+                await asyncio.sleep(POLL_S)
+    except TimeoutError:
+        raise Unavailable(
+            f"this manager has joined, but is not listed as ready after {timeout_s:.0f} s; do not "
+            "join again: see `strongroom status --admin-socket` and its log"
+        ) from None
