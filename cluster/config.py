@@ -60,6 +60,9 @@ class Config:
     while the manager is locked. Without it, metrics are served on 7443 only."""
     etcd: Path | None = None
     """The etcd binary; by default the one on PATH."""
+    allow_untested_etcd: str | None = None
+    """A minor version of etcd, such as "3.7", that may run although it is newer than those tested
+    with this release. `strongroom status` reports it as weak."""
     unlock_key_file: Path | None = None
     """A file with the unlock key, which unlocks the manager when it starts. Convenient but weak:
     `strongroom status` reports it."""
@@ -241,6 +244,14 @@ def _loopback(text: str) -> Address:
     return address
 
 
+def _minor_version(text: str) -> str:
+    """Return the major and minor number of a version, as `3.7` or `3.7.1`."""
+    match = re.fullmatch(r"v?([0-9]{1,4})\.([0-9]{1,4})(\.[0-9]{1,4})?", text)
+    if match is None:
+        raise InvalidRequest("allow_untested_etcd takes a minor version of etcd, such as 3.7")
+    return f"{int(match[1])}.{int(match[2])}"
+
+
 def _days(text: str) -> int:
     """Return a whole number of days, as `90` or `90d`."""
     text = text.removesuffix("d")
@@ -282,6 +293,7 @@ _READERS: Final[Mapping[str, Callable[[str], object]]] = {
     "name": check_name,
     "advertise": _host,
     "metrics_listen": _loopback,
+    "allow_untested_etcd": _minor_version,
     "unlock_command": partial(_command, "unlock_command"),
     "hook_timeout_s": _hook_timeout,
     "audit_keep_days": _days,

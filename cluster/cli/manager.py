@@ -93,6 +93,7 @@ _SETTINGS = (
     ),
     ("metrics-listen", "HOST:PORT", "loopback address for metrics and health (default: none)"),
     ("etcd", "PATH", "the etcd program (default: the one on PATH)"),
+    ("allow-untested-etcd", "VERSION", "allow this untested minor version of etcd, such as 3.7"),
     (
         "unlock-key-file",
         "FILE",

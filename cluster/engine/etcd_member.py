@@ -8,7 +8,8 @@ certificate of the engine CA with the name `PEER_NAME`.
 Exit status 0 without our signal means that the member was removed from its cluster: it is not
 restarted. Neither is a member whose write-ahead log is missing, alone or with its disk, until the
 log is back: etcd would start empty under the same name, without the entries it acknowledged and the
-votes it cast. Sources: etcd 3.4 configuration flags, ADR 0002.
+votes it cast. The program's version is checked before every start, because a package upgrade may
+replace it while the manager runs. Sources: etcd's configuration flags, ADR 0002.
 """
 
 import asyncio
@@ -26,6 +27,14 @@ from typing import Literal
 import structlog
 
 from strongroom.cluster.engine import etcd_launch
+from strongroom.cluster.engine.etcd_data import load_stored_cluster
+from strongroom.cluster.engine.etcd_membership import fetch_cluster_version
+from strongroom.cluster.engine.etcd_version import (
+    Minor,
+    accept_version,
+    parse_version,
+    require_compatible,
+)
 from strongroom.cluster.protocol.errors import InvariantViolation, Unavailable
 from strongroom.cluster.protocol.memory import usable_memory
 
@@ -33,17 +42,13 @@ log = structlog.get_logger()
 
 PEER_NAME = "strongroom-manager"
 """Common name of every engine certificate."""
-OLDEST_PATCH = {(3, 4): 22, (3, 5): 6}
-"""The supported minor versions, with the first patch of each that keeps all data after a crash.
-Source: etcd's CHANGELOG-3.5 and the article on etcd 3.6 of 2025."""
-FRESH_PATCH = {(3, 4): 42, (3, 5): 28}
-"""The first patches whose reads are linearizable after a pause (etcd issue 20418)."""
-UPGRADE_PAGE = "docs/how-to/managers.md#upgrade-etcd"
 QUOTA_BYTES = 1 << 30
 PLENTY_BYTES = 7 << 30
 """What a machine of 8 GB has for programs; from there on etcd may use twice the memory."""
 STOP_TIMEOUT_S = 5.0
 VERSION_TIMEOUT_S = 10.0
+PEER_VERSION_TIMEOUT_S = 1.0
+"""How long a start waits for the other members' versions; they may be down."""
 FIRST_BACKOFF_S = 0.1
 LAST_BACKOFF_S = 10.0
 LOG_POLL_S = 1.0
@@ -81,6 +86,8 @@ class MemberSettings:
     """At each start it drops every other member of its cluster. Only for a copy that is thrown
     away: the data of a killed member may differ from what a new member would receive. Source: etcd,
     disaster recovery."""
+    allowed_untested: str = ""
+    """An untested minor version that the program may have, such as "3.7"."""
 
     @property
     def socket_path(self) -> Path:
@@ -121,11 +128,14 @@ def find_etcd(configured: Path | None = None) -> Path:
     return Path(found)
 
 
-async def check_version(program: Path) -> str:
+async def check_version(program: Path, allowed_untested: str = "") -> str:
     """Return the program's version. Raises Unavailable for one that members must not run."""
-    child = await asyncio.create_subprocess_exec(
-        program, "--version", stdout=asyncio.subprocess.PIPE, env=_environment()
-    )
+    try:
+        child = await asyncio.create_subprocess_exec(
+            program, "--version", stdout=asyncio.subprocess.PIPE, env=_environment()
+        )
+    except OSError as error:
+        raise Unavailable(f"{program} cannot be run: {error.strerror}; check the program") from None
     try:
         async with asyncio.timeout(VERSION_TIMEOUT_S):
             printed, _ = await child.communicate()
@@ -136,40 +146,16 @@ async def check_version(program: Path) -> str:
     match = re.search(rb"etcd Version: (\d+)\.(\d+)\.(\d+)", printed)
     if match is None:
         raise Unavailable(f"{program} --version prints no etcd version; check the program")
-    return accept_version((int(match[1]), int(match[2]), int(match[3])))
-
-
-def accept_version(version: tuple[int, int, int]) -> str:
-    """Return a version as text if members may run it. Raises Unavailable."""
-    text = ".".join(map(str, version))
-    minor = version[:2]
-    if minor > max(OLDEST_PATCH):
-        raise Unavailable(f"etcd {text} is not supported yet; install etcd 3.5, see {UPGRADE_PAGE}")
-    if minor not in OLDEST_PATCH:
-        raise Unavailable(f"etcd {text} is too old; install 3.5.6 or later (or 3.4.22)")
-    if version[2] < OLDEST_PATCH[minor]:
-        least = ".".join(map(str, (*minor, OLDEST_PATCH[minor])))
-        raise Unavailable(f"etcd {text} can lose data after a crash; install {least} or later")
-    return text
-
-
-def may_read_stale(version: str) -> bool:
-    """Return whether a member of this version may answer a linearizable read with old data after a
-    pause."""
-    major, minor, patch = parse_version(version)
-    return patch < FRESH_PATCH.get((major, minor), 0)
-
-
-def parse_version(text: str) -> tuple[int, int, int]:
-    """Return major, minor and patch; zeros for a text that is no version."""
-    match = re.match(r"(\d{1,4})\.(\d{1,4})\.(\d{1,4})", text, re.ASCII)
-    return (int(match[1]), int(match[2]), int(match[3])) if match else (0, 0, 0)
+    return accept_version((int(match[1]), int(match[2]), int(match[3])), allowed_untested)
 
 
 def command_line(
-    settings: MemberSettings, initial_cluster: Mapping[str, str], state: ClusterState
+    settings: MemberSettings, initial_cluster: Mapping[str, str], state: ClusterState, minor: Minor
 ) -> list[str]:
-    """Return the member's argv. `initial_cluster`: name -> host:port of all, itself included."""
+    """Return the member's argv for etcd of a minor version.
+
+    `initial_cluster`: name -> host:port of all members, including this one.
+    """
     client_url = f"unix://{settings.socket_path.name}"
     members = ",".join(f"{name}=https://{peer}" for name, peer in initial_cluster.items())
     options: dict[str, object] = {
@@ -182,19 +168,20 @@ def command_line(
         "initial-cluster": members,
         "initial-cluster-state": state,
         "initial-cluster-token": settings.cluster_token,
-        **({} if settings.private else _peer_trust(settings)),
+        **({} if settings.private else _peer_trust(settings, minor)),
         # docs/adr/0014-election-timing.md
         "heartbeat-interval": 50,
         "election-timeout": 500,
         "pre-vote": "true",
         "snapshot-count": 1000,
         "max-wals": 2,
-        "max-snapshots": 2,
         "auto-compaction-mode": "revision",
         "auto-compaction-retention": 1000,
         "quota-backend-bytes": settings.quota_bytes,
         "logger": "zap",
     }
+    if minor < (3, 8):  # etcd 3.6 announces the removal of this flag
+        options["max-snapshots"] = 2
     if settings.alone:
         options["force-new-cluster"] = "true"
     return [str(settings.program), *(f"--{name}={value}" for name, value in options.items())]
@@ -206,7 +193,8 @@ def _peer_url(settings: MemberSettings) -> str:
     return f"https://{settings.peer_listen}"
 
 
-def _peer_trust(settings: MemberSettings) -> dict[str, object]:
+def _peer_trust(settings: MemberSettings, minor: Minor) -> dict[str, object]:
+    prefix = "experimental-" if minor < (3, 6) else ""
     return {
         "peer-client-cert-auth": "true",
         "peer-trusted-ca-file": settings.peer_ca_pem,
@@ -214,9 +202,29 @@ def _peer_trust(settings: MemberSettings) -> dict[str, object]:
         "peer-key-file": settings.peer_pem,
         "peer-cert-allowed-cn": PEER_NAME,
         # A manager's connections may leave from another address than the advertised one, which its
-        # certificate names: several interfaces, NAT. From etcd 3.6 on the flag has no prefix.
-        "experimental-peer-skip-client-san-verification": "true",
+        # certificate names: several interfaces, NAT.
+        f"{prefix}peer-skip-client-san-verification": "true",
     }
+
+
+async def _fetch_version_of_peers(
+    settings: MemberSettings, peers: Mapping[str, str]
+) -> Minor | None:
+    """Return the newest cluster version that another member reports in time."""
+    others = [address for name, address in peers.items() if name != settings.name]
+    if settings.private or not others:
+        return None
+    authority = await asyncio.to_thread(settings.peer_ca_pem.read_bytes)
+
+    async def fetch(address: str) -> Minor | None:
+        with contextlib.suppress(Unavailable, TimeoutError):
+            async with asyncio.timeout(PEER_VERSION_TIMEOUT_S):
+                return await asyncio.to_thread(
+                    fetch_cluster_version, address, settings.peer_pem, authority
+                )
+        return None
+
+    return max(filter(None, await asyncio.gather(*map(fetch, others))), default=None)
 
 
 class EtcdMember:
@@ -229,6 +237,7 @@ class EtcdMember:
         self._supervisor: asyncio.Task[None] | None = None
         self._stopping = False
         self._had_log = False
+        self._checked_version = ""
         self._ends_in_a_row = 0
 
     @property
@@ -243,14 +252,34 @@ class EtcdMember:
         return child.pid if child is not None and child.returncode is None else None
 
     async def start(self, initial_cluster: Mapping[str, str], state: ClusterState) -> None:
-        """Start the member and keep it running; existing data overrides both arguments."""
+        """Start the member and keep it running; existing data overrides both arguments.
+
+        Raises Unavailable, before anything is written, if the program's version must not run here.
+        """
         if threading.current_thread() is not threading.main_thread():
             raise InvariantViolation("a member started by another thread dies with that thread")
+        command = await self._checked_command(initial_cluster, state)
         self._prepare_directories()
         self._had_log = await asyncio.to_thread(self._has_log)
-        command = command_line(self.settings, initial_cluster, state)
         self._child = await self._spawn(command)
-        self._supervisor = asyncio.create_task(self._supervise(command), name="etcd-supervisor")
+        self._supervisor = asyncio.create_task(
+            self._supervise(initial_cluster, state), name="etcd-supervisor"
+        )
+
+    async def _checked_command(
+        self, initial_cluster: Mapping[str, str], state: ClusterState
+    ) -> list[str]:
+        """Return the argv if the program's version suits the data and the other members. Raises
+        Unavailable."""
+        settings = self.settings
+        version = await check_version(settings.program, settings.allowed_untested)
+        if version != self._checked_version:
+            stored = await asyncio.to_thread(load_stored_cluster, settings.data_dir)
+            peers = stored.peers or (initial_cluster if state == "existing" else {})
+            of_peers = await _fetch_version_of_peers(settings, peers)
+            require_compatible(version, stored.version, of_peers)
+            self._checked_version = version
+        return command_line(settings, initial_cluster, state, parse_version(version)[:2])
 
     def _prepare_directories(self) -> None:
         for directory in (self.settings.run_dir, self.settings.data_dir):
@@ -296,7 +325,7 @@ class EtcdMember:
             finally:
                 os.truncate(path, 0)
 
-    async def _supervise(self, command: list[str]) -> None:
+    async def _supervise(self, initial_cluster: Mapping[str, str], state: ClusterState) -> None:
         """Restart the member when it ends, with a growing delay while it fails soon."""
         backoff_s = FIRST_BACKOFF_S
         loop = asyncio.get_running_loop()
@@ -317,7 +346,18 @@ class EtcdMember:
             await asyncio.sleep(backoff_s)
             backoff_s = min(backoff_s * 2, LAST_BACKOFF_S)
             await self._until_log_is_there()
-            self._child = await self._spawn(command)
+            try:
+                command = await self._checked_command(initial_cluster, state)
+            except Unavailable as refusal:
+                self._report_refusal(refusal.message)  # the next round finds the same ended child
+            else:
+                self._child = await self._spawn(command)
+
+    def _report_refusal(self, reason: str) -> None:
+        """Log why the member is not restarted, also in its own log, which error messages name."""
+        log.error("engine.member_refused", name=self.settings.name, reason=reason)
+        with contextlib.suppress(OSError), os.fdopen(self._open_log(), "a") as output:
+            output.write(f"{reason}\n")
 
     async def _ended(self, child: asyncio.subprocess.Process) -> int:
         """Return a child's exit status. While it runs and at its end, note whether it has a

@@ -12,8 +12,10 @@ names the cluster in a header.
 """
 
 import asyncio
+import contextlib
 import http.client
 import json
+import re
 import ssl
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -35,6 +37,7 @@ from strongroom.cluster.engine.etcd_channel import (
     Reply,
     Request,
 )
+from strongroom.cluster.engine.etcd_version import Minor, parse_cluster_version
 from strongroom.cluster.engine.interface import EngineMember
 from strongroom.cluster.protocol.errors import Conflict, Unavailable
 
@@ -54,6 +57,7 @@ TIMEOUT_S = 2.0
 ANSWER_LIMIT = 1_000_000
 CLUSTER_HEADER = "X-Etcd-Cluster-ID"
 _OK = 200
+_NO_RESPONSE = "the storage engine does not answer; see the manager's log"
 
 
 class EtcdMembership:
@@ -168,23 +172,39 @@ def fetch_view(peer_address: str, identity_pem: Path, ca_pem: bytes) -> PeerView
     `identity_pem`: certificate and key issued by the engine CA; the member must present a
     certificate of the same CA. Raises Unavailable.
     """
-    host, _, port = peer_address.rpartition(":")
+    content, cluster_id = _fetch(peer_address, "/members", identity_pem, ca_pem)
+    try:
+        return PeerView(cluster_id, () if content is None else voters_in(content))
+    except ValueError:
+        raise Unavailable(_NO_RESPONSE) from None
+
+
+def fetch_cluster_version(peer_address: str, identity_pem: Path, ca_pem: bytes) -> Minor | None:
+    """Return the cluster version that a member reports, if any; otherwise as `fetch_view`."""
+    content, _ = _fetch(peer_address, "/version", identity_pem, ca_pem)
+    match = re.search(rb'"etcdcluster": ?"([0-9.]+)"', content or b"")
+    return parse_cluster_version(match[1].decode()) if match else None
+
+
+def _fetch(
+    peer_address: str, path: str, identity_pem: Path, ca_pem: bytes
+) -> tuple[bytes | None, str]:
+    """Return the body of a peer listener's response, None for an error, and its cluster id."""
     context = ssl.create_default_context(cadata=ca_pem.decode("ascii"))
     context.minimum_version = ssl.TLSVersion.TLSv1_2  # for etcd's older releases
-    context.load_cert_chain(identity_pem)
-    connection = http.client.HTTPSConnection(
-        host.strip("[]"), int(port), timeout=TIMEOUT_S, context=context
-    )
+    host, _, port = peer_address.rpartition(":")
     try:
-        connection.request("GET", "/members")
-        answer = connection.getresponse()
-        content = answer.read(ANSWER_LIMIT)
-        voters = voters_in(content) if answer.status == _OK else ()
-        return PeerView(answer.getheader(CLUSTER_HEADER, ""), voters)
+        context.load_cert_chain(identity_pem)
+        connection = http.client.HTTPSConnection(
+            host.strip("[]"), int(port), timeout=TIMEOUT_S, context=context
+        )
+        with contextlib.closing(connection):
+            connection.request("GET", path)
+            response = connection.getresponse()
+            content = response.read(ANSWER_LIMIT)
     except (OSError, http.client.HTTPException, ValueError):
-        raise Unavailable("the storage engine does not answer; see the manager's log") from None
-    finally:
-        connection.close()
+        raise Unavailable(_NO_RESPONSE) from None
+    return content if response.status == _OK else None, response.getheader(CLUSTER_HEADER, "")
 
 
 def voters_in(content: bytes) -> tuple[str, ...]:

@@ -13,7 +13,7 @@ Until then the member still votes, so a removal never costs the quorum.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Final, NoReturn
 
@@ -32,8 +32,14 @@ from strongroom.cluster.control.operations.upgrade import live_managers
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import Answer, RequestContext
 from strongroom.cluster.engine.etcd import EtcdEngine
-from strongroom.cluster.engine.etcd_member import parse_version
 from strongroom.cluster.engine.etcd_membership import EtcdMembership
+from strongroom.cluster.engine.etcd_version import (
+    UPGRADE_PAGE,
+    Minor,
+    format_version,
+    next_minor,
+    parse_version,
+)
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.admin import ManagerJoinRequest
@@ -86,6 +92,7 @@ class ManagerAdmission:
     managers: Managers
     engine: EtcdEngine
     contents: SealFileContents
+    load_cluster_version: Callable[[], Awaitable[Minor | None]]
 
     async def admit(
         self, asked: ManagerJoinRequest, address: str, *, reads: int = NEWEST_FORMAT, etcd: str = ""
@@ -137,12 +144,20 @@ class ManagerAdmission:
         )
 
     async def _require_etcd(self, version: str) -> None:
-        """Raise Conflict for an etcd of an earlier minor version, which would not start here."""
+        """Raise Conflict for an etcd of an earlier minor version, or one that skips a version."""
         own = (await self.engine.status()).version
         if parse_version(version)[:2] < parse_version(own)[:2]:
             raise Conflict(
                 f"the etcd of the joining manager is older than this cluster's ({own}); install "
                 "that version on it, then join again with the same token"
+            )
+        cluster = await self.load_cluster_version() or parse_version(own)[:2]
+        if parse_version(version)[:2] > next_minor(cluster):
+            between = format_version(next_minor(cluster))
+            raise Conflict(
+                f"this cluster's data are of etcd {format_version(cluster)}, and the joining "
+                f"manager's etcd must not skip version {between}; install etcd {between} on it, "
+                f"then join again with the same token; see {UPGRADE_PAGE}"
             )
 
     async def add_learner(self, principal: Principal, *, fresh: bool) -> dict[str, object]:

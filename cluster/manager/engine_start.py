@@ -25,6 +25,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.config import Config
 from strongroom.cluster.engine.etcd import EtcdEngine
+from strongroom.cluster.engine.etcd_data import load_stored_cluster
 from strongroom.cluster.engine.etcd_member import (
     ClusterState,
     EtcdMember,
@@ -33,6 +34,7 @@ from strongroom.cluster.engine.etcd_member import (
     find_etcd,
 )
 from strongroom.cluster.engine.etcd_membership import PeerView, fetch_view
+from strongroom.cluster.engine.etcd_version import Minor
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.sqlite import SqliteEngine
 from strongroom.cluster.engine.sqlite_file import tombstone_of
@@ -123,6 +125,12 @@ class StartedEngine:
         authority = await asyncio.to_thread(settings.peer_ca_pem.read_bytes)
         return await asyncio.to_thread(fetch_view, peer_address, settings.peer_pem, authority)
 
+    async def load_cluster_version(self) -> Minor | None:
+        """Return the minor version of etcd that the data are of; None on SQLite or if unknown."""
+        if self.member is None:
+            return None
+        return (await asyncio.to_thread(load_stored_cluster, self.member.settings.data_dir)).version
+
     async def stop(self) -> None:
         """Close the engine and stop its etcd process."""
         await self.engine.close()
@@ -178,6 +186,11 @@ def engine_kind(config: Config) -> EngineKind:
     return "sqlite" if path.exists() and tombstone_of(path) is None else "etcd"
 
 
+async def check_etcd(config: Config) -> str:
+    """Return the version of this manager's etcd. Raises Unavailable if it is missing or refused."""
+    return await check_version(find_etcd(config.etcd), config.allow_untested_etcd or "")
+
+
 async def start_engine(
     config: Config,
     kind: EngineKind,
@@ -198,7 +211,6 @@ async def start_engine(
     if kind == "sqlite":
         return StartedEngine(await SqliteEngine.open(config.engine_dir / SQLITE_FILE, clock))
     program = find_etcd(config.etcd)
-    await check_version(program)
     authority = Authority.from_der(contents.engine_ca_certificate, contents.engine_ca_key.reveal())
     certificate, key = issue_engine_certificate(authority, contents.manager_id, [config.advertise])
     identity_fd = _in_memory("engine-identity", certificate + key)
@@ -215,9 +227,15 @@ async def start_engine(
             peer_pem=_path_of(identity_fd),
             peer_ca_pem=_path_of(authority_fd),
             inherit=(identity_fd, authority_fd),
+            allowed_untested=config.allow_untested_etcd or "",
         )
     )
-    await member.start(initial_cluster or {config.name: config.peer_address}, state)
+    try:
+        await member.start(initial_cluster or {config.name: config.peer_address}, state)
+    except Unavailable:
+        os.close(identity_fd)
+        os.close(authority_fd)
+        raise
     etcd = await EtcdEngine.connect(member.settings.socket_path, clock, entropy)
     return StartedEngine(etcd, etcd, member, (identity_fd, authority_fd))
 
@@ -238,7 +256,6 @@ async def start_private(
     the first member's address. `alone`: removes all other members from its data.
     """
     program = find_etcd(config.etcd)
-    await check_version(program)
     nowhere = Path(os.devnull)
     member = EtcdMember(
         MemberSettings(
@@ -253,6 +270,7 @@ async def start_private(
             peer_ca_pem=nowhere,
             private=True,
             alone=alone,
+            allowed_untested=config.allow_untested_etcd or "",
         )
     )
     await member.start({config.name: config.peer_address}, "new")

@@ -107,6 +107,7 @@ class Joiner:
         self, token: JoinToken, unlock_key: UnlockKey, join_addresses: tuple[str, ...]
     ) -> Admitted:
         """Request admission and store the keys received; safe to repeat until the join expires."""
+        is_first_attempt = not self.config.seal_file.exists()
         contents, seal_key, pending = self._keys(unlock_key)
         cluster = ProvenCluster.prove(join_addresses, token.root_digest)
         asked = self._request(token, unlock_key, contents, pending)
@@ -119,6 +120,10 @@ class Joiner:
                 raise PermissionDenied(_ADMITTED_BEFORE) from None
             # Never admitted with these keys. The next attempt may have another unlock key.
             self.config.seal_file.unlink()
+            raise
+        except Conflict:
+            if is_first_attempt:  # refused, as for its etcd: the data directory stays empty
+                self.config.seal_file.unlink()
             raise
         key = SecretBytes(pending.hpke_private)
         try:

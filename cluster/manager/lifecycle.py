@@ -24,7 +24,6 @@ from strongroom.cluster.api.listener import bind_tcp, require_free
 from strongroom.cluster.backup.keys import opening_key
 from strongroom.cluster.backup.restoring import ReceivedBackup, RestoredStore, Restorer
 from strongroom.cluster.config import Config
-from strongroom.cluster.engine.etcd_member import check_version, find_etcd
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.measured import measured
 from strongroom.cluster.engine.sqlite_file import is_corrupt
@@ -33,11 +32,13 @@ from strongroom.cluster.manager.engine_start import (
     UNREADABLE_KEYRING,
     EngineKind,
     StartedEngine,
+    check_etcd,
     engine_kind,
     require_not_superseded,
     start_engine,
     wait_for_keyring,
 )
+from strongroom.cluster.manager.join_readiness import wait_until_listed_ready
 from strongroom.cluster.manager.joining import (
     Joiner,
     completed,
@@ -165,7 +166,7 @@ class Lifecycle:
         if engine not in ENGINES:
             raise InvalidRequest("the engine is sqlite or etcd")
         if engine == "etcd":
-            await check_version(find_etcd(self.config.etcd))
+            await check_etcd(self.config)
             require_free(self.config.peer_listen)
 
     async def init(self, request: InitRequest) -> dict[str, object]:
@@ -235,7 +236,7 @@ class Lifecycle:
                 self._directory.require_no_data()
                 await asyncio.to_thread(self._directory.remove_unfounded)
             require_free(self.config.peer_listen)
-            etcd = await check_version(find_etcd(self.config.etcd))
+            etcd = await check_etcd(self.config)
             joiner = Joiner(self.config, self.entropy, etcd)
             yield Step("requesting admission")
             admitted = await asyncio.to_thread(joiner.ask, token, unlock_key, request.managers)
@@ -251,6 +252,8 @@ class Lifecycle:
             self._begin(contents, admitted.seal_key, started)
             yield Step("opening the store")
             await self._until_serving()
+        yield Step("waiting until it is listed as ready")
+        await wait_until_listed_ready(started.engine, contents.manager_id)
         yield Step(done=True)
 
     async def unlock(self, request: UnlockRequest) -> AsyncIterator[Step]:

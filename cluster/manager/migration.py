@@ -29,7 +29,6 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.policy import Action, Resource, authorize
 from strongroom.cluster.durable import flush_directory
-from strongroom.cluster.engine.etcd_member import check_version, find_etcd
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.sqlite import SqliteEngine
 from strongroom.cluster.engine.sqlite_file import tombstone_of
@@ -37,6 +36,7 @@ from strongroom.cluster.manager.engine_start import (
     MEMBER_DIR,
     SQLITE_FILE,
     StartedEngine,
+    check_etcd,
     engine_answers,
     engine_kind,
     has_member_log,
@@ -236,7 +236,7 @@ async def require_migratable(config: Config, started: StartedEngine) -> SqliteEn
     """Return the engine to migrate. Raises WrongEngine, Unavailable, before anything is changed."""
     if not isinstance(started.engine, SqliteEngine):
         raise WrongEngine("this cluster runs on etcd already")
-    await check_version(find_etcd(config.etcd))
+    await check_etcd(config)
     return started.engine
 
 

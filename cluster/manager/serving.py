@@ -363,7 +363,10 @@ class UnlockedManager:
     def _membership(self) -> "Membership":
         if self.started.etcd is None:
             return NoAdmission()
-        return ManagerAdmission(self.store, self.cases.managers, self.started.etcd, self.contents)
+        return ManagerAdmission(
+            self.store, self.cases.managers, self.started.etcd, self.contents,
+            self.started.load_cluster_version,
+        )  # fmt: skip
 
     def _member_removal(self) -> MemberRemoval:
         etcd = self.started.etcd

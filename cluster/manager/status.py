@@ -40,11 +40,12 @@ from strongroom.cluster.control.rules.retention import expiring_shown, findings
 from strongroom.cluster.control.rules.shown import failing_rotations
 from strongroom.cluster.dispatcher import unacknowledged
 from strongroom.cluster.dispatcher.presence import Presence
-from strongroom.cluster.engine.etcd_member import UPGRADE_PAGE, may_read_stale
+from strongroom.cluster.engine.etcd_version import Minor
 from strongroom.cluster.engine.interface import EngineStatus
 from strongroom.cluster.manager import object_findings, signing_findings
 from strongroom.cluster.manager.damage import damage_findings
 from strongroom.cluster.manager.engine_start import StartedEngine
+from strongroom.cluster.manager.etcd_findings import version_findings
 from strongroom.cluster.manager.unlocking import KeySource, key_source, protection
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.seal.keyring import FORMAT_2, NEWEST_FORMAT
@@ -94,6 +95,7 @@ class ClusterStatus:
         engine = await self.started.engine.status()
         holders = await self._holders()
         alive = live_managers(holders)
+        etcd_version = await self.started.load_cluster_version()
         view = self.store.view
         cluster = _unless_damaged(lambda: self.store.cluster)
         return {
@@ -118,7 +120,7 @@ class ClusterStatus:
             "secrets": _unless_damaged(lambda: len(view.secrets)),
             "services": _unless_damaged(lambda: len(view.services)),
             "sessions_here": self.presence.connected(),
-            "findings": [*self._findings(principal, engine, holders), *more],
+            "findings": [*self._findings(principal, engine, holders, etcd_version), *more],
         }
 
     def _expiring(self, principal: Principal) -> list[dict[str, JSON]]:
@@ -150,10 +152,15 @@ class ClusterStatus:
 
     async def _holders(self) -> Mapping[str, str]:
         try:
-            return await self.started.engine.holders()
+            holders = await self.started.engine.holders()
         except ClusterError:
             own = self.presence.manager_id
             return {f"{ALIVE_PREFIX}{own}": liveness_value(own)}
+        active = {record.id for record in self._records() if record.state is ManagerState.ACTIVE}
+        if not live_managers(holders) <= active:
+            with suppress(ClusterError):  # a manager has just joined, and the view may be behind
+                await self.store.barrier()
+        return holders
 
     def _manager(
         self, record: ManagerRecord, engine: EngineStatus, alive: frozenset[str]
@@ -196,7 +203,11 @@ class ClusterStatus:
         return dict(counts)
 
     def _findings(
-        self, principal: Principal, engine: EngineStatus, holders: Mapping[str, str]
+        self,
+        principal: Principal,
+        engine: EngineStatus,
+        holders: Mapping[str, str],
+        etcd_version: Minor | None,
     ) -> Iterable[dict[str, JSON]]:
         """Yield the findings: what is unhealthy or weak, and why."""
         view = self.store.view
@@ -208,7 +219,7 @@ class ClusterStatus:
             map(_unhealthy, damage_findings(view, principal, holders, self.presence.manager_id)),
             self._managers_found(live_managers(holders), engine.kind),
             self._backups(),
-            self._engine_found(engine),
+            self._engine_found(engine, etcd_version),
             self._unlocked_from_disk(),
             self._continued_elsewhere(),
             map(_unhealthy, object_findings.exposed_secrets(view, principal)),
@@ -237,17 +248,16 @@ class ClusterStatus:
             with suppress(IntegrityError):
                 yield from source
 
-    def _engine_found(self, engine: EngineStatus) -> Iterable[dict[str, JSON]]:
+    def _engine_found(
+        self, engine: EngineStatus, etcd_version: Minor | None
+    ) -> Iterable[dict[str, JSON]]:
         for alarm in engine.alarms:
             yield _unhealthy(
                 f"the engine raised {alarm}; run `strongroom store recover-space` on a manager, "
                 "and see docs/how-to/managers.md#the-engine-is-full"
             )
-        if engine.kind == "etcd" and may_read_stale(engine.version):
-            yield _weak(
-                f"{self.config.name} runs etcd {engine.version}, which can answer with old data "
-                f"after a pause; see {UPGRADE_PAGE}"
-            )
+        if engine.kind == "etcd":
+            yield from map(_weak, version_findings(self.config.name, engine.version, etcd_version))
         if engine.quota_bytes and engine.size_bytes > QUOTA_WARNING * engine.quota_bytes:
             yield _weak(
                 "the engine's data take more than three quarters of its quota; run `strongroom "

@@ -284,7 +284,7 @@ function __strongroom_words
         case 'strongroom manager'
             string split -- ' ' 'run ls rm promote demote'
         case 'strongroom manager run'
-            string split -- ' ' '--config --name --advertise --data-dir --run-dir --api-listen --join-listen --peer-listen --metrics-listen --etcd --unlock-key-file --unlock-command --hook-directory --hook-timeout-s --audit-keep-days --backup-every --backup-directory --backup-keep --backup-command --log-format'
+            string split -- ' ' '--config --name --advertise --data-dir --run-dir --api-listen --join-listen --peer-listen --metrics-listen --etcd --allow-untested-etcd --unlock-key-file --unlock-command --hook-directory --hook-timeout-s --audit-keep-days --backup-every --backup-directory --backup-keep --backup-command --log-format'
         case 'strongroom manager ls'
             string split -- ' ' '--context --format --quiet --verbose --admin-socket'
         case 'strongroom manager rm'

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage
-from tests.fuzz import adopted, asked, imported, networked, signed, stored
+from tests.fuzz import adopted, asked, etcd_database, imported, networked, signed, stored
 from tests.fuzz.mutations import inputs
 from tests.fuzz.target import CANARY, EchoedError, Target
 
@@ -30,6 +30,7 @@ TARGETS: Final = {
         *imported.TARGETS,
         *adopted.TARGETS,
         *signed.TARGETS,
+        *etcd_database.TARGETS,
     )
 }
 EXAMPLES: Final = 40

@@ -23,14 +23,13 @@ from strongroom.cluster.engine.etcd_launch import __file__ as launcher
 from strongroom.cluster.engine.etcd_member import (
     LOG_BYTES,
     EtcdMember,
-    accept_version,
     check_version,
     command_line,
     environment,
     find_etcd,
-    may_read_stale,
     usable_memory,
 )
+from strongroom.cluster.engine.etcd_membership import fetch_view
 from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.system_calls import create_memory_file
@@ -72,32 +71,6 @@ async def member(tmp_path: Path) -> AsyncIterator[RunningMember]:
         yield members[0]
 
 
-@pytest.mark.parametrize("version", [(3, 4, 22), (3, 4, 23), (3, 5, 6), (3, 5, 16)])
-def test_sound_versions_are_accepted(version: tuple[int, int, int]) -> None:
-    assert accept_version(version) == ".".join(map(str, version))
-
-
-@pytest.mark.parametrize(
-    ("version", "why"),
-    [
-        ((3, 3, 27), "too old"),
-        ((3, 4, 21), "lose data .* 3.4.22 or later"),
-        ((3, 5, 0), "lose data .* 3.5.6 or later"),
-        ((3, 5, 5), "lose data .* 3.5.6 or later"),
-        ((3, 6, 9), "not supported yet"),
-        ((4, 0, 0), "not supported yet"),
-    ],
-)
-def test_unsound_versions_are_refused(version: tuple[int, int, int], why: str) -> None:
-    with pytest.raises(Unavailable, match=why):
-        accept_version(version)
-
-
-def test_versions_that_may_read_old_data_are_known() -> None:
-    assert all(may_read_stale(version) for version in ("3.4.23", "3.5.16", "3.5.27"))
-    assert not any(may_read_stale(version) for version in ("3.4.42", "3.5.28", "3.5.30"))
-
-
 @pytest.mark.parametrize("program", binary_params())
 async def test_version_is_read_from_the_program(program: Path) -> None:
     assert (await check_version(program)).startswith("3.")
@@ -128,9 +101,18 @@ def test_a_program_is_found_where_configured_and_on_path(
     assert find_etcd() == program
 
 
-def test_command_line_holds_what_trust_rests_on(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("minor", "prefix"), [((3, 5), "experimental-"), ((3, 6), ""), ((3, 7), "")]
+)
+def test_command_line_holds_what_trust_rests_on(
+    tmp_path: Path, minor: tuple[int, int], prefix: str
+) -> None:
     settings = member_settings(tmp_path, PeerCa(), Path("/bin/etcd"), "m1", "127.0.0.1:2380")
-    command = command_line(settings, {"m1": "127.0.0.1:2380", "m2": "127.0.0.1:2381"}, "existing")
+    members = {"m1": "127.0.0.1:2380", "m2": "127.0.0.1:2381"}
+    command = command_line(settings, members, "existing", minor)
+    assert [one for one in command if "skip-client-san" in one] == [
+        f"--{prefix}peer-skip-client-san-verification=true"
+    ]
     assert command[0] == "/bin/etcd"
     assert {
         "--listen-client-urls=unix://m1.sock:0",
@@ -153,6 +135,21 @@ async def test_members_may_connect_from_another_address_than_the_advertised_one(
         tmp_path, size=2, program=program, ca=PeerCa(address), host=address
     ) as members:
         await commit(members[1].engine, Put(b"k", b"v"))
+
+
+@pytest.mark.parametrize("program", binary_params())
+async def test_a_peer_needs_the_engines_authority_and_name(tmp_path: Path, program: Path) -> None:
+    ca = PeerCa()
+    async with etcd_cluster(tmp_path, program=program, ca=ca) as (member,):
+        settings = member.member.settings
+        address, trusted = settings.peer_advertise, settings.peer_ca_pem.read_bytes()
+        assert fetch_view(address, ca.write_leaf(tmp_path / "peer.pem"), trusted).voters
+        for stranger in (
+            PeerCa().write_leaf(tmp_path / "foreign.pem"),
+            ca.write_leaf(tmp_path / "misnamed.pem", "somebody"),
+        ):
+            with pytest.raises(Unavailable):
+                fetch_view(address, stranger, trusted)
 
 
 async def test_the_socket_is_behind_a_private_directory(member: RunningMember) -> None:

@@ -47,7 +47,11 @@ def admission(founded: Founded) -> ManagerAdmission:
     """Return the admission. The engine is SQLite: `admit` does not use the engine's members."""
     engine = cast("EtcdEngine", founded.started.engine)
     return ManagerAdmission(
-        founded.store, founded.cases.managers, engine, founded.founding.contents
+        founded.store,
+        founded.cases.managers,
+        engine,
+        founded.founding.contents,
+        founded.started.load_cluster_version,
     )
 
 

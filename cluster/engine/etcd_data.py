@@ -1,0 +1,131 @@
+"""Reads the cluster version and the members from an etcd data directory, and changes nothing.
+
+No etcd program can do that: the server opens the data for writing, and the tools that read them are
+not part of a server's package. Both facts are in the database, a bbolt file: a B+ tree of buckets,
+each a tree of its own. Only the pages on the way to two small buckets are read, never a stored
+record. Whatever is damaged counts as unknown; etcd then reports it at its start.
+Source: bbolt's file format, version 2; etcd's buckets `cluster` and `members`.
+"""
+
+import json
+import os
+import struct
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from strongroom.cluster.engine.etcd_version import Minor, parse_cluster_version
+
+DATABASE: Final = Path("member/snap/db")
+_MAGIC: Final = 0xED0CDAED
+_FORMAT: Final = 2
+_PAGE: Final = struct.Struct("=8xHHI")
+"""A page's header: type, number of elements, number of further pages that it fills."""
+_META: Final = struct.Struct("=16xIII4xQ24xQQ")
+"""Magic, format, page size, root page, transaction, checksum."""
+_BRANCH: Final = struct.Struct("=8xQ")
+"""An element of a branch: the child's page."""
+_LEAF: Final = struct.Struct("=4xIII")
+"""An element of a leaf: the distance to its key, the size of the key and of the value behind it."""
+_BUCKET: Final = struct.Struct("=Q8x")
+"""A bucket's root page; 0 if its only leaf follows."""
+_BRANCH_PAGE: Final = 1
+_LEAF_PAGE: Final = 2
+_READ_LIMIT: Final = 1 << 20
+"""Bytes of pages, keys and values; it ends the walk through a damaged tree."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoredCluster:
+    """What a member has stored about its cluster."""
+
+    version: Minor | None = None
+    peers: Mapping[str, str] = field(default_factory=dict)
+    """Name -> host:port of the members, including this one."""
+
+
+def load_stored_cluster(data_dir: Path) -> StoredCluster:
+    """Return what a member's data say; nothing if they are missing or damaged. Blocking."""
+    try:
+        with (data_dir / DATABASE).open("rb") as file:
+            return read_stored_cluster(file)
+    except (OSError, ValueError):
+        return StoredCluster()
+
+
+def read_stored_cluster(file: BinaryIO) -> StoredCluster:
+    """Return what a database says. Raises ValueError if it is damaged."""
+    try:
+        database = _Database(file)
+        version = database.read_bucket(b"cluster").get(b"clusterVersion", b"").decode()
+        members = [json.loads(one) for one in database.read_bucket(b"members").values()]
+        peers = {
+            str(member.get("name", "")): member["peerURLs"][0].removeprefix("https://")
+            for member in members
+        }
+    except (struct.error, ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        raise ValueError("etcd's database cannot be read") from None
+    return StoredCluster(parse_cluster_version(version), peers)
+
+
+class _Database:
+    """A bbolt file, as of its last complete transaction."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self._size = file.seek(0, os.SEEK_END)
+        self._bytes_left = _READ_LIMIT
+        # Transactions write to the first two pages in turn; a crash may have torn one of them.
+        first = self._read_meta(0)
+        second = self._read_meta(first[1] if first else os.sysconf("SC_PAGE_SIZE"))
+        _, self._page_size, root = max(meta for meta in (first, second) if meta)
+        self._buckets = dict(self._read_entries(self._read_page(root)))
+
+    def read_bucket(self, name: bytes) -> dict[bytes, bytes]:
+        """Return the keys and values of a bucket."""
+        bucket = self._buckets[name]
+        (root,) = _BUCKET.unpack_from(bucket)
+        return dict(self._read_entries(self._read_page(root) if root else bucket[_BUCKET.size :]))
+
+    def _read_meta(self, offset: int) -> tuple[int, int, int] | None:
+        """Return the transaction, page size and root page of a meta page, if it is intact."""
+        page = self._read(offset, _META.size)
+        magic, version, page_size, root, transaction, checksum = _META.unpack(page)
+        if (magic, version, checksum) != (_MAGIC, _FORMAT, meta_checksum(page[_PAGE.size : -8])):
+            return None
+        return transaction, page_size, root
+
+    def _read_entries(self, page: bytes) -> Iterator[tuple[bytes, bytes]]:
+        kind, count, _ = _PAGE.unpack_from(page)
+        for at in range(_PAGE.size, _PAGE.size + count * _LEAF.size, _LEAF.size):
+            if kind == _BRANCH_PAGE:
+                yield from self._read_entries(self._read_page(*_BRANCH.unpack_from(page, at)))
+            elif kind == _LEAF_PAGE:
+                distance, key_size, value_size = _LEAF.unpack_from(page, at)
+                self._count_bytes(key_size + value_size)
+                value_at = at + distance + key_size
+                yield page[at + distance : value_at], page[value_at : value_at + value_size]
+
+    def _read_page(self, number: int) -> bytes:
+        offset = number * self._page_size
+        _, _, further = _PAGE.unpack(self._read(offset, _PAGE.size))
+        return self._read(offset, (1 + further) * self._page_size)
+
+    def _read(self, offset: int, size: int) -> bytes:
+        self._count_bytes(size)
+        self._file.seek(min(offset, self._size))
+        return self._file.read(size)
+
+    def _count_bytes(self, size: int) -> None:
+        self._bytes_left -= size
+        if self._bytes_left < 0:
+            raise ValueError("the tree is too large")
+
+
+def meta_checksum(content: bytes) -> int:
+    """Return the 64-bit FNV-1a hash, by which bbolt recognises a torn meta page."""
+    value = 0xCBF29CE484222325
+    for byte in content:
+        value = (value ^ byte) * 0x100000001B3 % (1 << 64)
+    return value

@@ -1,0 +1,109 @@
+"""Which etcd versions a member may run, and on which data.
+
+etcd has a cluster version: the oldest minor version among the members. It rises only after every
+member has run a newer one, and each member stores it with its data. A program may be of that minor
+version or of the next one. etcd itself does not refuse a skipped version, and it refuses an older
+one only after it has opened the data for writing. Source: etcd's upgrade guides and changelogs.
+"""
+
+import re
+from typing import Final
+
+from strongroom.cluster.protocol.errors import Unavailable
+
+Minor = tuple[int, int]
+"""A minor version, such as (3, 5)."""
+
+OLDEST_PATCH: Final = {(3, 4): 22, (3, 5): 6, (3, 6): 0}
+"""The tested minor versions, with the first patch of each that retains all data after a crash."""
+FRESH_PATCH: Final = {(3, 4): 42, (3, 5): 28, (3, 6): 9}
+"""The first patches whose reads are linearizable after a pause (etcd issue 20418)."""
+UPGRADE_PAGE: Final = "docs/how-to/managers.md#upgrade-etcd"
+
+
+def parse_version(text: str) -> tuple[int, int, int]:
+    """Return major, minor and patch; zeros for a text that is no version."""
+    match = re.match(r"(\d{1,4})\.(\d{1,4})\.(\d{1,4})", text, re.ASCII)
+    return (int(match[1]), int(match[2]), int(match[3])) if match else (0, 0, 0)
+
+
+def parse_cluster_version(text: str) -> Minor | None:
+    """Return a cluster version; None if it is undecided, which etcd also writes as 3.0.0."""
+    minor = parse_version(text)[:2]
+    return minor if minor >= min(OLDEST_PATCH) else None
+
+
+def format_version(version: tuple[int, ...]) -> str:
+    """Return a version as text, such as 3.5 or 3.5.30."""
+    return ".".join(map(str, version))
+
+
+def accept_version(version: tuple[int, int, int], allowed_untested: str = "") -> str:
+    """Return a version as text if members may run it. Raises Unavailable.
+
+    `allowed_untested`: an untested minor version that the operator allows, such as "3.7".
+    """
+    text = format_version(version)
+    minor = version[:2]
+    if is_untested(text):
+        if format_version(minor) == allowed_untested:
+            return text
+        raise Unavailable(
+            f"etcd {text} is not tested with this release; install etcd "
+            f"{format_version(max(OLDEST_PATCH))}, or restart the manager with "
+            f"`--allow-untested-etcd {format_version(minor)}`; see {UPGRADE_PAGE}"
+        )
+    if minor not in OLDEST_PATCH:
+        raise Unavailable(f"etcd {text} is too old; install 3.5.6 or later (or 3.4.22)")
+    if version[2] < OLDEST_PATCH[minor]:
+        least = format_version((*minor, OLDEST_PATCH[minor]))
+        raise Unavailable(f"etcd {text} can lose data after a crash; install {least} or later")
+    return text
+
+
+def is_untested(version: str) -> bool:
+    """Return whether a version is newer than every tested minor version."""
+    return parse_version(version)[:2] > max(OLDEST_PATCH)
+
+
+def may_read_stale(version: str) -> bool:
+    """Return whether a member of this version may answer a linearizable read with old data after a
+    pause."""
+    major, minor, patch = parse_version(version)
+    return patch < FRESH_PATCH.get((major, minor), 0)
+
+
+def next_minor(minor: Minor) -> Minor:
+    """Return the minor version that follows."""
+    return minor[0], minor[1] + 1
+
+
+def require_compatible(version: str, stored: Minor | None, of_peers: Minor | None) -> None:
+    """Raise Unavailable if a member would skip a minor version or return to an older one.
+
+    `stored`: the cluster version in the member's data. `of_peers`: the one that the other members
+    report. None: unknown.
+    """
+    known = [one for one in (stored, of_peers) if one is not None]
+    if not known:
+        return
+    if stored is not None and of_peers is not None and of_peers > next_minor(stored):
+        raise Unavailable(
+            f"this manager's data are of etcd {format_version(stored)} and cannot catch up with "
+            f"the other managers, which run {format_version(of_peers)}; see "
+            "docs/how-to/managers.md#replace-a-manager"
+        )
+    minor, oldest, newest = parse_version(version)[:2], stored or max(known), max(known)
+    if minor < newest:
+        raise Unavailable(
+            f"etcd {version} was not started: the cluster's data are of etcd "
+            f"{format_version(newest)}, and an older version cannot use them; install etcd "
+            f"{format_version(newest)} on this manager, then run the command again"
+        )
+    if minor > next_minor(oldest):
+        between = format_version(next_minor(oldest))
+        raise Unavailable(
+            f"etcd {version} was not started: the data are of etcd {format_version(oldest)}, and "
+            f"version {between} must not be skipped; first run etcd {between} on every manager, "
+            f"see {UPGRADE_PAGE}"
+        )

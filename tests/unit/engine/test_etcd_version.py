@@ -1,0 +1,90 @@
+"""Which etcd versions are accepted, and on which data."""
+
+import pytest
+
+from strongroom.cluster.engine.etcd_version import (
+    Minor,
+    accept_version,
+    parse_cluster_version,
+    require_compatible,
+)
+from strongroom.cluster.manager.etcd_findings import version_findings
+from strongroom.cluster.protocol.errors import Unavailable
+
+
+@pytest.mark.parametrize("version", [(3, 4, 22), (3, 5, 6), (3, 5, 16), (3, 6, 0), (3, 6, 14)])
+def test_sound_versions_are_accepted(version: tuple[int, int, int]) -> None:
+    assert accept_version(version) == ".".join(map(str, version))
+
+
+@pytest.mark.parametrize(
+    ("version", "why"),
+    [
+        ((3, 3, 27), "too old"),
+        ((3, 4, 21), "lose data .* 3.4.22 or later"),
+        ((3, 5, 0), "lose data .* 3.5.6 or later"),
+        ((3, 5, 5), "lose data .* 3.5.6 or later"),
+        ((3, 7, 1), "not tested .* `--allow-untested-etcd 3.7`"),
+        ((4, 0, 0), "not tested .* `--allow-untested-etcd 4.0`"),
+    ],
+)
+def test_unsound_versions_are_refused(version: tuple[int, int, int], why: str) -> None:
+    with pytest.raises(Unavailable, match=why):
+        accept_version(version)
+
+
+def test_the_flag_allows_one_untested_version_and_nothing_else() -> None:
+    assert accept_version((3, 7, 1), "3.7") == "3.7.1"
+    for version, allowed in (((3, 8, 0), "3.7"), ((3, 3, 27), "3.3"), ((3, 5, 2), "3.5")):
+        with pytest.raises(Unavailable):
+            accept_version(version, allowed)
+
+
+@pytest.mark.parametrize(
+    ("version", "stored", "of_peers", "why"),
+    [
+        ("3.6.14", (3, 4), None, "first run etcd 3.5"),
+        ("3.6.14", None, (3, 4), "first run etcd 3.5"),
+        ("3.6.14", (3, 4), (3, 5), "first run etcd 3.5"),
+        ("3.7.1", (3, 4), None, "first run etcd 3.5"),
+        ("3.5.30", (3, 6), None, "install etcd 3.6"),
+        ("3.5.30", (3, 6), (3, 5), "install etcd 3.6"),
+        ("3.4.23", (3, 4), (3, 5), "install etcd 3.5"),
+        ("3.4.23", None, (3, 5), "install etcd 3.5"),
+        ("3.5.30", (3, 4), (3, 6), "replace-a-manager"),
+    ],
+)
+def test_skips_and_downgrades_are_refused_with_the_next_step(
+    version: str, stored: Minor | None, of_peers: Minor | None, why: str
+) -> None:
+    with pytest.raises(Unavailable, match=why):
+        require_compatible(version, stored, of_peers)
+
+
+@pytest.mark.parametrize("stored", [None, (3, 4), (3, 5)])
+@pytest.mark.parametrize("of_peers", [None, (3, 4), (3, 5)])
+def test_the_same_and_the_next_version_may_run(
+    stored: Minor | None, of_peers: Minor | None
+) -> None:
+    require_compatible("3.5.16", stored, of_peers)
+
+
+def test_an_undecided_cluster_version_is_unknown() -> None:
+    assert [parse_cluster_version(text) for text in ("3.0.0", "not_decided", "3.5.0")] == [
+        None, None, (3, 5)
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("last_weak", "first_good"), [("3.4.41", "3.4.42"), ("3.5.27", "3.5.28"), ("3.6.8", "3.6.9")]
+)
+def test_status_names_versions_that_may_read_old_data(last_weak: str, first_good: str) -> None:
+    (finding,) = version_findings("m1", last_weak, None)
+    assert "old data after a pause" in finding
+    assert list(version_findings("m1", first_good, None)) == []
+
+
+def test_status_names_an_untested_version_and_an_unfinished_upgrade() -> None:
+    untested, unfinished = version_findings("m1", "3.7.1", (3, 6))
+    assert "not tested" in untested
+    assert "the data stay at 3.6" in unfinished
