@@ -19,6 +19,7 @@ vars(argparse)["_"] = lambda text: text
 DEFAULT_ADMIN_SOCKET = get_default_path("/run/strongroom/admin.sock")
 DEFAULT_TIMEOUT_S = 30.0
 
+_LONGEST_LAID_OUT_LINE = 100
 _NUMBER = re.compile(r"[0-9]{1,10}")
 _ID = re.compile(r"-?[0-9]{1,18}")
 
@@ -28,6 +29,21 @@ class _FixedWidthFormatter(argparse.RawDescriptionHelpFormatter):
 
     def __init__(self, prog: str) -> None:
         super().__init__(prog, width=80)
+
+
+class _WrappingFormatter(argparse.RawDescriptionHelpFormatter):
+    """Wraps the paragraphs of a description, and leaves lines that were laid out by hand."""
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        import textwrap
+
+        lines = [
+            textwrap.fill(line, width, break_long_words=False, break_on_hyphens=False)
+            if len(line) > _LONGEST_LAID_OUT_LINE
+            else line
+            for line in text.splitlines()
+        ]
+        return super()._fill_text("\n".join(lines), width, indent)
 
 
 class Parser(argparse.ArgumentParser):
@@ -57,7 +73,7 @@ class Parser(argparse.ArgumentParser):
 
     def format_help(self) -> str:
         """Return the help, as wide as the terminal."""
-        self.formatter_class = argparse.RawDescriptionHelpFormatter
+        self.formatter_class = _WrappingFormatter
         return super().format_help()
 
     def format_usage(self) -> str:

@@ -1,0 +1,47 @@
+"""Every command, flag and argument of both programs is explained in its help."""
+
+import argparse
+from collections.abc import Iterator
+
+import pytest
+
+from tests.unit.cli.conftest import Run
+from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
+
+
+def unexplained(parser: argparse.ArgumentParser, summary: str) -> Iterator[str]:
+    """Yield the commands, flags and arguments below a parser that have no help text."""
+    for command, help_line in leaves(parser, summary):
+        command.format_help()  # raises if a help text has a stray %
+        if not help_line:
+            yield command.prog
+        for action in actions_of(command):
+            if not action.help and action.nargs != argparse.PARSER:  # not a list of verbs
+                yield f"{command.prog} {'/'.join(action.option_strings) or action.dest}"
+
+
+def test_everything_has_a_help_text() -> None:
+    parsers = [*operator_parsers(), *agent_parsers()]
+    assert [name for parser, summary in parsers for name in unexplained(parser, summary)] == []
+
+
+def test_a_missing_help_text_is_found() -> None:
+    parser = argparse.ArgumentParser(prog="noun")
+    verb = parser.add_subparsers(required=True).add_parser("verb")
+    verb.add_argument("name")
+    verb.add_argument("--bare")
+    verb.add_argument("--explained", help="does something")
+    assert list(unexplained(parser, "a noun")) == [
+        "noun verb",
+        "noun verb name",
+        "noun verb --bare",
+    ]
+
+
+def test_descriptions_are_wrapped_and_examples_are_not(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "70")
+    lines = run("ca", "rotate", "--help").out.splitlines()
+    assert max(map(len, lines)) <= 70
+    assert "create web --secret db-password --constraint node.labels.zone==a\n" in run("--help").out
