@@ -25,16 +25,16 @@ EXIT_CODES = {
     ExitCode.FAILED: "failed or refused",
     ExitCode.USAGE: "wrong usage",
     ExitCode.NOT_PERMITTED: "not permitted or not authenticated",
-    ExitCode.STILL_WAITING: "still waiting when the time ran out; the change stays",
-    ExitCode.UNAVAILABLE: "no manager can answer: unreachable, locked, no quorum",
-    ExitCode.STOPPED: "the change was paused or taken back; see `strongroom rollout`",
+    ExitCode.STILL_WAITING: "timed out while waiting; the change continues",
+    ExitCode.UNAVAILABLE: "no manager is available: unreachable, locked, no quorum",
+    ExitCode.STOPPED: "the change was paused or rolled back; see `strongroom rollout`",
     ExitCode.INTERRUPTED: "interrupted",
 }
 AGENT_EXIT_CODES = {
     OK: "done",
     FAILED: "failed or refused",
     USAGE: "wrong usage",
-    NOT_FOUND_OR_NOT_PERMITTED: "not found or not permitted, which read alike",
+    NOT_FOUND_OR_NOT_PERMITTED: "not found or not permitted; the two cannot be told apart",
     TIMED_OUT: "`exec`: the service's secrets were not mounted in time",
 }
 

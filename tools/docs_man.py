@@ -20,7 +20,7 @@ from tools.docs_commands import (
 )
 
 DIRECTORY = "packaging/man"
-SUMMARY = "hands each secret only to the node and the service that need it"
+SUMMARY = "delivers each secret only to the nodes and services that need it"
 AGENT_SUMMARY = "delivers a cluster's secrets to the services on this node"
 
 
