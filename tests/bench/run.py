@@ -15,6 +15,7 @@ from typing import Final
 from tests.bench.backups import backups
 from tests.bench.commands import commands
 from tests.bench.deliveries import deliveries
+from tests.bench.dev import dev
 from tests.bench.elections import elections
 from tests.bench.envelopes import envelopes
 from tests.bench.fleets import by_agents, fleet
@@ -48,6 +49,7 @@ ALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
     "secrets": by_secrets,
     "services": by_services,
     "start": starts,
+    "dev": dev,
     "backups": backups,
     "envelopes": lambda _: envelopes(),
     "pages": pages,
@@ -56,7 +58,7 @@ ALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
 }
 """Each makes what it needs."""
 NAMES: Final = (*TOGETHER, *APART, *ALONE)
-QUICKLY: Final = (*TOGETHER, "envelopes", "fleet")
+QUICKLY: Final = (*TOGETHER, "dev", "envelopes", "fleet")
 
 
 def measure(names: Sequence[str], size: Size) -> Iterator[tuple[str, Iterable[Row]]]:

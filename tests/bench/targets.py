@@ -50,6 +50,7 @@ FLEET_LAST: Final = "rotate to the last of 1000 agents' files"
 FLEET_ACKED: Final = "rotate to the last of 1000 agents' acks"
 FLEET_BACK: Final = "1000 agents served again after a manager dies"
 START: Final = "start of a manager, 100000 secrets"
+DEV_READY: Final = "strongroom dev, ready"
 BACKUP: Final = "backup of 100000 secrets"
 RESTORE: Final = "restore of 100000 secrets"
 DELIVERY: Final = "cost per delivery, 1000 agents"
@@ -77,6 +78,7 @@ _TARGETS: Final[dict[str, Target]] = {
     FLEET_LAST: Target(AT_MOST, 1_500),
     FLEET_BACK: Target(AT_MOST, 3),
     START: Target(AT_MOST, 9),
+    DEV_READY: Target(AT_MOST, 3),
     DELIVERY: Target(AT_MOST, 1.6),
     DELIVERY_OF_MANY: Target(AT_MOST, 1.6),
     SECRETS_GROWTH: Target(AT_MOST, 1.2),

@@ -37,6 +37,7 @@ ELSEWHERE: Final = {
     ("teams#projects", ""): "tests/e2e/test_command_line.py",
     ("services#logs", "strongroom"): "tests/e2e/test_service_logs.py",
     ("install#systemd", "strongroom-agent join"): "tests/e2e/test_systemd.py",
+    ("dev", ""): "tests/e2e/test_dev.py",
     ("compose", ""): "tests/containers/test_your_own_compose.py",
     ("small-cluster", ""): "tests/containers/test_your_own_compose.py",
     ("signed-images#sign-with-cosign", ""): "tests/e2e/test_image_commands.py",

@@ -162,7 +162,7 @@ def test_a_service_reads_by_file_get_and_ls(cluster: RunningCluster, agent: Agen
                 agent.argv[0], "exec", "--service", "reads",
                 "--run-dir", str(agent.run_dir), "--", *words,
             ],
-            capture_output=True, env=cluster.env, timeout=60, check=False,
+            capture_output=True, env=cluster.env, cwd="/", timeout=60, check=False,
         )  # fmt: skip
         return done.returncode, done.stdout, done.stderr
 

@@ -125,11 +125,13 @@ class Node:
         return await self.run_exec(service, PYTHON, "-I", "-c", script, *arguments)
 
 
-async def start_agent_command(*arguments: str) -> asyncio.subprocess.Process:
-    """Start `strongroom-agent` with arguments."""
+async def start_agent_command(*arguments: str, cwd: Path | str = "/") -> asyncio.subprocess.Process:
+    """Start `strongroom-agent` with arguments, by default where every service can enter."""
     pipe = asyncio.subprocess.PIPE
     command = [sys.executable, "-m", "strongroom.agent.cli.main", *arguments]
-    return await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, stderr=pipe)
+    return await asyncio.create_subprocess_exec(
+        *command, stdin=pipe, stdout=pipe, stderr=pipe, cwd=cwd
+    )
 
 
 async def finished(process: asyncio.subprocess.Process, stdin: bytes = b"") -> Done:

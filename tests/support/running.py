@@ -151,9 +151,11 @@ class Process:
         if can_start(self.argv, self.env):
             self.child = Preloaded(self.argv, self.env, os.devnull, self.log, self.log)
             return
+        # A service may be unable to enter the checkout, and `exec` would say so in the log.
+        cwd = "/" if self.argv[1:2] == ["exec"] else None
         with self.log.open("ab") as log:
             self.child = subprocess.Popen(
-                self.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.env
+                self.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.env, cwd=cwd
             )
 
     def kill(self) -> None:

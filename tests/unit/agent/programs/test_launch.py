@@ -45,6 +45,18 @@ async def test_service_runs_with_its_uid_and_no_rights(node: Node) -> None:
     assert limit.split()[4] == "1"
 
 
+async def test_program_that_cannot_start_in_the_current_directory_is_told_so(
+    node: Node, tmp_path: Path
+) -> None:
+    (tmp_path / "of-root").mkdir(mode=0o700)
+    words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "pwd")
+    done = await finished(await start_agent_command(*words, cwd=tmp_path / "of-root"))
+    assert done.stdout == "/\n"
+    assert f"cannot enter the current directory, {tmp_path}/of-root" in done.stderr
+    done = await finished(await start_agent_command(*words, cwd="/usr"))
+    assert (done.stdout, done.stderr) == ("/usr\n", "")
+
+
 async def test_roots_supplementary_groups_are_dropped(node: Node) -> None:
     """A supervisor in groups 7 and 8 starts a service in none."""
     command = [

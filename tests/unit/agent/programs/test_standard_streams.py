@@ -35,7 +35,7 @@ async def run(
     process = await asyncio.create_subprocess_exec(
         "sh", "-c", f'exec "$@" {closed}', "sh",
         sys.executable, "-m", "strongroom.agent.cli.main", "exec", *flags, "--", *shell, script,
-        stdin=asyncio.subprocess.DEVNULL, stdout=out, stderr=err,
+        stdin=asyncio.subprocess.DEVNULL, stdout=out, stderr=err, cwd="/",
     )  # fmt: skip
     async with asyncio.timeout(EXEC_TIMEOUT_S):
         return await process.wait()
