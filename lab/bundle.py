@@ -51,7 +51,7 @@ def run(repository: Path | None, output: Path | None) -> int:
         )
     commit = _git(repository, "rev-parse", "--short=12", "HEAD")
     if _git(repository, "status", "--porcelain", "--untracked-files=no"):
-        sys.stderr.write("lab: changes that are not committed stay out of the bundle\n")
+        sys.stderr.write("lab: uncommitted changes are not included in the bundle\n")
     tools = repository / ".tools"
     if not list(tools.glob("etcd-*/usr/bin/etcd")):
         raise LabError("etcd is not unpacked here; run `make tools`")
@@ -92,7 +92,7 @@ def _git(repository: Path, *words: str) -> str:
     except FileNotFoundError:
         raise LabError("git is not installed; a bundle is packed from a commit") from None
     if done.returncode:
-        raise LabError(f"this is no git checkout, and a bundle is one: {done.stderr.strip()}")
+        raise LabError(f"a bundle needs a Git checkout: {done.stderr.strip()}")
     return done.stdout.strip()
 
 

@@ -134,7 +134,7 @@ def found(cluster: Cluster, states: Mapping[str, str]) -> None:
         return
     if with_data:
         raise BootstrapError(
-            f"{first} is empty, while data of a cluster are on {' and '.join(with_data)}; nothing"
+            f"{first} is empty, but a cluster's data is on {' and '.join(with_data)}; nothing"
             " was changed. See docs/how-to/managers.md#a-manager-is-lost, or start over "
             "with `down -v`"
         )
@@ -143,7 +143,7 @@ def found(cluster: Cluster, states: Mapping[str, str]) -> None:
     words = ("--engine", cluster.engine, "--context", CONTEXT, "--unlock-key-file", str(UNLOCK_KEY))
     remove_context()
     run("strongroom", "init", "--admin-socket", admin_socket(first), *words)
-    say(f"{first} founded a cluster; the unlock key is in memory, in {UNLOCK_KEY} of each manager")
+    say(f"{first} created a cluster; the unlock key is in memory, in {UNLOCK_KEY} of each manager")
     # `set -C`: typed again after a full stop, it would replace the saved key by nothing.
     save = f"(umask 077; set -C; docker-compose exec -T {first} cat {UNLOCK_KEY} > {LAB_KEY})"
     say(f"save it now, outside the checkout:  {SMALL_START if cluster.is_small else save}")
@@ -262,24 +262,24 @@ def hand_token(node: str) -> None:
 def show_unlock_steps(cluster: Cluster, locked: Sequence[str], empty: Sequence[str]) -> None:
     """Tell how to unlock; raise BootstrapError if that leaves something to be done afterwards."""
     for manager in locked:
-        say(f"{manager} is locked, as after every full stop. Its data are untouched. Unlock it:")
+        say(f"{manager} is locked, as after every full stop. Its data is untouched. Unlock it:")
         unlock = f"docker-compose exec -T {manager} strongroom unlock --detach < {LAB_KEY}"
         say(f"  {SMALL_START if cluster.is_small else unlock}")
     if empty:
         raise BootstrapError(
-            f"{' and '.join(empty)} hold no data; unlock the others, then start me again"
+            f"{' and '.join(empty)} hold no data; unlock the others, then start bootstrap again"
         )
 
 
 def main() -> int:
     """Do what is missing; return an exit code."""
-    parser = argparse.ArgumentParser(description="Found the cluster of a compose file, once.")
+    parser = argparse.ArgumentParser(description="Create the cluster of a compose file, once.")
     parser.add_argument("--managers", nargs="+", default=["m1", "m2", "m3"], metavar="NAME")
     parser.add_argument("--nodes", nargs="+", default=["node1", "node2"], metavar="NAME")
     parser.add_argument("--engine", choices=("sqlite", "etcd"), default="etcd")
     parser.add_argument("--patience", type=float, default=90.0, metavar="SECONDS")
     parser.add_argument("--small", action="store_true", help="m1 on SQLite and node1")
-    parser.add_argument("--agents", type=int, metavar="COUNT", help="of the nodes (default: all)")
+    parser.add_argument("--agents", type=int, metavar="COUNT", help="how many nodes (default: all)")
     args = parser.parse_args()
     if args.small:
         args.managers, args.nodes, args.engine = ["m1"], ["node1"], "sqlite"
