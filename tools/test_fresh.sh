@@ -37,11 +37,13 @@ make_root() {
     if [[ -z $(find "$cache" -mtime "-$max_age_days" 2>/dev/null) ]]; then
         say "making a minimal root of $suite"
         mkdir -p "$(dirname "$cache")"
-        local mirror=${MIRROR:-$(tools/debian_mirror.sh)}
+        local mirror=${MIRROR:-$(tools/debian_mirror.sh)} checks_age=true
+        # The root follows this machine's apt, whose mirror may have an old index of Debian's testing suite.
+        eval "$(apt-config shell checks_age Acquire::Check-Valid-Until/b)"
         # Its mounts are its own: what runs beside it on this machine cannot keep them busy.
         unshare --mount --propagation private \
             mmdebstrap --quiet --format=tar --variant=minbase --include=python3,make,git,ca-certificates \
-            "$suite" "$cache.new" ${mirror:+"$mirror"}
+            --aptopt="Acquire::Check-Valid-Until \"$checks_age\"" "$suite" "$cache.new" ${mirror:+"$mirror"}
         mv "$cache.new" "$cache"
     fi
     chmod 0755 "$root"
