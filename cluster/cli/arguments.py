@@ -30,6 +30,16 @@ class _FixedWidthFormatter(argparse.RawDescriptionHelpFormatter):
     def __init__(self, prog: str) -> None:
         super().__init__(prog, width=80)
 
+    def _set_color(self, _color: object) -> None:
+        """Leave out Python 3.14's colour theme, which imports 20 modules, until it is used."""
+
+    def __getattr__(self, name: str) -> object:
+        """Load the colour theme, without colours, at its first use."""
+        if name not in {"_theme", "_decolor"}:
+            raise AttributeError(name)
+        vars(argparse.HelpFormatter)["_set_color"](self, color=False)
+        return vars(self)[name]
+
 
 class _WrappingFormatter(argparse.RawDescriptionHelpFormatter):
     """Wraps the paragraphs of a description, and leaves lines that were laid out by hand."""

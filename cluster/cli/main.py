@@ -117,6 +117,10 @@ def _dispatch(words: list[str]) -> int:
         words = _reordered(words)
     if not words or words[0] not in COMMANDS:
         words = _parse_front(words, given)
+    if sys.platform != "linux":
+        from strongroom.cluster.protocol.platform import NOT_LINUX
+
+        return complain(NOT_LINUX)
     parser = Parser(prog=f"strongroom {words[0]}", description=_sentence(COMMANDS[words[0]]))
     # If a flag comes first, the next word may be its value, so only argparse can find the verb.
     parser.asked = words[1] if len(words) > 1 and not words[1].startswith("-") else None

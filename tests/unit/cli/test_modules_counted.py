@@ -29,6 +29,8 @@ print("\\n" + json.dumps(sorted(found)))
 """
 OURS: Final = "strongroom"
 ROOM: Final = 1.25
+COLOUR_THEME: Final = 16 if sys.version_info >= (3, 14) else 0
+"""Modules that argparse loads to print help in colour."""
 
 
 def loaded(package: str, *words: str) -> Counter[str]:
@@ -64,7 +66,7 @@ def test_a_list_of_secrets(manager: Canned, context: Context) -> None:
     ids=["operator", "agent"],
 )
 def test_help(package: str, ours: int, standard: int) -> None:
-    keeps_to(loaded(package, "--help"), ours=ours, others=0, standard=standard)
+    keeps_to(loaded(package, "--help"), ours=ours, others=0, standard=standard + COLOUR_THEME)
 
 
 def test_a_get_that_nobody_answers() -> None:
