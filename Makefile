@@ -15,15 +15,22 @@ PARALLEL_SLOW ?= -n 2 --dist loadfile --no-loadscope-reorder
 
 .PHONY: help
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: venv
 venv: ## Make or refresh .venv from the hash-pinned lock
 	@tools/keep_ownership.sh tools/setup_venv.sh "$(PYTHON)"
 
 .PHONY: tools
-tools: ## Unpack etcd and libfaketime into .tools; nothing is installed on the host
+tools: ## Unpack this distribution's etcd and libfaketime into .tools; nothing is installed on the host
 	@tools/keep_ownership.sh tools/unpack_tools.sh
+
+.PHONY: test-tools
+test-tools: venv ## Get all that the slow tests need besides: other etcds, compose, cosign, conda's Python
+	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --compose
+	@tools/keep_ownership.sh tools/setup_cosign.sh
+	@tools/keep_ownership.sh tools/setup_conda.sh conda-python \
+		"python=$$($(PY) -c 'import sysconfig; print(sysconfig.get_python_version())')"
 
 .PHONY: lab
 lab: venv ## Run `strongroom lab` (ARGS=--list names its scenarios, ARGS=--help the rest)
@@ -35,14 +42,14 @@ test: venv tools ## Run every test that is not marked slow
 	@$(PYTEST) $(if $(ARGS),,$(PARALLEL)) -m "not slow and not release" $(ARGS)
 
 .PHONY: test-slow
-test-slow: venv tools ## Run the tests marked slow
+test-slow: test-tools ## Run the tests marked slow
 	@tools/keep_ownership.sh tools/setup_peers.sh clients
-	@tools/keep_ownership.sh tools/setup_cosign.sh
 	@$(PYTEST) $(if $(ARGS),-m slow $(ARGS),$(PARALLEL_SLOW) -m "slow and not alone")
 	@$(if $(ARGS),,$(PYTEST) -m "slow and alone")
 
 .PHONY: test-release
 test-release: venv tools ## Run releases 0.1.0 and 0.2.0 beside this checkout: their commands, agents and data keep working
+	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd
 	@tools/keep_ownership.sh tools/setup_release.sh "$(PYTHON)"
 	@$(PYTEST) tests/release $(ARGS)
 
@@ -113,9 +120,13 @@ test-wheel: venv tools ## Build the wheel and run the unit tests against it, out
 test-fresh: ## Run the README's commands in a minimal Debian root (needs root and mmdebstrap)
 	@tools/keep_ownership.sh tools/test_fresh.sh $(ARGS)
 
+.PHONY: test-install
+test-install: ## Install from a wheel and a git URL in a minimal Debian root; run `dev` and `lab` as root and as a user
+	@tools/keep_ownership.sh tools/test_fresh.sh tools/test_install.sh
+
 .PHONY: test-containers
 test-containers: venv tools ## Build the images and test the lab in containers, in an engine of its own (needs root)
-	@tools/keep_ownership.sh tools/unpack_tools.sh --registry
+	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --registry
 	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m pytest tests/containers $(ARGS)
 
 .PHONY: bench
@@ -139,6 +150,10 @@ lint: venv ## Check style, spelling, layers and the generated docs
 	@.venv/bin/lint-imports
 	@$(PY) tools/generate_docs.py --check
 
+.PHONY: lint-workflows
+lint-workflows: ## Check the hosted CI's workflow with actionlint (needs actionlint or micromamba)
+	@tools/keep_ownership.sh tools/lint_workflows.sh
+
 .PHONY: type
 type: venv ## Check types
 	@$(PY) -m mypy
@@ -161,6 +176,10 @@ docs-check: venv ## Check that the docs match the code
 .PHONY: screenshots
 screenshots: venv tools ## Take the README's pictures of `strongroom ui` (needs chromium)
 	@tools/keep_ownership.sh $(PY) -m tests.screenshots
+
+.PHONY: wheel
+wheel: venv ## Build the wheel and the source archive into dist/
+	@tools/keep_ownership.sh $(PY) -m hatchling build --directory dist
 
 .PHONY: lock
 lock: ## Resolve the dependencies again and write both locks (needs uv)

@@ -66,7 +66,7 @@ carry_network_settings() {
 environment() { # the assignments that `env -i` gets, one a line
     echo "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     printf '%s\n' HOME=/root LANG=C.UTF-8 PIP_CERT=/etc/ssl/certs/ca-certificates.crt \
-        PIP_ROOT_USER_ACTION=ignore
+        PIP_ROOT_USER_ACTION=ignore STRONGROOM_FRESH_ROOT=yes
     env | grep -iE '^(https?_proxy|no_proxy|all_proxy)=' || true
     env | grep -E '^(CI|PYTEST_ADDOPTS)=' || true
     env | grep -E '^PIP_(DEFAULT_TIMEOUT|RETRIES|TRUSTED_HOST|INDEX_URL|EXTRA_INDEX_URL)=' |
