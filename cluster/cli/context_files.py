@@ -64,10 +64,13 @@ def read_settings(environment: Mapping[str, str] = os.environ) -> Settings:
 def _read_dev_settings(environment: Mapping[str, str]) -> Settings:
     """Return the settings inside `strongroom dev`, where the user's own contexts do not exist."""
     directory = Path(environment[dev_paths.VARIABLE], dev_paths.CONTEXTS)
-    if not os.access(directory, os.W_OK):
+    # After its end, another user could create a directory of that name in /dev/shm.
+    root = Path(environment[dev_paths.VARIABLE])
+    if not os.access(directory, os.W_OK) or root.lstat().st_uid != os.geteuid():
         raise NotFound(
-            f"the cluster of `strongroom dev` that {dev_paths.VARIABLE} names has ended; start a "
-            f"new one, or run `unset {dev_paths.VARIABLE} STRONGROOM_CONTEXT` for your own contexts"
+            f"the cluster of `strongroom dev` that {dev_paths.VARIABLE} names has ended, or is "
+            f"another user's; start a new one, or run `unset {dev_paths.VARIABLE} "
+            "STRONGROOM_CONTEXT` to use your own contexts"
         )
     named = environment.get("STRONGROOM_CONTEXT")
     # `strongroom dev` sets this name for older releases only; it must not override `context use`.

@@ -30,6 +30,7 @@ examples:
 def add_commands(parser: Parser) -> None:
     """Add the flags of `strongroom dev`."""
     parser.description, parser.epilog = _DESCRIPTION, _EPILOG
+    parser.usage = "%(prog)s [-h] [-q] [-- COMMAND ...]"
     parser.add_argument("-q", "--quiet", action="store_true", help="print only warnings and errors")
     parser.add_argument(
         "words",

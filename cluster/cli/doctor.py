@@ -16,6 +16,7 @@ from strongroom.cluster.cli.context_files import read_settings
 from strongroom.cluster.cli.output import ExitCode, cell, print_json, say
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.checks import Check, Strength, weakest
+from strongroom.cluster.protocol.dev_paths import get_dev_directory
 from strongroom.cluster.protocol.errors import ClusterError
 
 if TYPE_CHECKING:
@@ -65,10 +66,11 @@ def _doctor(args: Namespace) -> int:
     clock = Clock()
     config = _config(args)
     owner = config.data_dir.stat().st_uid if config.data_dir.is_dir() else os.geteuid()
+    places = () if get_dev_directory() else homes()  # a dev cluster has no keys in a home
     checks = [
         *machine_checks(),
         *directory_checks(config.data_dir, config.run_dir, config.unlock_key_file, owner, clock),
-        *left_behind_checks(homes(), read_settings().directory, config.data_dir, clock.now_s()),
+        *left_behind_checks(places, read_settings().directory, config.data_dir, clock.now_s()),
         *_manager_checks(args.admin_socket or str(config.admin_socket)),
     ]
     if args.format == "json":

@@ -140,6 +140,8 @@ def _reordered(words: list[str]) -> list[str]:
         return words
     first = [word for flag in flags if flag[0].startswith("--context") for word in flag]
     behind = [word for flag in flags if not flag[0].startswith("--context") for word in flag]
+    if command[0] == "dev":  # what follows is the user's own command, which must not get the flags
+        return [*first, "dev", *behind, *command[1:], *rest]
     if len(command) == 1:
         return [
             *first,

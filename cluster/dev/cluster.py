@@ -117,7 +117,7 @@ class DevCluster:
     def _create_cluster(self) -> None:
         files = ContextFiles(Settings(self.directory / dev_paths.CONTEXTS, None))
         key_pem = files.pending_key(dev_paths.CONTEXT)
-        fields = {
+        fields: Answer = {
             "engine": "sqlite",
             "trust_domain": "strongroom.internal",
             "operator": "admin",

@@ -43,8 +43,12 @@ esac
 _ZSHENV: Final = """\
 {restore}
 if [[ -f ${{ZDOTDIR:-$HOME}}/.zshenv ]]; then . "${{ZDOTDIR:-$HOME}}/.zshenv"; fi
-_strongroom_zdotdir=${{ZDOTDIR-}}
-ZDOTDIR={start_files}
+if [[ -o interactive ]]; then
+    _strongroom_zdotdir=${{ZDOTDIR-}}
+    ZDOTDIR={start_files}
+else
+{posix}
+fi
 """
 _ZSHRC: Final = """\
 if [[ -n $_strongroom_zdotdir ]]; then ZDOTDIR=$_strongroom_zdotdir; else unset ZDOTDIR; fi
@@ -121,7 +125,8 @@ def prepare_shell(
             own = environment.get("ZDOTDIR")
             restore = f"ZDOTDIR={shlex.quote(own)}" if own else "unset ZDOTDIR"
             quoted = shlex.quote(str(start_files))
-            _write(start_files / ".zshenv", _ZSHENV.format(restore=restore, start_files=quoted))
+            zshenv = _ZSHENV.format(restore=restore, start_files=quoted, posix=posix)
+            _write(start_files / ".zshenv", zshenv)
             _write(start_files / ".zshrc", _ZSHRC.format(posix=posix))
             return [shell], {**environment, "ZDOTDIR": str(start_files)}
         case "fish":

@@ -4,13 +4,15 @@ import os
 import shutil
 import subprocess
 import sys
+from argparse import Namespace
 
 import pytest
 
 from strongroom.cluster.cli import context_files
+from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.cli.context_files import read_settings
-from strongroom.cluster.cli.dev import describe_missing_isolation
-from strongroom.cluster.cli.main import main
+from strongroom.cluster.cli.dev import add_commands, describe_missing_isolation
+from strongroom.cluster.cli.main import _reordered, main
 from strongroom.cluster.dev.shell import PROMPT, build_environment, link_programs, prepare_shell
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.errors import NotFound
@@ -100,6 +102,28 @@ def test_swap_is_named_in_the_one_line(isolation):
     assert "swap" in line.lower()
     assert "\n" not in line
     assert "swap" not in describe_missing_isolation(isolation, is_swapped=False).lower()
+
+
+@pytest.mark.parametrize(
+    "words",
+    [["dev", "-q", "--"], ["dev", "--quiet"], ["-q", "dev", "--"], ["-q", "dev"]],
+    ids=" ".join,
+)
+def test_flags_of_dev_and_of_the_command_stay_apart(words):
+    command = ["grep", "-v", "--", "--context"]
+    parser = Parser()
+    add_commands(parser)
+    args = parser.parse_strictly(_reordered([*words, *command])[1:], Namespace())
+    assert args.quiet
+    assert args.words in (command, ["--", *command])
+
+
+@pytest.mark.needs_root
+def test_directory_of_an_ended_cluster_that_another_user_has_created_is_refused(tmp_path):
+    (tmp_path / dev_paths.CONTEXTS).mkdir(parents=True)
+    os.chown(tmp_path, 1000, 1000)
+    with pytest.raises(NotFound, match="another user's"):
+        read_settings({dev_paths.VARIABLE: str(tmp_path)})
 
 
 @pytest.mark.parametrize("words", [["dev", "--", ""], ["--context", "production", "dev"]])
