@@ -60,6 +60,7 @@ def choose_storage(wanted: str | None, checkout: Path | None) -> Storage:
 
 def _find_etcd_programs(checkout: Path | None) -> list[Path]:
     """Return the etcd on PATH, then those that `make tools` unpacked."""
-    on_path = shutil.which("etcd")
+    # openSUSE installs it into /usr/sbin, which is not on an ordinary account's PATH.
+    on_path = shutil.which("etcd") or shutil.which("/usr/sbin/etcd")
     unpacked = sorted((checkout / ".tools").glob("etcd-*/usr/bin/etcd")) if checkout else []
     return [Path(on_path).absolute(), *unpacked] if on_path else unpacked
