@@ -57,12 +57,13 @@ def keeps_to(found: Counter[str], *, ours: int, others: int, standard: int) -> N
 def test_a_list_of_secrets(manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     # Two of them read addresses and make text safe for a terminal, for both programs.
-    keeps_to(loaded("cluster", "secret", "ls", "-q"), ours=28, others=9, standard=57)
+    # One has the system call with which TLS gets the key from memory.
+    keeps_to(loaded("cluster", "secret", "ls", "-q"), ours=29, others=9, standard=57)
 
 
 @pytest.mark.parametrize(
     ("package", "ours", "standard"),
-    [("cluster", 9, 43), ("agent", 11, 43)],
+    [("cluster", 9, 43), ("agent", 12, 43)],
     ids=["operator", "agent"],
 )
 def test_help(package: str, ours: int, standard: int) -> None:
