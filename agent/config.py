@@ -69,8 +69,8 @@ class AgentConfig:
     machine. None: it may not.
     """
     unisolated: bool = False
-    """For `strongroom dev` only, and no flag or file sets it: instead of given volumes, services
-    get directories in `given_root` that all belong to the agent's user.
+    """For `strongroom dev` and the lab only, and no flag or file sets it: instead of given volumes,
+    services get directories in `given_root` that all belong to the agent's user.
     """
 
     def __post_init__(self) -> None:

@@ -1,8 +1,8 @@
 """What this machine lets the lab show, found by trying and not by asking who one is.
 
 Owns the probes and the reasons in words. `isolation`: services with uids and namespaces of their
-own. `delivery`: secrets on a tmpfs that cannot reach a disk; where the lab may not mount on the
-machine itself it may in a user namespace, whose tmpfs is accepted only while no swap is active.
+own. `delivery`: secrets on a tmpfs. Where the lab may not mount one, the services share a tmpfs
+that this user may write to, as in `strongroom dev`.
 """
 
 import subprocess
@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
+from strongroom.cluster.dev.directory import find_memory_directories
 from strongroom.lab.layout import PYTHON
 
 _TIMEOUT_S = 20.0
@@ -22,7 +23,8 @@ class Means(StrEnum):
     """How agents come by their tmpfs."""
 
     KERNEL = "kernel mounts"
-    USER_NAMESPACE = "given volumes in a user namespace"
+    GIVEN = "volumes of a container engine"
+    SHARED = "directories on a tmpfs that exists already"
     NONE = "none"
 
 
@@ -46,18 +48,16 @@ def probe() -> Capabilities:
     if refusal and not _active_swaps():
         refusal = _fails(["unshare", "--mount", "--ipc", "--pid", "--fork", *_mount()])
     refusal = refusal or _fails([*_SERVICE_UID, "true"])
-    if not refusal and _fails([*_SERVICE_UID, PYTHON, "-I", "-c", ""]):
-        refusal = f"other uids cannot run {PYTHON}; install 3.11 or later as /usr/bin/python3"
-    if not refusal:
+    if refusal:
+        isolation = f"no right to mount and to change uids here ({refusal})"
+    elif _fails([*_SERVICE_UID, PYTHON, "-I", "-c", ""]):
+        isolation = f"other uids cannot run {PYTHON}; install 3.11 or later as /usr/bin/python3"
+    else:
         return Capabilities(Means.KERNEL, "", "")
-    isolation = f"no right to mount and to change uids here ({refusal})"
-    if _active_swaps():
-        reason = f"only swappable tmpfs can be had here ({refusal}), and swap is active"
+    if not find_memory_directories():
+        reason = f"no tmpfs can be mounted here ({refusal}), and none exists that you may write to"
         return Capabilities(Means.NONE, reason, isolation)
-    if _fails(["unshare", "--user", "--map-root-user", "--mount", *_mount()]):
-        reason = f"no tmpfs can be mounted here, in a user namespace neither ({refusal})"
-        return Capabilities(Means.NONE, reason, isolation)
-    return Capabilities(Means.USER_NAMESPACE, "", isolation)
+    return Capabilities(Means.SHARED, "", isolation)
 
 
 def _mount(*options: str) -> list[str]:

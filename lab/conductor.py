@@ -4,6 +4,7 @@
 3: something cannot be shown on this machine.
 """
 
+import shlex
 import signal
 import sys
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ from typing import NoReturn
 
 from strongroom.lab import leftovers, page, ports, stage
 from strongroom.lab.capabilities import Means, probe
-from strongroom.lab.installation import find_manual_page, is_started_by_make
+from strongroom.lab.installation import find_manual_page, format_command, is_started_by_make
 from strongroom.lab.layout import Layout
 from strongroom.lab.narrator import Narrator
 from strongroom.lab.processes import Processes
@@ -103,7 +104,7 @@ def lab_up(
         shell = Shell(narrator, environment, layout.working_directory)
         processes = Processes(layout, environment)
         try:
-            leftovers.prepare(layout, mounts=capabilities.means is Means.KERNEL)
+            leftovers.prepare(layout, capabilities.means)
             stage.copy_programs(layout)
             stage.write_environment(layout, CONTEXT)
             story = (storage.limit_managers(managers), init_options, storage)
@@ -113,7 +114,7 @@ def lab_up(
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
                 signal.signal(number, signal.SIG_IGN)
             with suppress(OSError):  # the terminal was closed
-                narrator.say("Ending every process, taking every mount away.")
+                narrator.say("Stopping all processes and removing all mounts.")
             processes.stop_all()
             leftovers.remove_all(layout, keep=keeps)
             leftovers.return_to_user(layout, everything=True)
@@ -143,11 +144,11 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
     managers = "three managers" if len(lab.managers) > 1 else "one manager"
     cast = scenario.cast or f"{managers}, two agents, three services and a third party"
     lab.narrator.say(
-        f"""Strongroom's lab, {scenario.name}: {cast}, all on this machine. What you
-        see is explained in {find_manual_page(scenario.tutorial)}. State is in
-        {layout.state}, sockets and mounts are in {layout.runtime}. In a second terminal:
-        `. {layout.state}/env`, then `strongroom status`; a command on an admin socket or of
-        `strongroom-agent exec` wants the rights that this lab has."""
+        f"""Strongroom's lab, {scenario.name}: {cast}, all on this machine. The explanation is in
+        {find_manual_page(scenario.tutorial)}. Data and logs are in {layout.state}, sockets and
+        mounts in {layout.runtime}. In a second terminal, run `{_source_command(layout)}` and then
+        `strongroom status`. There, `strongroom-agent exec` and commands with `--admin-socket` need
+        the same rights as this lab."""
     )
     if lab.storage.engine == "sqlite":
         lab.narrator.say(
@@ -156,9 +157,15 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
         )
     if lab.capabilities.means is not Means.KERNEL:
         lab.narrator.say(
-            f"""Without the right to mount, the unlock key and the made-up values lie in
-            {layout.runtime}: good for made-up values only."""
+            f"""Without the right to mount, all services run as you and can read each other's files,
+            and the unlock key and the example values are in {layout.runtime}, which may be on a
+            disk. Use example values only. To see isolation too, start the lab with
+            `{format_command(f"--scenario {scenario.name}", as_root=True)}`."""
         )
+
+
+def _source_command(layout: Layout) -> str:
+    return shlex.join([".", str(layout.state / "env")])
 
 
 def _tell_steps(lab: Lab, scenario: Scenario, *, shows: bool) -> None:
@@ -180,9 +187,9 @@ def _tell_steps(lab: Lab, scenario: Scenario, *, shows: bool) -> None:
 def _stay_up(lab: Lab) -> None:
     try:
         lab.narrator.say(
-            f"""The lab stays up until Ctrl-C. In a second terminal: `. {lab.layout.state}/env`,
-            then `strongroom status`, `strongroom secret ls`, and whatever you like. Logs are in
-            {lab.layout.logs}."""
+            f"""The lab stays up until Ctrl-C. In a second terminal, run
+            `{_source_command(lab.layout)}`, then `strongroom status`, `strongroom secret ls`, or
+            any other command. Logs are in {lab.layout.logs}."""
         )
         while sys.stdin.readline():
             lab.narrator.say("Ctrl-C ends the lab.")

@@ -66,8 +66,8 @@ class Layout:
 
     @property
     def working_directory(self) -> Path:
-        """Of the lab's commands and processes."""
-        return self.repository or self.state
+        """Of the lab's commands and processes: one that the uid of every service can enter."""
+        return Path("/")
 
     @property
     def lock(self) -> Path:
@@ -103,6 +103,11 @@ class Layout:
     def apps(self) -> Path:
         """Copies of the applications and probes, for every uid to read."""
         return self.runtime / "apps"
+
+    @property
+    def shared_memory(self) -> Path:
+        """Where the lab may not mount: a link to its private directory on an existing tmpfs."""
+        return self.runtime / "memory"
 
     @property
     def hooks(self) -> Path:

@@ -9,16 +9,20 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
 
-from strongroom.lab.layout import MARKER, Layout
+from strongroom.cluster.dev.directory import find_memory_directories
+from strongroom.lab.capabilities import Means
+from strongroom.lab.layout import MARKER, NODES, Layout
 from strongroom.lab.processes import end_leftovers
 from strongroom.lab.shell import LabError
 
 _FRESH = ("managers", "nodes", "config", "logs", "scratch")
+_MEMORY_PREFIX = "strongroom-lab-secrets-"
 _TMPFS = "mode=0711,size=32m,nosuid,nodev"
 """Not noexec, as the mounts of services are: a manager's hook is a program in it."""
 
@@ -111,20 +115,20 @@ def end_processes(layout: Layout) -> list[str]:
 def clear_away(layout: Layout) -> list[str]:
     """Remove the files and mounts that an earlier lab left; return what was found."""
     found = [f"unmounted {path}" for path in unmount_below(layout.runtime)]
-    _remove_runtime(layout.runtime)
+    _remove_runtime(layout)
     for part in _FRESH:
         shutil.rmtree(layout.state / part, ignore_errors=True)
     (layout.state / "env").unlink(missing_ok=True)
     return found
 
 
-def prepare(layout: Layout, *, mounts: bool) -> None:
+def prepare(layout: Layout, means: Means) -> None:
     """Make the directories; the runtime directory is memory where the lab may mount."""
     for part in _FRESH[:-1]:
         (layout.state / part).mkdir(mode=0o700, parents=True, exist_ok=True)
     # A stranger's directory of this name would be a stranger's trap: `mkdir` fails then.
     layout.runtime.mkdir(mode=0o711)
-    if mounts:
+    if means is Means.KERNEL:
         command = ["mount", "-t", "tmpfs", "strongroom-lab", str(layout.runtime), "-o"]
         best = subprocess.run([*command, f"{_TMPFS},noswap"], capture_output=True, check=False)
         if best.returncode:
@@ -134,12 +138,17 @@ def prepare(layout: Layout, *, mounts: bool) -> None:
     layout.private.mkdir(mode=0o700)
     layout.apps.mkdir()
     layout.apps.chmod(0o755)
+    if means is Means.SHARED:
+        memory = tempfile.mkdtemp(prefix=_MEMORY_PREFIX, dir=find_memory_directories()[0])
+        layout.shared_memory.symlink_to(memory)
+        for node in NODES:
+            (layout.shared_memory / node).mkdir(mode=0o700)
 
 
 def remove_all(layout: Layout, *, keep: bool) -> None:
     """Remove what a finished lab leaves: everything but the logs, or with `keep` the mounts."""
     unmount_below(layout.runtime)
-    _remove_runtime(layout.runtime)
+    _remove_runtime(layout)
     if keep:
         return
     for part in (*_FRESH, "processes"):
@@ -186,11 +195,15 @@ def _sudo_caller() -> set[int]:
     return {int(uid)} if os.geteuid() == 0 and uid.isdigit() else set()
 
 
-def _remove_runtime(runtime: Path) -> None:
+def _remove_runtime(layout: Layout) -> None:
+    runtime = layout.runtime
     if not runtime.exists():
         return
     if unmount_below(runtime):
         raise LabError(f"a mount below {runtime} cannot be taken away; see /proc/mounts")
+    memory = layout.shared_memory.resolve()
+    if memory.name.startswith(_MEMORY_PREFIX) and memory.exists():
+        shutil.rmtree(memory)
     shutil.rmtree(runtime)
 
 

@@ -4,6 +4,7 @@ Prints and counts; runs nothing. A claim is OK, DIFFERS, or NOT SHOWN with a rea
 """
 
 import os
+import re
 import shlex
 import sys
 import textwrap
@@ -17,6 +18,8 @@ from strongroom.lab.installation import adapt_commands
 
 WIDTH = 98
 """Of a line at most, and where the output is no terminal."""
+_QUOTED = re.compile(r"`[^`]*`")
+_NO_BREAK = "\N{NO-BREAK SPACE}"
 _SHOWN_LINES = 24
 _INDENT = 12
 """Of a claim, behind its verdict."""
@@ -186,5 +189,7 @@ class Narrator:
 
 
 def _wrapped(text: str, width: int) -> list[str]:
-    """Return the lines of a text; options, paths and addresses stay whole, to be copied."""
-    return textwrap.wrap(text, width, break_long_words=False, break_on_hyphens=False)
+    """Return the lines of a text; commands, options, paths and addresses stay whole for copying."""
+    joined = _QUOTED.sub(lambda found: found[0].replace(" ", _NO_BREAK), text)
+    lines = textwrap.wrap(joined, width, break_long_words=False, break_on_hyphens=False)
+    return [line.replace(_NO_BREAK, " ") for line in lines]

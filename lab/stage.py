@@ -4,6 +4,7 @@ Owns the command lines; what is shown with them is the scenario's business, told
 """
 
 import json
+import shlex
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -13,7 +14,7 @@ from typing import Any
 
 from strongroom.agent.cli.zipapp import build
 from strongroom.lab.capabilities import Capabilities, Means
-from strongroom.lab.layout import HOST, MANAGERS, PYTHON, Layout
+from strongroom.lab.layout import HOST, LAB_PYTHON, MANAGERS, PYTHON, Layout
 from strongroom.lab.narrator import Narrator
 from strongroom.lab.processes import Processes, children_of, pause
 from strongroom.lab.shell import Done, LabError, Shell
@@ -129,26 +130,18 @@ class Lab:
     def agent_command(self, node: str) -> list[str]:
         """Return what starts an agent."""
         layout = self.layout
-        command = ["strongroom-agent", "run", "--data-dir", str(layout.node_data(node))]
-        command += ["--run-dir", str(layout.run_dir(node))]
-        if self.capabilities.means is not Means.USER_NAMESPACE:
-            return command
-        script = Path(__file__).parent / "apps" / "given_volumes.sh"
-        volumes = [service.name for service in SERVICES if service.node == node]
-        given = layout.run_dir(node) / "given"
-        namespace = ["unshare", "--user", "--map-root-user", "--mount", "sh", str(script)]
-        more = ["--mounts", "given", "--given-root", str(given)]
-        return [*namespace, str(given), *volumes, "--", *command, *more]
+        places = ["--data-dir", str(layout.node_data(node)), "--run-dir", str(layout.run_dir(node))]
+        if self.capabilities.means is not Means.SHARED:
+            return ["strongroom-agent", "run", *places]
+        given = ["--mounts", "given", "--given-root", str(self._secrets_of(node))]
+        return [LAB_PYTHON, "-m", "strongroom.lab.unisolated_agent", *places, *given]
 
     def exec_words(self, service: Service, *command: str) -> list[str]:
-        """Return what runs a command as a service, in its view; without isolation, at its files."""
-        run_dir = str(self.layout.run_dir(service.node))
-        if self.capabilities.means is Means.KERNEL:
-            agent = ["strongroom-agent", "exec", "--run-dir", run_dir]
-            return [*agent, "--service", service.name, "--", *command]
-        pid = str(self.processes[service.node].popen.pid)
-        enter = ["nsenter", "--target", pid, "--user", "--preserve-credentials", "--mount"]
-        return [*enter, *command]
+        """Return what runs a command as a service, in its view; without isolation, as it is."""
+        if self.capabilities.means is not Means.KERNEL:
+            return list(command)
+        agent = ["strongroom-agent", "exec", "--run-dir", str(self.layout.run_dir(service.node))]
+        return [*agent, "--service", service.name, "--", *command]
 
     def secret_path(self, service: Service) -> str:
         """Return where a service reads its secret, as it sees it."""
@@ -158,8 +151,12 @@ class Lab:
 
     def mount_of(self, service: Service) -> Path:
         """Return where a service's mount is, as its agent sees it."""
-        given = self.capabilities.means is Means.USER_NAMESPACE
-        return self.layout.run_dir(service.node) / ("given" if given else "secrets") / service.name
+        return self._secrets_of(service.node) / service.name
+
+    def _secrets_of(self, node: str) -> Path:
+        if self.capabilities.means is Means.SHARED:
+            return self.layout.shared_memory.resolve() / node
+        return self.layout.run_dir(node) / "secrets"
 
     # --- services -------------------------------------------------------------------------------
 
@@ -203,7 +200,10 @@ class Lab:
 
         `exec` may have another child beside that pid 1, which copies the program's output.
         """
-        below_exec = children_of(self.processes[service.name].popen.pid)
+        started = self.processes[service.name].popen.pid
+        if self.capabilities.means is Means.SHARED:
+            return started
+        below_exec = children_of(started)
         return next(program for child in below_exec for program in children_of(child))
 
     def digest_in_place(self, service: Service) -> str:
@@ -235,11 +235,11 @@ def write_environment(layout: Layout, context: str) -> None:
     lines = [
         "# Source this in a second terminal while the lab is up.",
         "unset STRONGROOM_DEV",
-        f'export PATH="{layout.programs}:$PATH"',
-        f'export XDG_CONFIG_HOME="{layout.config}"',
+        f'export PATH={shlex.quote(str(layout.programs))}:"$PATH"',
+        f"export XDG_CONFIG_HOME={shlex.quote(str(layout.config))}",
         f"export STRONGROOM_CONTEXT={context}",
-        f'export LAB="{layout.runtime}"',
-        f'export LAB_STATE="{layout.state}"',
+        f"export LAB={shlex.quote(str(layout.runtime))}",
+        f"export LAB_STATE={shlex.quote(str(layout.state))}",
     ]
     (layout.state / "env").write_text("\n".join(lines) + "\n")
 

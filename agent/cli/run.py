@@ -88,9 +88,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(arguments: argparse.Namespace) -> int:
-    """Run the agent; return 0 after a clean stop."""
+def run(arguments: argparse.Namespace, *, unisolated: bool = False) -> int:
+    """Run the agent; return 0 after a clean stop. Only the lab passes `unisolated`."""
     import asyncio
+    from dataclasses import replace
 
     from strongroom.agent.config import Overrides, load, passed_socket, supervisor
     from strongroom.agent.hardening import harden_process
@@ -114,7 +115,7 @@ def run(arguments: argparse.Namespace) -> int:
     )
     checks = harden_process()
     try:
-        config = load(overrides, arguments.config)
+        config = replace(load(overrides, arguments.config), unisolated=unisolated)
         agent = Agent(config, Clock(), Entropy(), checks, note, passed_socket())
     except InvalidRequest as error:
         return fail(error.message, USAGE)

@@ -1,8 +1,8 @@
 """The agent of `strongroom dev`:  python -m strongroom.agent.dev.node NAME JOIN_ADDRESS
 
 Prints which isolation this machine allows, reads a join token from standard input, joins and
-runs. One process does all of it, so that its modules load while the manager starts. No other
-program can turn on `AgentConfig.unisolated`.
+runs. One process does all of it, so that its modules load while the manager starts. Only this
+program and the lab can turn on `AgentConfig.unisolated`.
 """
 
 import asyncio

@@ -31,7 +31,7 @@ class ContainerShell(Shell):
     def __init__(
         self, narrator: Narrator, environment: Mapping[str, str], layout: Layout, engine: Engine
     ) -> None:
-        super().__init__(narrator, environment, layout.working_directory)
+        super().__init__(narrator, environment, layout.repository or Path())
         self._layout = layout
         self._engine = engine
 
@@ -141,7 +141,7 @@ def make_lab(repository: Path, disk: Path, runtime: Path, narrator: Narrator) ->
     layout.private.mkdir(mode=0o700, parents=True, exist_ok=True)
     environment = dict(os.environ)
     engine = Engine(environment, repository)
-    capabilities = Capabilities(Means.USER_NAMESPACE, delivery="", isolation=ISOLATION)
+    capabilities = Capabilities(Means.GIVEN, delivery="", isolation=ISOLATION)
     shell = ContainerShell(narrator, environment, layout, engine)
     containers = Containers(layout, environment, engine)
     return ContainerLab(layout, capabilities, narrator, shell, containers, engine=engine)

@@ -15,8 +15,8 @@ _NOT_SHOWN = "a node to break into"
 
 
 def _spread(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     update = ("strongroom", "service", "update")
     lab.shell.run(*update, RED.name, "--constraint-rm", "node.labels.side==left", "--global")
@@ -25,8 +25,8 @@ def _spread(lab: Lab) -> None:
 
 
 def _break_in(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     source, loot = lab.layout.node_data(_NODE), _loot(lab)
     lab.narrator.command(["cp", "-a", str(source), loot])
@@ -44,8 +44,8 @@ def _break_in(lab: Lab) -> None:
 
 
 def _ask(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     lab.shell.run("strongroom", "node", "exposure", _NODE)
     exposure = lab.shell.ask("strongroom", "node", "exposure", _NODE)
@@ -61,8 +61,8 @@ def _ask(lab: Lab) -> None:
 
 
 def _evict(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     mount = lab.mount_of(TWITTER) / TWITTER.target
     before = lab.digest_of(lab.value_file(TWITTER.secret))
@@ -86,8 +86,8 @@ def _evict(lab: Lab) -> None:
 
 
 def _rotate_the_rest(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     make_value(lab, f"{RED.secret}.2")
     new = lab.value_file(f"{RED.secret}.2")
@@ -101,8 +101,8 @@ def _rotate_the_rest(lab: Lab) -> None:
 
 
 def _try(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     refused = lab.shell.attempt(*_call(lab))
     lab.narrator.observe("the copied credential is refused (401)", seen="401" in refused.stdout)

@@ -19,8 +19,8 @@ _ACCEPTED = "twitter: the API answers 200"
 
 
 def _lend(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     make_value(lab, _KEPT)
     lab.shell.run("strongroom", "secret", "create", _KEPT, str(lab.value_file(_KEPT)))
@@ -33,8 +33,8 @@ def _lend(lab: Lab) -> None:
 
 
 def _plug_in(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     port = lab.layout.story_port(0)
     target = lab.layout.address(MANAGERS[0], 3).split(":")
@@ -55,8 +55,8 @@ def _plug_in(lab: Lab) -> None:
 
 
 def _pull(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     cable = lab.processes[_CABLE]
     lab.narrator.command(["kill", "-STOP", str(cable.popen.pid)])
@@ -90,8 +90,8 @@ def _rotate_meanwhile(lab: Lab) -> None:
 
 
 def _plug_in_again(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     cable = lab.processes[_CABLE]
     lab.narrator.command(["kill", "-CONT", str(cable.popen.pid)])

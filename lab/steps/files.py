@@ -13,12 +13,24 @@ def _run(lab: Lab) -> None:
         seen, stored = lab.digest_in_place(service), lab.digest_of(lab.value_file(service.secret))
         claim = f"{service.name} reads exactly what was stored"
         lab.narrator.observe(claim, seen=bool(seen) and seen == stored)
-    _show_mount(lab)
+    if lab.capabilities.means is Means.SHARED:
+        _show_shared_directory(lab)
+    else:
+        _show_mount(lab)
     if lab.capabilities.isolation:
         lab.narrator.not_shown("files under uids of their own", lab.capabilities.isolation)
         return
     _show_file(lab)
     _show_socket(lab)
+
+
+def _show_shared_directory(lab: Lab) -> None:
+    done = lab.shell.run("findmnt", "-o", "FSTYPE", "--target", lab.secret_path(RED))
+    lab.narrator.look_at("tmpfs means that the files are in memory. This one may be swapped out.")
+    lab.narrator.observe("the file system is", seen=done.stdout.split()[-1], expected="tmpfs")
+    lab.narrator.not_shown(
+        "a mount of its own, with protecting options", lab.capabilities.isolation
+    )
 
 
 def _show_mount(lab: Lab) -> None:

@@ -13,7 +13,8 @@ from pathlib import Path
 
 from strongroom.agent.cli.output import NOT_FOUND_OR_NOT_PERMITTED, fail
 from strongroom.agent.workload.call import Refused, call
-from strongroom.lab.layout import NODES
+from strongroom.cluster.protocol import dev_paths
+from strongroom.lab.layout import NODES, Layout
 
 
 def main(runtime: str, program: str, *words: str) -> int:
@@ -27,6 +28,9 @@ def main(runtime: str, program: str, *words: str) -> int:
                 NOT_FOUND_OR_NOT_PERMITTED,
             )
         words = ("exec", "--run-dir", str(run_dir), *words[1:])
+    if words[:1] == ("exec",) and Layout(None, Path(), Path(runtime), 0).shared_memory.is_symlink():
+        # The agents are unisolated, and `exec` accepts that only as it does in `strongroom dev`.
+        os.environ[dev_paths.VARIABLE] = runtime
     return os.execv(program, [program, *words])  # noqa: S606  # the installation's own program
 
 

@@ -78,9 +78,11 @@ def set_stage(lab: Lab, task: Task) -> None:
     """Start what tasks build on: a cluster with two nodes, and red, blue and twitter on them."""
     if not task.managers:
         return
-    if lab.capabilities.isolation:
+    if lab.capabilities.delivery:
         as_root = format_command(f"task {task.name}", as_root=True)
-        raise LabError(f"{lab.capabilities.isolation}; use `{as_root}`")
+        raise LabError(f"{lab.capabilities.delivery}; try `{as_root}`")
+    if lab.capabilities.isolation:
+        lab.narrator.say("Without root's rights all services run as you: they are not isolated.")
     for told, step in _STAGE:
         lab.narrator.say(told)
         with lab.narrator.briefly():
@@ -96,21 +98,23 @@ def set_up(lab: Lab, task: Task, student: Path | None) -> None:
     with lab.narrator.briefly():
         facts = task.set_up(lab)
     verdict.Memory(task.name, facts).save(lab.layout)
-    _write_words(lab.layout, student)
+    _write_words(lab, student)
 
 
-def _write_words(layout: Layout, student: Path | None) -> None:
+def _write_words(lab: Lab, student: Path | None) -> None:
     """Write the learner's programs."""
+    layout = lab.layout
     words = layout.apps / "words"
     words.mkdir(exist_ok=True)
     place = ("--directory", layout.state, "--runtime", layout.runtime, "--port", layout.first_port)
-    lab = [sys.executable, "-P", "-m", "strongroom", "lab", *place]
+    command = [sys.executable, "-P", "-m", "strongroom", "lab", *place]
     named = ["--student", student.resolve()] if student else []
-    task = shlex.join(map(str, [*lab, "task", *named]))
+    task = shlex.join(map(str, [*command, "task", *named]))
     for word in verdict.WORDS:
         _write_program(words / word, f"exec {task} --{word}")
     wrapper = [sys.executable, "-P", "-m", "strongroom.lab.tasks.agent_command"]
-    agent = shlex.join(map(str, [*wrapper, layout.runtime, layout.programs / "strongroom-agent"]))
+    real = layout.programs / "strongroom-agent"
+    agent = shlex.join(map(str, [*wrapper, layout.runtime, real]))
     _write_program(words / "strongroom-agent", f'exec {agent} "$@"')
     staff = shlex.join([PYTHON, "-I", str(layout.apps / "third_party_api.py")])
     console = shlex.quote(str(layout.third_party_socket))

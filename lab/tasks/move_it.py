@@ -31,8 +31,8 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
 def _has(lab: Lab, node: str, digest: str) -> bool:
     """Return whether the service reads this value on a node, under whatever name."""
     service = Service(_SERVICE, node, 0, "", "")
-    words = ("sh", "-c", "sha256sum /run/secrets/*")
-    return digest in lab.shell.look(*lab.exec_words(service, *words)).stdout
+    files = lab.mount_of(service).glob("[!.]*")
+    return any(lab.digest_of(file) == digest for file in files)
 
 
 TASK = Task(

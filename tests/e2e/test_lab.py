@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.lab.installation import STARTED_BY
 from strongroom.lab.layout import HOST, MARKER
 from strongroom.lab.narrator import Narrator
 from strongroom.lab.probes.disk_search import needles, search
@@ -24,24 +25,13 @@ from strongroom.lab.scenarios import SCENARIOS
 from tests.support.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
 
 ALL_SHOWN, DIFFERS, UNUSABLE, NOT_SHOWN = 0, 1, 2, 3
-NO_MOUNTS = ("setpriv", "--bounding-set=-sys_admin", "--inh-caps=-sys_admin")
+SHORT = ("--scenario", "hostile-app")
 
 
 @pytest.fixture
 def place() -> Iterator[Place]:
     with lab_place() as made:
         yield made
-
-
-# `make test` runs a shorter one of the lab's scenarios, in test_tutorials.
-@pytest.mark.slow
-@pytest.mark.needs_root
-def test_lab_shows_everything_and_leaves_nothing(place: Place) -> None:
-    done = place.run()
-    assert done.returncode == ALL_SHOWN, done.stdout + done.stderr
-    assert "DIFFERS" not in done.stdout
-    assert "NOT SHOWN" not in done.stdout
-    assert place.left_behind() == []
 
 
 def changed_lab(directory: Path, file: str, before: str, after: str) -> Path:
@@ -64,10 +54,10 @@ def test_lie_about_what_was_observed_fails_the_lab(place: Place) -> None:
     lying = changed_lab(
         place.root, "apps/third_party_api.py", "self._revoked.add(number)", "del number"
     )
-    done = place.run(repository=lying)
+    done = place.run("--scenario", "stolen-worker", "--engine", "sqlite", repository=lying)
     assert done.returncode == DIFFERS, done.stdout + done.stderr
-    assert "DIFFERS   the API refuses the old one" in done.stdout
-    assert "DIFFERS   the API takes the new" not in done.stdout
+    (differing,) = set(re.findall(r"^  DIFFERS   (.*)$", done.stdout, re.MULTILINE))
+    assert "401" in differing
 
 
 @pytest.mark.needs_root
@@ -85,30 +75,20 @@ def test_failing_step_shows_the_logs_and_fails_the_lab(place: Place) -> None:
 
 @pytest.mark.slow
 @pytest.mark.needs_root
-def test_without_the_right_to_mount_isolation_reads_not_shown(place: Place) -> None:
-    """Root in name alone: capabilities are probed, not the uid."""
-    done = finished([*NO_MOUNTS, *place.command("--once")])
-    assert done.returncode == NOT_SHOWN, done.stdout + done.stderr
-    assert "NOT SHOWN red cannot read blue's on one node: no right to mount" in done.stdout
-    assert "DIFFERS" not in done.stdout
-    assert place.left_behind() == []
-
-
-@pytest.mark.slow
-@pytest.mark.needs_root
 def test_lab_cleans_up_after_a_killed_one(place: Place) -> None:
     """What the killed one left is ended and unmounted; what only looks like it is not touched."""
-    with subprocess.Popen(place.command("--once"), stdout=subprocess.PIPE, text=True) as killed:
+    command = place.command("--once", *SHORT)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as killed:
         assert killed.stdout is not None
         for line in killed.stdout:
-            if line.startswith("── 4"):
+            if line.startswith("── 2"):
                 killed.kill()
                 break
     stranger = place.layout.process_files / "stranger.json"
     start = identity_of(os.getpid())
     stranger.write_text(f'{{"pid": {os.getpid()}, "identity": "{start}0"}}')
     assert len(place.left_behind()) > len(place.layout.ports) // 2
-    done = place.run()
+    done = place.run(*SHORT)
     assert done.returncode == ALL_SHOWN, done.stdout + done.stderr
     assert "left by an earlier lab: ended m1" in done.stdout
     assert "stranger" not in done.stdout
@@ -146,7 +126,7 @@ def page_answers(seen: str) -> int:
 
 @pytest.mark.slow
 @pytest.mark.needs_root
-def test_guided_lab_waits_for_its_reader_and_stays_up(place: Place) -> None:
+def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
     """Enter advances; the tutorial holds true in a second terminal; Ctrl-C ends it cleanly."""
     terminal, inside = pty.openpty()
     with subprocess.Popen(
@@ -169,6 +149,8 @@ def test_guided_lab_waits_for_its_reader_and_stays_up(place: Place) -> None:
         without_numbers(output).rstrip() for _command, output in tutorial()
     ]
     assert seen.count("(Enter)") == 7
+    assert "DIFFERS" not in seen
+    assert "NOT SHOWN" not in seen
     with pytest.raises(ConnectionRefusedError):
         page_answers(seen)
     assert place.left_behind() == []
@@ -228,6 +210,15 @@ def test_scenarios_are_listed_and_an_unknown_one_is_refused_with_the_list(place:
     assert done.returncode == UNUSABLE
     assert "there is no scenario 'nonsense'; there are tour, encryption," in done.stderr
     assert not place.layout.state.exists()
+
+
+def test_under_make_commands_are_named_as_make_takes_them(place: Place) -> None:
+    """The task has no cluster. Leaving it unsolved explains the line that make adds."""
+    done = finished(["env", f"{STARTED_BY}=make", *place.command("task", "leaked-password")])
+    assert done.returncode == 1
+    assert '`make lab ARGS="task leaked-password"`' in done.stdout
+    assert "the task is not solved; make prints it as `Error 1`" in done.stdout
+    assert f"{STARTED_BY}=make" in (REPOSITORY / "Makefile").read_text()
 
 
 def test_shell_needs_a_lab_that_is_up_and_a_service_of_it(place: Place) -> None:

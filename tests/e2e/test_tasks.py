@@ -68,7 +68,7 @@ def on_one_cluster() -> list[list[Task]]:
 
 @pytest.mark.slow
 @pytest.mark.needs_root
-@pytest.mark.parametrize("tasks", on_one_cluster(), ids=lambda tasks: tasks[-1].name)
+@pytest.mark.parametrize("tasks", on_one_cluster(), ids=lambda tasks: "+".join(tasks[-1].managers))
 @pytest.mark.usefixtures("signals")
 def test_solution_solves_what_was_unsolved(place: Place, tasks: list[Task]) -> None:
     with lab_up(
@@ -84,14 +84,25 @@ def test_solution_solves_what_was_unsolved(place: Place, tasks: list[Task]) -> N
             assert solution.returncode == 0, (task.name, solution)
             after = typed(lab, "check")
             assert after.returncode == SOLVED, (task.name, solution, after)
+            if task.name == "move-it":  # twitter is on the second node
+                inside = typed(lab, "strongroom-agent exec --service twitter -- ls /run/secrets")
+                assert inside.stdout == "api-credential\n", inside
     assert place.left_behind() == []
 
 
 @pytest.mark.slow
 @pytest.mark.needs_root
-@pytest.mark.parametrize("kind", tampered_record.ENLARGEMENTS)
+@pytest.mark.parametrize(
+    ("kind", "engine"),
+    [
+        ("secret", "etcd"),
+        ("secret-value", "sqlite"),
+        pytest.param("secret", "sqlite", marks=pytest.mark.extended),
+        pytest.param("secret-value", "etcd", marks=pytest.mark.extended),
+    ],
+)
 @pytest.mark.usefixtures("signals")
-def test_tampered_record_is_solved_after_the_duties_have_run(place: Place, kind: str) -> None:
+def test_tampered_record_is_solved_after_the_duties_have_run(place: Place, kind, engine) -> None:
     """The commands wait for a placement, a rollout and a rotation, which only the duties finish."""
     task = replace(tampered_record.TASK, set_up=partial(tampered_record.damage_record, kind=kind))
     duties = """
@@ -100,7 +111,7 @@ def test_tampered_record_is_solved_after_the_duties_have_run(place: Place, kind:
         strongroom secret rotate later --generate password
         strongroom status
     """
-    with lab_up(place.layout, Narrator(), choose_storage("etcd", REPOSITORY), task.managers) as lab:
+    with lab_up(place.layout, Narrator(), choose_storage(engine, REPOSITORY), task.managers) as lab:
         desk.set_stage(lab, task)
         desk.set_up(lab, task, student=None)
         waited = typed(lab, duties)
