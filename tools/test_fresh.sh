@@ -42,7 +42,7 @@ make_root() {
         eval "$(apt-config shell checks_age Acquire::Check-Valid-Until/b)"
         # Its mounts are its own: what runs beside it on this machine cannot keep them busy.
         unshare --mount --propagation private \
-            mmdebstrap --quiet --format=tar --variant=minbase --include=python3,make,git,ca-certificates \
+            mmdebstrap --quiet --format=tar --variant=minbase --include=apt,python3,make,git,ca-certificates \
             --aptopt="Acquire::Check-Valid-Until \"$checks_age\"" "$suite" "$cache.new" ${mirror:+"$mirror"}
         mv "$cache.new" "$cache"
     fi

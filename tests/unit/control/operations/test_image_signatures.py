@@ -238,6 +238,7 @@ async def test_nothing_is_stored_before_the_upgrade_is_finished(tmp_path, seed):
         await lab.initialise()
         signing = SigningLab(lab, tmp_path)
         await signing.create_team("release")
-        for write in (signing.add_signer("rita"), signing.require("service", "db", "release")):
-            with pytest.raises(Conflict, match="upgrade finish"):
-                await write
+        with pytest.raises(Conflict, match="upgrade finish"):
+            await signing.add_signer("rita")
+        with pytest.raises(Conflict, match="upgrade finish"):
+            await signing.require("service", "db", "release")
