@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Install the package as its users do, delete the checkout, and use it as root and as an ordinary account.
-# Root installs a wheel; the account installs from a git URL. Each of them then uses both installations.
+# Root installs a wheel; the account installs from a git URL. Each then runs `dev` from both, and `lab` from one.
 #
 # It changes the machine, so it runs only in the root of tools/test_fresh.sh: `make test-install`.
 set -euo pipefail
@@ -41,6 +41,7 @@ install_both() {
 
 check_dev() { # account, installation
     local printed directory
+    say "== $1 runs $2/bin/strongroom dev"
     # shellcheck disable=SC2016  # the inner shell expands them
     printed=$(run_as "$1" "$2/bin/strongroom" dev --quiet -- sh -ec '
         file=$STRONGROOM_DEV/secrets/web/db
@@ -56,9 +57,10 @@ check_dev() { # account, installation
 }
 
 check_lab() { # account, installation. The lab exits with 0 only if it observed every claim of the scenario.
+    say "== $1 runs $2/bin/strongroom lab"
     run_as "$1" "$2/bin/strongroom" lab --scenario "$scenario" >/var/tmp/lab.log 2>&1 ||
         fail "the lab failed with $?: $(cat /var/tmp/lab.log)"
-    tail -n 1 /var/tmp/lab.log
+    grep -E '^ *OK\b' /var/tmp/lab.log
 }
 
 export PIP_DISABLE_PIP_VERSION_CHECK=1
@@ -69,8 +71,9 @@ rm -rf --one-file-system "$checkout" "$repository"
 
 for user in root "$account"; do
     for installation in "$from_wheel" "$from_git"; do
-        say "== $user runs $installation"
         check_dev "$user" "$installation"
-        check_lab "$user" "$installation"
     done
 done
+# Each in the other's installation: the ordinary account cannot write to root's.
+check_lab root "$from_git"
+check_lab "$account" "$from_wheel"
