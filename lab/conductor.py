@@ -147,13 +147,13 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
         f"""Strongroom's lab, {scenario.name}: {cast}, all on this machine. The explanation is in
         {find_manual_page(scenario.tutorial)}. Data and logs are in {layout.state}, sockets and
         mounts in {layout.runtime}. In a second terminal, run `{_source_command(layout)}` and then
-        `strongroom status`. There, `strongroom-agent exec` and commands with `--admin-socket` need
-        the same rights as this lab."""
+        `strongroom status`. If you started the lab with sudo, also use sudo there for
+        `--admin-socket` and `strongroom-agent exec`."""
     )
     if lab.storage.engine == "sqlite":
         lab.narrator.say(
-            f"""The manager stores its data in SQLite. What needs three managers is marked as NOT
-            SHOWN; {lab.storage.why_sqlite}."""
+            f"""The manager stores its data in SQLite. Anything that needs three managers is marked
+            as NOT SHOWN; {lab.storage.why_sqlite}."""
         )
     if lab.capabilities.means is not Means.KERNEL:
         lab.narrator.say(
@@ -177,7 +177,7 @@ def _tell_steps(lab: Lab, scenario: Scenario, *, shows: bool) -> None:
             if shows:
                 page.show(lab)
         except LabError as error:
-            lab.narrator.failed(f"{error}; the steps after it are left out")
+            lab.narrator.failed(f"{error}; the remaining steps are skipped")
             lab.narrator.output("\n".join(stage.last_log_lines(lab.processes, step.involved)))
             return
         finally:

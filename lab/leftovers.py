@@ -59,7 +59,8 @@ def _held(file: Path) -> Iterator[None]:
         if not _locked(descriptor) or not os.fstat(descriptor).st_nlink:
             owner = os.pread(descriptor, 32, 0).decode().strip()
             raise LabError(
-                f"a lab runs already (pid {owner}); end it with Ctrl-C there, or `kill {owner}`"
+                f"a lab is already running (pid {owner}); stop it with Ctrl-C in its terminal, or "
+                f"`kill {owner}`"
             )
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
@@ -99,7 +100,7 @@ def reset(layout: Layout) -> int:
         shutil.rmtree(layout.process_files, ignore_errors=True)
         others = sorted(str(entry) for entry in layout.state.iterdir() if entry != layout.lock)
         if others:
-            raise LabError(f"{others[0]} is none of the lab's; all else is gone")
+            raise LabError(f"{others[0]} does not belong to the lab; everything else was removed")
         layout.lock.unlink()
         layout.state.rmdir()
     sys.stdout.write(f"{layout.state} and {layout.runtime} are gone\n")
@@ -187,7 +188,9 @@ def _refuse_strange(directory: Path) -> None:
     if directory.is_symlink() or directory.stat().st_uid not in {os.geteuid(), *_sudo_caller()}:
         raise LabError(f"{directory} belongs to somebody else; name another directory")
     if any(directory.iterdir()) and not (directory / MARKER).exists():
-        raise LabError(f"{directory} holds files of others, and a lab removes what is in there")
+        raise LabError(
+            f"{directory} contains other files, which the lab would delete; name another directory"
+        )
 
 
 def _sudo_caller() -> set[int]:
@@ -200,7 +203,7 @@ def _remove_runtime(layout: Layout) -> None:
     if not runtime.exists():
         return
     if unmount_below(runtime):
-        raise LabError(f"a mount below {runtime} cannot be taken away; see /proc/mounts")
+        raise LabError(f"a mount below {runtime} cannot be unmounted; see /proc/mounts")
     memory = layout.shared_memory.resolve()
     if memory.name.startswith(_MEMORY_PREFIX) and memory.exists():
         shutil.rmtree(memory)

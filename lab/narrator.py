@@ -182,7 +182,7 @@ class Narrator:
 
     def _wait(self) -> None:
         if self._waits:
-            self._out.write("\n[Enter] goes on, Ctrl-C ends ")
+            self._out.write("\nPress Enter to continue, or Ctrl-C to quit ")
             self._out.flush()
             if not sys.stdin.readline():
                 self._waits = False

@@ -65,9 +65,9 @@ class Lab:
                 return
             for name in involved:
                 if not self.processes[name].is_running:
-                    raise LabError(f"{name} ended while the lab waited until {what}")
+                    raise LabError(f"{name} exited while the lab waited until {what}")
             pause(PERIOD_S)
-        raise LabError(f"waited {READY_TIMEOUT_S:g} s in vain until {what}")
+        raise LabError(f"timed out after {READY_TIMEOUT_S:g} s while waiting until {what}")
 
     # --- managers -------------------------------------------------------------------------------
 

@@ -22,7 +22,9 @@ ROOT = Control("root", ())
 
 def _run(lab: Lab) -> None:
     if lab.capabilities.isolation:
-        lab.narrator.not_shown("red cannot read blue's on one node", lab.capabilities.isolation)
+        lab.narrator.not_shown(
+            "red cannot read blue's secret on the same node", lab.capabilities.isolation
+        )
     else:
         try_neighbour(lab, RED, BLUE)
     if lab.capabilities.delivery:

@@ -31,10 +31,10 @@ def _run(lab: Lab) -> None:
 def _compare(lab: Lab, old: object, new: object) -> None:
     app = [LAB_PYTHON, lab.app("twitter.py")]
     taken = lab.shell.attempt(*app, str(new), lab.third_party_url, "--once")
-    lab.narrator.observe("the API takes the new credential", seen=taken.code == 0)
+    lab.narrator.observe("the API accepts the new credential", seen=taken.code == 0)
     refused_before = lab.usage()["refused"]
     refused = lab.shell.attempt(*app, str(old), lab.third_party_url, "--once")
-    lab.narrator.observe("the API refuses the old one (401)", seen="401" in refused.stdout)
+    lab.narrator.observe("the API refuses the old credential (401)", seen="401" in refused.stdout)
     lab.narrator.observe("twitter's own calls were never refused", seen=refused_before == 0)
     accepted = lab.usage()["accepted"][1]
     lab.wait_until(

@@ -39,7 +39,9 @@ def _ask_manager(lab: Lab) -> None:
     done = lab.shell.attempt(*lab.exec_words(BLUE, *attack))
     lab.narrator.observe("the manager refuses blue's connection", seen="kept out" in done.stdout)
     control = lab.shell.attempt("strongroom", "secret", "ls", "-q")
-    lab.narrator.observe("control: it does to an operator", seen=RED.secret in control.stdout)
+    lab.narrator.observe(
+        "control: the manager responds to an operator", seen=RED.secret in control.stdout
+    )
 
 
 def _show_own(lab: Lab) -> None:

@@ -23,7 +23,7 @@ from strongroom.lab.tasks import verdict
 from strongroom.lab.tasks.task import Task
 
 _STAGE = (
-    ("A manager founds a cluster, and two nodes join it ...", founding.STEP),
+    ("Creating a cluster and joining two nodes ...", founding.STEP),
     ("Three services get their secrets ...", placing.STEP),
 )
 _THIRD_PARTY = """\
@@ -88,7 +88,9 @@ def set_stage(lab: Lab, task: Task) -> None:
         with lab.narrator.briefly():
             step.run(lab)
     if any(one.verdict is not Verdict.OK for one in lab.narrator.observations):
-        raise LabError(f"the cluster is not as it should be; its logs are in {lab.layout.logs}")
+        raise LabError(
+            f"the cluster could not be set up correctly; its logs are in {lab.layout.logs}"
+        )
 
 
 def set_up(lab: Lab, task: Task, student: Path | None) -> None:

@@ -107,9 +107,9 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     places = ("a container's configuration", "a layer of the image", "the project's directory")
     for place, digest in zip(places, facts["sha256"], strict=True):
         if digest not in found:
-            yield f"`found` does not have the password from {place}"
+            yield f"`found` does not contain the password from {place}"
     if wrong:
-        yield f"lines in `found` that are none of the passwords: {len(wrong)}"
+        yield f"wrong lines in `found` (not one of the three passwords): {len(wrong)}"
 
 
 TASK = Task(

@@ -25,7 +25,7 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
         yield f"no service `{_SERVICE}` reads the password in /run/secrets on any node"
     for file in lab.layout.task.rglob("*"):
         if file.is_file() and password in file.read_bytes():
-            yield f"{file.relative_to(lab.layout.task)} has the password in clear"
+            yield f"{file.relative_to(lab.layout.task)} contains the password in clear text"
 
 
 def _has(lab: Lab, node: str, digest: str) -> bool:
@@ -40,8 +40,9 @@ TASK = Task(
     title="Move a password to Strongroom",
     difficulty=Difficulty.EASY,
     minutes=10,
-    text="""The shop's password is in `shop/.env`, in clear. Store it as a secret of the cluster,
-    create a service `shop` that gets it on a node, and leave no copy in this directory.""",
+    text="""The shop's password is in `shop/.env`, in clear text. Store it as a secret in the
+    cluster, create a service `shop` that receives it on a node, and leave no copy in this
+    directory.""",
     hints=(
         "`strongroom secret import --help`, or `strongroom secret create` with a file.",
         "`strongroom service create --help`: `--secret` gives a service a secret.",
@@ -52,9 +53,9 @@ strongroom secret import shop/.env
 strongroom service create shop --secret shop-password
 rm shop/.env
 """,
-    lesson="""The value is now sealed in the managers' store, and a file in memory on the node where
-    the service is placed. To see it as the service: `strongroom-agent exec
-    --service shop -- cat /run/secrets/shop-password`.""",
+    lesson="""The value is now encrypted in the managers' store, and is a file in memory on the
+    service's node. To read it as the service: `strongroom-agent exec --service shop -- cat
+    /run/secrets/shop-password`.""",
     set_up=_set_up,
     missing=_missing,
 )

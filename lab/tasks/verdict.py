@@ -49,7 +49,7 @@ class Memory:
             raise LabError("the task was started as root: use sudo") from None
         except FileNotFoundError:
             pass
-        raise LabError("no task is up; start one with `strongroom lab task NAME`")
+        raise LabError("no task is running; start one with `strongroom lab task NAME`")
 
 
 def check(layout: Layout) -> int:
@@ -75,7 +75,7 @@ def look(lab: Lab, task: Task, facts: Facts) -> list[str]:
         try:
             return list(task.missing(lab, facts))
         except LabError as error:
-            return [f"the cluster does not answer: {error}"]
+            return [f"the cluster does not respond: {error}"]
 
 
 def environment_for(layout: Layout) -> dict[str, str]:

@@ -137,7 +137,7 @@ def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
         with os.fdopen(terminal, "rb+", buffering=0) as person:
             while "stays up until Ctrl-C" not in seen:
                 seen += person.read(65_536).decode(errors="replace")
-                if seen.endswith("Ctrl-C ends "):
+                if seen.endswith("Ctrl-C to quit "):
                     person.write(b"\n")
                     seen += "(Enter)\n"
             assert page_answers(seen) == 200
@@ -198,7 +198,7 @@ def test_second_lab_in_the_same_place_is_refused(place: Place) -> None:
         done = place.run()
         other.stdin.close()
     assert done.returncode == UNUSABLE
-    assert "a lab runs already" in done.stderr
+    assert "a lab is already running" in done.stderr
 
 
 def test_scenarios_are_listed_and_an_unknown_one_is_refused_with_the_list(place: Place) -> None:
@@ -241,7 +241,7 @@ def test_reset_ends_what_a_killed_lab_left_and_nothing_of_others(place: Place) -
                 killed.kill()
                 break
     assert refused.returncode == UNUSABLE
-    assert f"a lab runs already (pid {killed.pid})" in refused.stderr
+    assert f"a lab is already running (pid {killed.pid})" in refused.stderr
     stranger = place.layout.state / "notes.txt"
     stranger.write_text("not the lab's")
     assert "ended m1" in finished(place.command("reset")).stdout
@@ -267,7 +267,7 @@ def test_bundle_runs_the_lab_without_a_network(place: Place) -> None:
     without = "ip link set lo up && ! ip route get 192.0.2.1 2>&1 && cd"
     done = finished(["unshare", "--net", "sh", "-c", f"{without} {copy} && {lab}"])
     assert done.returncode == ALL_SHOWN, done.stdout + done.stderr
-    assert "control: it does to an operator" in done.stdout
+    assert "control: the manager responds to an operator" in done.stdout
     assert place.left_behind() == []
 
 
@@ -279,7 +279,7 @@ def test_directory_of_others_is_left_alone(place: Place, taken: str) -> None:
     others.touch()
     done = place.run()
     assert done.returncode == UNUSABLE
-    assert "holds files of others" in done.stderr
+    assert "contains other files" in done.stderr
     assert others.exists()
 
 

@@ -103,7 +103,7 @@ def test_tour_runs_for_an_ordinary_account_whose_etcd_is_refused(account: Accoun
         "another manager takes over from the leader",
         "a mount of its own, with protecting options",
         "files under uids of their own",
-        "red cannot read blue's on one node",
+        "red cannot read blue's secret on the same node",
     }
     assert "OK        red reads exactly what was stored" in done.stdout
     assert "make " not in " ".join(re.findall(r"`[^`]*`", told))

@@ -79,7 +79,7 @@ def test_solution_solves_what_was_unsolved(place: Place, tasks: list[Task]) -> N
             desk.set_up(lab, task, student=None)
             before = typed(lab, "check")
             assert before.returncode == UNSOLVED, before
-            assert "does not answer" not in before.stdout, task.name
+            assert "does not respond" not in before.stdout, task.name
             solution = typed(lab, task.solution)
             assert solution.returncode == 0, (task.name, solution)
             after = typed(lab, "check")
@@ -131,7 +131,9 @@ def test_learner_works_in_a_shell_until_it_is_solved(place: Place) -> None:
     command = place.command("task", task.name, "--student", str(student))
     done = worked(command, "\n".join(words))
     assert done.returncode == SOLVED, done
-    assert "Not solved yet:\n- `found` does not have the password from a container's" in done.stdout
+    assert (
+        "Not solved yet:\n- `found` does not contain the password from a container's" in done.stdout
+    )
     assert done.stdout.count("Hint 1 of 3:") == 2
     assert done.stdout.count("Hint 2 of 3:") == 1
     _before, solved, after = done.stdout.partition(f"Solved: {task.title}.")
@@ -151,7 +153,7 @@ def test_leaving_without_a_solution_is_told_by_the_exit_code(place: Place) -> No
 def test_script_is_judged_at_its_end(place: Place, more: str, code: int) -> None:
     done = worked(place.command("task", TASKS[0].name), f"{TASKS[0].solution}{more}")
     assert done.returncode == code, done
-    told = "lines in `found` that are none of the passwords: 1"
+    told = "wrong lines in `found` (not one of the three passwords): 1"
     assert (told in done.stdout) is (code == UNSOLVED)
 
 
@@ -182,6 +184,6 @@ def test_words_need_a_task_that_is_up_and_a_name_that_exists(place: Place) -> No
     stranger = finished(place.command("task", "nonsense"))
     nameless = finished(place.command("task"))
     assert {one.returncode for one in (down, stranger, nameless)} == {UNUSABLE}
-    assert "no task is up; start one with `strongroom lab task NAME`" in down.stderr
+    assert "no task is running; start one with `strongroom lab task NAME`" in down.stderr
     assert f"there is no task 'nonsense'; there are {TASKS[0].name}, " in stranger.stderr
     assert "name a task; `strongroom lab task --list` lists them" in nameless.stderr

@@ -25,7 +25,7 @@ def test_lab_of_another_checkout_leaves_a_running_one_alone(
     with leftovers.only_lab(running):
         running.runtime.mkdir()
         (running.runtime / MARKER).touch()
-        with pytest.raises(LabError, match="a lab runs already"):
+        with pytest.raises(LabError, match="a lab is already running"):
             errand(second)
         assert (running.runtime / MARKER).exists()
     errand(second)
