@@ -1,5 +1,6 @@
 # Strongroom's lab in containers: three managers, two agents, three services and a third party.
 # docs/tutorial/compose.md goes through it. Readable by `docker compose` v2 and docker-compose 1.29.
+# The last service, `lab`, stands apart: the tour and the tasks in one container (docs/how-to/lab-image.md).
 #
 # Variables:
 #   BASE_IMAGE          what the images are made on (default: python:3.12-slim-bookworm)
@@ -11,9 +12,9 @@
 # Only the first service of each image has a `build`: `docker compose` builds all services at once, and the
 # second image of a name fails with "already exists" (Docker 29).
 #
-# Nobody is root, has a capability, or can write below "/". The tmpfs volumes are made by the engine,
-# which is why agents need no right to mount. `nocopy` stands on each: without it an application's
-# image could plant files of its own in a volume that its agent trusts.
+# Except in `lab`, nobody is root, has a capability, or can write below "/". The tmpfs volumes are made by
+# the engine, which is why agents need no right to mount. `nocopy` stands on each: without it an
+# application's image could plant files of its own in a volume that its agent trusts.
 
 x-closed: &closed
   read_only: true
@@ -186,12 +187,31 @@ services:
       <<: *app-health
       test: [CMD, test, -S, /run/console/sock]
 
+  # `strongroom lab` and `strongroom dev` for those without Linux: docker compose run --rm --service-ports lab
+  # Its agents mount and give each service namespaces and a uid of its own, so it is root.
+  # docs/how-to/lab-image.md says what each capability is needed for.
+  lab:
+    image: strongroom-lab
+    build: {context: ., target: lab, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}"}}
+    profiles: [lab]
+    init: true
+    cap_drop: [ALL]
+    cap_add: [SYS_ADMIN, CHOWN, FOWNER, DAC_OVERRIDE, SETUID, SETGID, SETPCAP, KILL, SYS_PTRACE]
+    # Docker's profile for AppArmor forbids every mount. Its filter of system calls stays in force.
+    security_opt: ["no-new-privileges:true", "apparmor=unconfined"]
+    pids_limit: 1000
+    networks: [lab]
+    ports: ["127.0.0.1:${STRONGROOM_PAGE:-8000}:${STRONGROOM_PAGE:-8000}"]
+    # A published port does not lead to the container's loopback address. No other container is on its network.
+    environment: {STRONGROOM_UI_LISTEN: 0.0.0.0, STRONGROOM_UI_PORT: "${STRONGROOM_PAGE:-8000}"}
+
 networks:
   control: {internal: true}
   outside: {internal: true}
-  # An engine publishes no port of an internal network. Without masquerade nothing gets out of this one either.
-  page:
+  # An engine publishes no port of an internal network. Without masquerade nothing gets out of these either.
+  page: &published
     driver_opts: {com.docker.network.bridge.enable_ip_masquerade: "false"}
+  lab: *published
 
 volumes:
   # On disk: sealed stores, identities, the operator's key.

@@ -9,7 +9,7 @@
 #
 # COMMAND finds `docker`, `docker-compose`, `dockerd`, `power-cut` and `on-host` on its PATH, and in its environment
 #   STRONGROOM_ENGINE_ROOT   the engine's root directory, as this machine sees it
-#   STRONGROOM_LAB           a copy of the last commit below that root, with wheels and etcd: the build context
+#   STRONGROOM_LAB           the build context below that root: the last commit as cloned on Windows, wheels and etcd
 #   STRONGROOM_MEMORY        an empty directory in memory, for values and keys
 #   BASE_IMAGE               an image made from Debian packages
 #   DATABASE_IMAGE           another one, with PostgreSQL
@@ -149,10 +149,27 @@ copy_checkout() { # the last commit, as `make test-fresh` does
     if [[ -n $(git status --porcelain --untracked-files=no) ]]; then
         say "note: images are built from the last commit; what is not committed is left out"
     fi
-    mkdir -p "$root$lab/.wheels" "$root$lab/.tools/etcd-bookworm/usr/bin"
-    git archive HEAD | tar -x -C "$root$lab"
-    # The oldest, which runs on every suite.
-    cp .tools/etcd-bookworm/usr/bin/etcd "$root$lab/.tools/etcd-bookworm/usr/bin/"
+    mkdir -p "$root$lab/.wheels"
+    # The hardest case for the build: a clone on Windows from before .gitattributes, with CRLF and without links.
+    local windows=(env GIT_INDEX_FILE="$work/index" git --git-dir "$(git rev-parse --absolute-git-dir)"
+        -C "$root$lab" --work-tree . -c core.autocrlf=true -c core.symlinks=false)
+    "${windows[@]}" read-tree HEAD
+    "${windows[@]}" update-index --force-remove .gitattributes
+    "${windows[@]}" checkout-index --all
+    # These scripts run on the engine's machine, which is no Windows.
+    git archive HEAD docs/examples | tar -x -C "$root$lab"
+}
+
+fetch_etcd() { # as a build with a network does; the engine has none
+    local etcd
+    etcd=$cache/image-etcd-$(sha256sum lab/compose/fetch_etcd.sh | cut -c1-12)
+    if [[ -z $(find "$etcd" -mtime "-$max_age_days" 2>/dev/null) ]]; then
+        start lab/compose/fetch_etcd.sh "$work/etcd"
+        finish
+        rm -f "$cache"/image-etcd-*
+        mv "$work/etcd" "$etcd"
+    fi
+    install -D "$etcd" "$root$lab/.tools/etcd-forky/usr/bin/etcd"
 }
 
 fetch_wheels() { # for the image's Python, whatever this machine's is
@@ -237,7 +254,7 @@ exec $network --target \$(cat $work/pid) --mount --ipc --uts --pid --root -- \\
     env -i -C "$lab/\${STRONGROOM_DIRECTORY:-.}" PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LANG=C.UTF-8 \\
     BASE_IMAGE="\${BASE_IMAGE:-}" STRONGROOM_NOSWAP="\${STRONGROOM_NOSWAP-,noswap}" STRONGROOM_MEMLOCK="\${STRONGROOM_MEMLOCK:-$memlock}" \\
     COMPOSE_PROJECT_NAME="\${COMPOSE_PROJECT_NAME:-strongroom}" COMPOSE_FILE="\${COMPOSE_FILE:-docker-compose.yml}" \\
-    DOCKER_BUILDKIT=0 COMPOSE_DOCKER_CLI_BUILD=0 $name "\$@"
+    DOCKER_BUILDKIT="\${DOCKER_BUILDKIT:-0}" COMPOSE_DOCKER_CLI_BUILD=0 $name "\$@"
 PROGRAM
         chmod 0755 "$work/bin/$name"
     done
@@ -302,6 +319,7 @@ for name in iptables ip6tables; do ln -sf xtables-nft-multi "$root/usr/sbin/$nam
 rm -rf "$root/var/run"
 ln -s ../run "$root/var/run"
 copy_checkout
+fetch_etcd
 fetch_wheels
 write_programs
 write_on_host

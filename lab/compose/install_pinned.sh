@@ -1,8 +1,9 @@
 #!/bin/sh
-# Install one part of the images below /out, from the hash-pinned locks. Run by the Dockerfile.
+# Install one part of the images, from the hash-pinned locks. Run by the Dockerfile.
 #
-#   shared   what managers and agents both import      server   the managers' further dependencies
-#   own      strongroom itself: /out/manager, /out/agent and, for applications, /out/app
+#   dependencies   /out/shared, which managers and agents both import, and /out/server, the managers' further ones
+#   own            strongroom itself, from /build/source: whole in the environment /opt/lab, and the parts of it that
+#                  go into /out/manager, /out/agent, /out/bootstrap and, for applications, /out/app
 set -eu
 
 # What the agent imports. tests/architecture/test_packaging.py compares it with the agent's source.
@@ -18,7 +19,7 @@ pins() { # lock, names, 1 to keep them or 0 to leave them out
 
 pip() {
     # An offline copy carries the wheels: nothing is asked of an index then.
-    if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels; fi
+    if ls /build/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=/build; fi
     /build/venv/bin/python -m pip --quiet --disable-pip-version-check --no-cache-dir "$@"
 }
 
@@ -27,35 +28,58 @@ install_into() { # directory, lock
     rm -rf "$1/bin" # programs of dependencies, which nobody runs
 }
 
-launcher() { # file, module
+launcher() { # file, module, interpreter
     mkdir -p "$(dirname "$1")"
-    printf '#!/usr/bin/env python3\nimport sys\n\nfrom %s import main\n\nsys.exit(main())\n' "$2" >"$1"
+    printf '#!%s\nimport sys\n\nfrom %s import main\n\nsys.exit(main())\n' "${3:-/usr/bin/env python3}" "$2" >"$1"
     chmod 0755 "$1"
 }
 
-install_own() {
+install_dependencies() {
+    python3 -m venv /build/venv
+    pins requirements.lock "$shared" 1 >shared.lock
+    install_into /out/shared shared.lock
+    pins requirements.lock "$shared" 0 >server.lock
+    install_into /out/server server.lock
     pins requirements-dev.lock "$backend" 1 >backend.lock
-    pip install --require-hashes --no-deps -r backend.lock
-    pip wheel --no-deps --no-build-isolation --wheel-dir dist .
-    for image in manager agent; do
-        /build/venv/bin/python -m pip --quiet --disable-pip-version-check install \
-            --no-index --no-deps --target "/out/$image/lib" dist/*.whl
-        rm -rf "/out/$image/lib/bin" "/out/$image/lib/share"
-    done
-    rm -rf /out/manager/lib/strongroom/agent
+    pip install --require-hashes --no-deps --no-compile -r backend.lock
+}
+
+install_own() {
+    cd /build/source
+    # All of these files are text. A clone on Windows may have CRLF, and one elsewhere a strict umask.
+    find . -type f -exec sed -i 's/\r$//' {} +
+    chmod -R u=rwX,go=rX .
+    pip wheel --no-deps --no-build-isolation --wheel-dir /build/dist .
+
+    # An environment needs no variable to find its modules: the lab passes none on to its processes.
+    python3 -m venv --without-pip /opt/lab
+    pip install --no-index --no-deps --target /build/installed /build/dist/*.whl
+    rm -rf /build/installed/bin /build/installed/share
+    site=$(echo /opt/lab/lib/python3*/site-packages)
+    mkdir -p /out/manager /out/agent
+    for place in "$site" /out/manager/lib /out/agent/lib; do cp -aT /build/installed "$place"; done
+    echo /opt/strongroom/lib >"$site/dependencies.pth"
+    launcher /opt/lab/bin/strongroom strongroom.cluster.cli.main /opt/lab/bin/python3
+    launcher /opt/lab/bin/strongroom-agent strongroom.agent.cli.main /opt/lab/bin/python3
+    install -m 0644 lab/compose/welcome.sh /opt/lab/
+
+    rm -rf /out/manager/lib/strongroom/agent /out/manager/lib/strongroom/lab /out/agent/lib/strongroom/lab
     find /out/agent/lib/strongroom/cluster -mindepth 1 -maxdepth 1 \
         ! -name protocol ! -name pki ! -name system.py ! -name durable.py ! -name '__init__.py' ! -name py.typed \
         -exec rm -rf {} +
     launcher /out/manager/bin/strongroom strongroom.cluster.cli.main
     launcher /out/agent/bin/strongroom-agent strongroom.agent.cli.main
-    mkdir -p /out/app
+    install -m 0755 lab/compose/join_and_run.sh /out/agent/bin/join-and-run
+    install -D -m 0644 -t /out/bootstrap lab/compose/bootstrap.py
+
+    install -D -m 0644 -t /out/app lab/apps/*.py lab/probes/attacker.py
+    install -m 0755 lab/compose/when_ready.sh /out/app/
     # The image that gets it has this one's Python, which need not be Debian's: python:3.x has its own.
     PYTHONPATH=/out/agent/lib /build/venv/bin/python -P -B -m strongroom.agent.cli.zipapp /out/app/strongroom-agent "$(command -v python3)"
     chmod 0755 /out/app/strongroom-agent
 }
 
 case $1 in
-shared) pins requirements.lock "$shared" 1 >shared.lock && install_into /out/shared shared.lock ;;
-server) pins requirements.lock "$shared" 0 >server.lock && install_into /out/server server.lock ;;
+dependencies) install_dependencies ;;
 own) install_own ;;
 esac

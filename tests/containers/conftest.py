@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.lab.compose.containers import Engine
 from strongroom.lab.compose.driver import ContainerLab, make_lab
 from strongroom.lab.compose.story import play
 from strongroom.lab.narrator import Narrator
@@ -22,11 +23,16 @@ collect_ignore_glob = [] if ENGINE_ROOT else ["test_*.py"]
 
 
 @pytest.fixture(scope="session")
-def lab() -> ContainerLab:
+def images() -> None:
+    """Build the images of the lab's services."""
+    Engine(os.environ, REPOSITORY).build(*ONE_OF_EACH)
+
+
+@pytest.fixture(scope="session")
+def lab(images: None) -> ContainerLab:
     """Return the lab after its story: every part runs, three secrets are in place."""
     disk = Path(ENGINE_ROOT) / "var" / "lib" / "docker"
     made = make_lab(REPOSITORY, disk, Path(os.environ["STRONGROOM_MEMORY"]), Narrator())
-    made.engine.build(*ONE_OF_EACH)
     play(made)
     made.narrator.summary()
     # Nothing is taken down: the engine ends with all that is in it.

@@ -12,6 +12,12 @@ def test_everything_is_as_told(lab: ContainerLab) -> None:
     assert {part.title for part in STORY} == set(lab.narrator.steps)
 
 
+def test_status_does_not_call_the_etcd_of_the_images_weak(lab: ContainerLab) -> None:
+    status = lab.status()
+    assert status["engine"]["version"].startswith("3.5.")
+    assert [one["why"] for one in status["findings"] if "etcd" in one["why"]] == []
+
+
 def test_what_containers_cannot_show_is_known(lab: ContainerLab) -> None:
     observed = lab.narrator.observations
     assert {one.claim for one in observed if one.verdict is Verdict.NOT_SHOWN} == NOT_SHOWN

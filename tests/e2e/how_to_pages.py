@@ -39,6 +39,7 @@ ELSEWHERE: Final = {
     ("install#systemd", "strongroom-agent join"): "tests/e2e/test_systemd.py",
     ("dev", ""): "tests/e2e/test_dev.py",
     ("compose", ""): "tests/containers/test_your_own_compose.py",
+    ("lab-image", ""): "tests/containers/test_lab_image.py",
     ("small-cluster", ""): "tests/containers/test_your_own_compose.py",
     ("signed-images#sign-with-cosign", ""): "tests/e2e/test_image_commands.py",
     ("signed-images", ""): "tests/containers/test_signed_images_page.py",

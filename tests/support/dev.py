@@ -99,7 +99,7 @@ class Terminal:
     def type(self, text: str) -> None:
         os.write(self._master, text.encode())
 
-    def read_until(self, expected: str) -> str:
+    def read_until(self, expected: str, timeout_s: float = TIMEOUT_S) -> str:
         """Return what appears before `expected`, without control sequences."""
 
         def has_appeared() -> bool:
@@ -109,7 +109,7 @@ class Terminal:
             return expected in self._unread
 
         try:
-            wait_until(has_appeared, f"the terminal shows {expected!r}", TIMEOUT_S)
+            wait_until(has_appeared, f"the terminal shows {expected!r}", timeout_s)
         except AssertionError as error:
             error.add_note(self._unread)
             raise

@@ -1,0 +1,12 @@
+# shellcheck shell=bash
+# Read by the shell of the lab image.
+PS1='lab# '
+cat <<'TEXT'
+Strongroom's lab. Type one of these:
+
+  strongroom lab                 the tour; Enter continues
+  strongroom lab task --list     the tasks; start one with `strongroom lab task NAME`
+  strongroom dev                 an empty cluster to try commands on
+
+Each prints an address for your browser. `exit` removes this container and everything in it.
+TEXT

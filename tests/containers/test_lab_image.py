@@ -1,0 +1,176 @@
+"""The lab image, started as the README says: tour, tasks and `dev`, and who reaches its page."""
+
+import json
+import os
+import re
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from strongroom.lab.tasks.registry import task_named
+from tests.e2e.how_to_pages import ROOT, commands_of
+from tests.support.dev import Terminal, User
+
+PATIENCE_S = 600
+ENVIRONMENT = os.environ | {"COMPOSE_PROJECT_NAME": "laptop"}
+RUN = ("docker-compose", "run", "--rm", "-T", "lab")
+FETCH = """
+import json, sys
+from http.client import HTTPConnection
+address, port, path, headers = sys.argv[1:]
+connection = HTTPConnection(address, int(port), timeout=60)
+try:
+    connection.request("GET", path, headers=json.loads(headers))
+except ConnectionRefusedError:
+    sys.exit(print(json.dumps({"status": "refused"})))
+response = connection.getresponse()
+cookie = response.getheader("set-cookie", "").partition(";")[0]
+print(json.dumps({"status": response.status, "cookie": cookie, "body": response.read().decode()}))
+"""
+OTHER_ADDRESS = ("docker", "network", "inspect", "bridge", "--format", "{{json .IPAM.Config}}")
+
+
+def attempt(*words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        words,
+        input=stdin,
+        env=ENVIRONMENT,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=False,
+    )
+
+
+def run(*words: str, stdin: str = "") -> str:
+    done = attempt(*words, stdin=stdin)
+    assert done.returncode == 0, f"{words}\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def fetch(address: str, port: int, path: str, **headers: str) -> dict[str, Any]:
+    """Send a request from the engine's machine."""
+    words = ("on-host", "python", "-ISc", FETCH, address, str(port), path, json.dumps(headers))
+    return json.loads(run(*words))
+
+
+def find_other_address() -> str:
+    """Return an address of the engine's machine that is not on loopback."""
+    return str(json.loads(run(*OTHER_ADDRESS))[0]["Subnet"]).replace(".0/16", ".1")
+
+
+def find_page(shown: str) -> tuple[str, str]:
+    """Return host and path of the one-time address in a terminal's text."""
+    ((host, path),) = re.findall(r"http://(\S+:8000)(/enter/\w+)", shown)
+    return host, path
+
+
+def list_containers() -> list[str]:
+    project = f"label=com.docker.compose.project={ENVIRONMENT['COMPOSE_PROJECT_NAME']}"
+    return run("docker", "ps", "--all", "--quiet", "--filter", project).split()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _image() -> Iterator[None]:
+    run("docker-compose", "build", "--quiet", "lab")
+    yield
+    run("docker-compose", "--profile", "lab", "down", "--volumes", "--remove-orphans")
+
+
+@contextmanager
+def open_terminal(place: Path, command: str) -> Iterator[Terminal]:
+    """Type a command of the manual; the engine's compose has a hyphen in its name."""
+    words = command.replace("docker compose", "docker-compose").split()
+    with closing(Terminal(User(place, place), *words, env=ENVIRONMENT)) as terminal:
+        try:
+            yield terminal
+        finally:
+            for container in list_containers():
+                attempt("docker", "rm", "--force", container)
+            terminal.process.kill()
+            terminal.process.wait()
+
+
+def enter(terminal: Terminal, line: str, prompt: str) -> str:
+    terminal.type(f"{line}\n")
+    return terminal.read_until(prompt, PATIENCE_S)
+
+
+@pytest.mark.threat("T-129")
+def test_readme_command_gives_a_task_and_dev_with_their_page(tmp_path: Path) -> None:
+    (command,) = re.findall(
+        r"^docker compose run .*$", (ROOT / "README.md").read_text(), re.MULTILINE
+    )
+    assert commands_of("lab-image") == [command]
+    with open_terminal(tmp_path, command) as terminal:
+        assert "strongroom lab task --list" in terminal.read_until("lab# ", PATIENCE_S)
+        (container,) = list_containers()
+        (found,) = json.loads(run("docker", "inspect", container))
+        assert not found["HostConfig"]["Privileged"]
+        assert (found["Mounts"], list(found["NetworkSettings"]["Networks"])) == ([], ["laptop_lab"])
+        assert "Seccomp:\t2" in run("docker", "exec", container, "cat", "/proc/1/status")
+
+        host, path = find_page(enter(terminal, "strongroom lab task rotate", "task$ "))
+        assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
+        assert fetch("127.0.0.1", 8000, path, Host="localhost:8000")["status"] == 421
+        foreign = {"Host": host, "Origin": "http://localhost:9"}
+        assert fetch("127.0.0.1", 8000, path, **foreign)["status"] == 403
+        cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
+        assert fetch("127.0.0.1", 8000, path, Host=host)["status"] == 403
+        assert "twitter" in fetch("127.0.0.1", 8000, "/picture", Host=host, Cookie=cookie)["body"]
+
+        assert "code 1" in enter(terminal, "check; echo code $?", "task$ ")
+        for line in task_named("rotate").solution.splitlines():
+            enter(terminal, line, "task$ ")
+        assert "code 0" in enter(terminal, "check; echo code $?", "task$ ")
+        enter(terminal, "exit", "lab# ")
+
+        # The next cluster's page has the same port.
+        dev = "(strongroom dev) lab# "
+        host, path = find_page(enter(terminal, "strongroom dev", dev))
+        cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
+        enter(terminal, "echo $((6 * 7))x | strongroom secret create db-password", dev)
+        enter(terminal, "strongroom service create web --secret db-password", dev)
+        read = "strongroom-agent exec --service web -- cat /run/secrets/db-password"
+        assert "42x" in enter(terminal, read, dev)
+        listed = fetch("127.0.0.1", 8000, "/secrets", Host=host, Cookie=cookie)
+        assert "db-password" in listed["body"]
+        enter(terminal, "exit", "lab# ")
+        terminal.type("exit\n")
+        assert (terminal.process.wait(PATIENCE_S), list_containers()) == (0, [])
+
+
+@pytest.mark.control("T-129", without="./docker-compose.yml")
+def test_page_on_a_port_without_an_address_is_open_to_the_network(tmp_path: Path) -> None:
+    wide = {"services": {"lab": {"ports": ["8001:8000"]}}}
+    (Path(os.environ["STRONGROOM_LAB"]) / "wide.yml").write_text(yaml.safe_dump(wide))
+    files = "-f docker-compose.yml -f wide.yml"
+    command = f"docker compose {files} run --rm --service-ports lab strongroom dev"
+    with open_terminal(tmp_path, command) as terminal:
+        host, path = find_page(terminal.read_until("(strongroom dev) ", PATIENCE_S))
+        assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
+        assert fetch(find_other_address(), 8001, path, Host=host)["status"] == 200
+
+
+def test_only_the_compose_file_takes_the_page_off_loopback() -> None:
+    variables = run("docker", "image", "inspect", "--format", "{{.Config.Env}}", "strongroom-lab")
+    assert "STRONGROOM_UI" not in variables
+    assert "PATH=" in variables
+
+
+def test_compose_up_does_not_start_the_lab_image() -> None:
+    """`config` lists what `up` starts, in both versions of compose."""
+    services = run("docker-compose", "config", "--services").split()
+    assert ("m1" in services, "lab" in services) == (True, False)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("scenario", ["tour", "hostile-app"])
+def test_scenario_shows_everything(scenario: str) -> None:
+    """Exit code 0: no claim differs, and none is left out for lack of a capability."""
+    assert "  OK  " in run(*RUN, "strongroom", "lab", "--auto", "--scenario", scenario)
