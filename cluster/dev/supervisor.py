@@ -83,7 +83,7 @@ def _run_supervisor(
             link_programs(cluster.directory)
             _start_interruptibly(cluster, watched)
             announce(cluster)
-            code = _run_command(cluster, command, watched)
+            code = _run_command(parent, cluster, command, watched)
     except _Stopped as stopped:
         code = _SIGNALLED + stopped.number
     except Exception as error:  # noqa: BLE001  # the top level of this process
@@ -114,7 +114,9 @@ def _start_interruptibly(cluster: DevCluster, watched: set[signal.Signals]) -> N
         raise _Stopped(stopped[0])
 
 
-def _run_command(cluster: DevCluster, command: Sequence[str], watched: set[signal.Signals]) -> int:
+def _run_command(
+    parent: int, cluster: DevCluster, command: Sequence[str], watched: set[signal.Signals]
+) -> int:
     environment = build_environment(cluster.directory)
     is_shell = not command
     if is_shell:
@@ -136,11 +138,11 @@ def _run_command(cluster: DevCluster, command: Sequence[str], watched: set[signa
     signal.signal(signal.SIGTTOU, signal.SIG_IGN)
     with suppress(PermissionError):
         os.setpgid(0, 0)
-    return _wait_for_command(process.pid, cluster, watched, is_shell=is_shell)
+    return _wait_for_command(parent, process.pid, cluster, watched, is_shell=is_shell)
 
 
 def _wait_for_command(
-    pid: int, cluster: DevCluster, watched: set[signal.Signals], *, is_shell: bool
+    parent: int, pid: int, cluster: DevCluster, watched: set[signal.Signals], *, is_shell: bool
 ) -> int:
     """Forward signals until the command ends; after SIGTERM or SIGHUP it has a few seconds."""
     clock = Clock()
@@ -160,12 +162,20 @@ def _wait_for_command(
             return _SIGNALLED + signal.SIGKILL
         if received.si_signo in _ENDING:
             deadline_s = deadline_s or clock.monotonic_s() + STOP_TIMEOUT_S
-            # An interactive shell ignores SIGTERM.
-            _send_signal(pid, signal.SIGHUP if is_shell else received.si_signo)
+            _send_signal(pid, _choose_shell_signal(parent) if is_shell else received.si_signo)
             _send_signal(pid, signal.SIGCONT)
         elif _should_forward(received):
             _send_signal(pid, received.si_signo)
     return ended[pid]
+
+
+def _choose_shell_signal(parent: int) -> int:
+    """Return the signal that ends an interactive shell, which ignores SIGTERM.
+
+    If `strongroom dev` was killed, the caller's shell has the terminal again. A shell that exits in
+    order would take it away, and so end the caller's shell too.
+    """
+    return signal.SIGHUP if os.getppid() == parent else signal.SIGKILL
 
 
 def _should_forward(received: signal.struct_siginfo) -> bool:

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import signal
 import subprocess
 from contextlib import closing
@@ -172,6 +173,10 @@ def test_root_of_a_container_gets_its_files_and_is_told_what_is_missing(user):
     script = f"""{CREATE}
 cat "$STRONGROOM_DEV/secrets/web/db"
 strongroom-agent exec --service web -- strongroom-agent get db
+strongroom service update web --on-change-signal HUP --health-process --detach >&2
+until strongroom service ps web | grep -q "process checks need isolated"; do sleep 0.5; done
+printf new | strongroom secret rotate db --detach >&2
+until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5; done
 """
     done = run_script(user, script, NO_NAMESPACES)
     assert (done.returncode, done.stdout) == (0, b"c4nary-value" * 2), done.stderr
@@ -220,6 +225,19 @@ def test_nothing_is_left_when_the_terminal_closes(user):
     terminal.close()
     terminal.process.wait(TIMEOUT_S)
     assert user.find_leftovers() == []
+
+
+@pytest.mark.skipif(shutil.which("zsh") is None, reason="zsh is not installed")
+def test_callers_shell_has_its_terminal_after_dev_is_killed(user):
+    (user.home / ".zshrc").touch()
+    terminal = Terminal(user, "bash", "--norc", env=user.environment | {"PS1": "outer> "})
+    terminal.type(f"SHELL=zsh {STRONGROOM} dev\n")
+    terminal.read_until("(strongroom dev) ")
+    os.kill(*children_of(terminal.process.pid), signal.SIGKILL)
+    wait_until(lambda: user.find_leftovers() == [terminal.process.pid], "only the caller is left")
+    terminal.type("echo status $?\n")
+    terminal.read_until("status 137")
+    terminal.close()
 
 
 def test_ctrl_c_during_the_start_leaves_nothing(user):
