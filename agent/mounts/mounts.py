@@ -176,6 +176,7 @@ class ServiceMount:
         self._use(directory)
         try:
             self._proof = _accepted(prove_unisolated(directory, str(path)))
+            self._adopt_files()
         except BaseException:
             self.close()
             raise

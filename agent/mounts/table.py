@@ -440,12 +440,16 @@ class MountTable:
             raise
         self._entries[service.service_id] = _Entry(service, mount)
 
+    def _open_given(self, name: str) -> ServiceMount:
+        path = self._config.mount_root / name
+        if self._config.unisolated:
+            return ServiceMount.create_unisolated(path, name)
+        return ServiceMount.given(path, name)
+
     def _new_mount(self, service: ServiceAssignment) -> ServiceMount:
         root = self._config.mount_root
-        if self._config.unisolated:
-            return ServiceMount.create_unisolated(root / service.name, service.name)
         if self._config.mounts is MountKind.GIVEN:
-            return ServiceMount.given(root / service.name, service.name)
+            return self._open_given(service.name)
         uid, gid = service.uid, service.gid
         if service.signing is not None:
             uid, gid = os.geteuid(), os.getegid()
@@ -579,7 +583,7 @@ class MountTable:
     def _adopt_one(self, name: str, *, checks_images: bool) -> None:
         root = self._config.mount_root
         given = self._config.mounts is MountKind.GIVEN
-        mount = ServiceMount.given(root / name, name) if given else ServiceMount.adopt(root, name)
+        mount = self._open_given(name) if given else ServiceMount.adopt(root, name)
         if not given:
             mount.resize(self._config.size_bytes, self._config.inodes)
         self._strength = max(self._strength, mount.proof.strength, key=_STRENGTHS.index)

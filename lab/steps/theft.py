@@ -4,6 +4,7 @@ import shutil
 from pathlib import Path
 
 from strongroom.lab.layout import LAB_PYTHON, MANAGERS, NODES
+from strongroom.lab.shell import LabError
 from strongroom.lab.stage import BLUE, RED, TWITTER, Lab, Step
 from strongroom.lab.steps.disk import search_disks
 
@@ -60,9 +61,10 @@ def _evict(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown("an eviction", lab.capabilities.delivery)
         return
+    view = lab.mount_of(TWITTER) / TWITTER.target
+    if not view.exists():
+        raise LabError(f"{_NODE} should hold {view} until it is removed")
     lab.shell.run("strongroom", "node", "rm", _NODE)
-    mount = lab.mount_of(TWITTER)
-    view = Path(f"/proc/{lab.processes[_NODE].popen.pid}/root{mount}/{TWITTER.target}")
     lab.wait_until("the node wiped what it held", lambda: not view.exists())
     lab.narrator.observe("the real node wiped twitter's file", seen=not view.exists())
     done = lab.shell.attempt(*_PROBE, str(_loot(lab)), "issue", TWITTER.name, TWITTER.secret)
