@@ -95,6 +95,11 @@ class Layout:
         return self.state / "config"
 
     @property
+    def backup(self) -> Path:
+        """The backup that a scenario creates."""
+        return self.state / "last.backup"
+
+    @property
     def private(self) -> Path:
         """Values, tokens and the unlock key; nobody else may enter."""
         return self.runtime / "private"

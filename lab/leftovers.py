@@ -119,7 +119,8 @@ def clear_away(layout: Layout) -> list[str]:
     _remove_runtime(layout)
     for part in _FRESH:
         shutil.rmtree(layout.state / part, ignore_errors=True)
-    (layout.state / "env").unlink(missing_ok=True)
+    for file in (layout.state / "env", layout.backup):
+        file.unlink(missing_ok=True)
     return found
 
 
@@ -155,7 +156,8 @@ def remove_all(layout: Layout, *, keep: bool) -> None:
     for part in (*_FRESH, "processes"):
         if part != "logs":
             shutil.rmtree(layout.state / part, ignore_errors=True)
-    (layout.state / "env").unlink(missing_ok=True)
+    for file in (layout.state / "env", layout.backup):
+        file.unlink(missing_ok=True)
 
 
 def return_to_user(layout: Layout, *, everything: bool = False) -> None:

@@ -23,8 +23,14 @@ _INVOLVED = (_FIRST, _SECOND, *NODES)
 
 def _back_up(lab: Lab) -> None:
     lab.shell.run("strongroom", "backup", "key", "create", "--output", str(_recovery_key(lab)))
-    lab.shell.run("strongroom", "backup", "create", str(_backup(lab)))
-    words = ("backup", "verify", str(_backup(lab)), "--recovery-key-file", str(_recovery_key(lab)))
+    lab.shell.run("strongroom", "backup", "create", str(lab.layout.backup))
+    words = (
+        "backup",
+        "verify",
+        str(lab.layout.backup),
+        "--recovery-key-file",
+        str(_recovery_key(lab)),
+    )
     lab.shell.run("strongroom", *words)
     lab.narrator.say(
         "Work continues after the backup: red's password is rotated, and a new secret is created."
@@ -41,7 +47,7 @@ def _lose(lab: Lab) -> None:
     lab.narrator.command(["kill", "-9", *(str(lab.processes[one].popen.pid) for one in lost)])
     for name in lost:
         lab.processes.kill(name)
-    age_s = time.time() - _backup(lab).stat().st_mtime
+    age_s = time.time() - lab.layout.backup.stat().st_mtime
     lab.narrator.say(
         f"The last backup is {age_s:.0f} s old. Everything written since then is lost."
     )
@@ -54,7 +60,14 @@ def _restore(lab: Lab) -> None:
     began_at = time.monotonic()
     lab.start_managers(_SECOND)
     lab.shell.run(
-        *("strongroom", "backup", "restore", str(_backup(lab)), "--engine", lab.storage.engine),
+        *(
+            "strongroom",
+            "backup",
+            "restore",
+            str(lab.layout.backup),
+            "--engine",
+            lab.storage.engine,
+        ),
         *("--admin-socket", str(lab.layout.admin_socket(_SECOND)), "--context", _CONTEXT),
         *("--recovery-key-file", str(_recovery_key(lab))),
         *("--new-unlock-key-file", str(lab.layout.private / "second-unlock-key")),
@@ -186,10 +199,6 @@ def _in_backup() -> set[str]:
 
 def _newer(name: str) -> str:
     return f"{name}.2"
-
-
-def _backup(lab: Lab) -> Path:
-    return lab.layout.state / "last.backup"
 
 
 def _recovery_key(lab: Lab) -> Path:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from strongroom.lab.layout import MARKER
 from strongroom.lab.scenarios import HOSTILE_APP, SCENARIOS, TOUR, Scenario
 from tests.support.lab_place import PATIENCE_S, REPOSITORY, Place, lab_place
 from tests.support.pages import section
@@ -108,6 +109,7 @@ def test_scenario_shows_what_its_page_tells(place: Place, scenario: Scenario) ->
     assert missing_line(blocks(page, "text"), [plain(line, place) for line in output]) == ""
     assert "NOT SHOWN" not in "".join(output)
     assert place.left_behind() == []
+    assert {one.name for one in place.layout.state.iterdir()} == {"logs", MARKER}
 
 
 def test_every_scenario_has_a_page_and_every_page_a_scenario() -> None:
