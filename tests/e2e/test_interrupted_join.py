@@ -36,14 +36,21 @@ def _join_until(manager: ManagerProcess, body: bytes, step: str) -> None:
         child.kill()
 
 
-def _bring_in(cluster: RunningCluster, manager: ManagerProcess, body: dict[str, object]) -> None:
-    """Do what an operator does who finds it so: unlock; if that says so, join again."""
+def _bring_in(cluster: RunningCluster, manager: ManagerProcess, body: dict[str, object]) -> bool:
+    """Unlock as an operator would; if that says so, join again. Return whether it joined again."""
     manager.start()
     key = {"unlock_key": cluster.unlock_key}
     steps = manager.admin_steps("/admin/unlock", key) if manager.state() == "locked" else []
-    if not steps or "error" in steps[-1]:
+    joins_again = not steps or "error" in steps[-1]
+    if joins_again:
         steps = manager.admin_steps("/admin/join", body)
     assert steps[-1] == {"done": True}, steps
+    return joins_again
+
+
+def _ready(cluster: RunningCluster) -> set[str]:
+    managers = cluster.ok("GET", "/v1/managers")["managers"]
+    return {manager["name"] for manager in managers if manager["state"] == "ready"}
 
 
 @pytest.mark.parametrize(
@@ -61,17 +68,7 @@ def test_a_join_cut_short_is_taken_up_again(step: str) -> None:
             "managers": [cluster.managers[0].join],
         }
         _join_until(joiner, json.dumps(body).encode(), step)
-        _bring_in(cluster, joiner, body)
+        if not _bring_in(cluster, joiner, body):
+            wait_until(lambda: _ready(cluster) == {"m1", "m2"}, "`unlock` does not wait for this")
+        assert _ready(cluster) == {"m1", "m2"}
         cluster.create_secret("after", b"y")
-        names = wait_until(
-            lambda: (
-                {
-                    manager["name"]
-                    for manager in cluster.ok("GET", "/v1/managers")["managers"]
-                    if manager["state"] == "ready"
-                }
-                == {"m1", "m2"}
-            ),
-            "both managers are ready",
-        )
-        assert names
