@@ -24,14 +24,8 @@ _INVOLVED = (_FIRST, _SECOND, *NODES)
 def _back_up(lab: Lab) -> None:
     lab.shell.run("strongroom", "backup", "key", "create", "--output", str(_recovery_key(lab)))
     lab.shell.run("strongroom", "backup", "create", str(lab.layout.backup))
-    words = (
-        "backup",
-        "verify",
-        str(lab.layout.backup),
-        "--recovery-key-file",
-        str(_recovery_key(lab)),
-    )
-    lab.shell.run("strongroom", *words)
+    key = ("--recovery-key-file", str(_recovery_key(lab)))
+    lab.shell.run("strongroom", "backup", "verify", str(lab.layout.backup), *key)
     lab.narrator.say(
         "Work continues after the backup: red's password is rotated, and a new secret is created."
     )
@@ -60,14 +54,8 @@ def _restore(lab: Lab) -> None:
     began_at = time.monotonic()
     lab.start_managers(_SECOND)
     lab.shell.run(
-        *(
-            "strongroom",
-            "backup",
-            "restore",
-            str(lab.layout.backup),
-            "--engine",
-            lab.storage.engine,
-        ),
+        *("strongroom", "backup", "restore", str(lab.layout.backup)),
+        *("--engine", lab.storage.engine),
         *("--admin-socket", str(lab.layout.admin_socket(_SECOND)), "--context", _CONTEXT),
         *("--recovery-key-file", str(_recovery_key(lab))),
         *("--new-unlock-key-file", str(lab.layout.private / "second-unlock-key")),
