@@ -40,34 +40,34 @@ class AgentConfig:
     run_dir: Path = DEFAULT_RUN_DIRECTORY
     mounts: MountKind = MountKind.KERNEL
     given_root: Path | None = None
-    """Given volumes: each service's is mounted at `given_root/<service>`."""
+    """For given volumes: the directory of the volumes. Each service's volume must be mounted at
+    `given_root/<service>`."""
     socket_root: Path | None = None
-    """Given volumes: a service with a directory below it gets its workload socket there."""
+    """For given volumes: a service gets its workload socket in `socket_root/<service>`, if that
+    directory exists."""
     managers: tuple[str, ...] = ()
-    """host:port of session listeners. Replaces the addresses from the managers, for networks with
-    address translation.
-    """
+    """The managers' API addresses, as HOST:PORT. They replace the addresses that the managers
+    announce, for example behind NAT."""
     size_bytes: int = _DEFAULT_SIZE_BYTES
-    """Of each kernel mount. An update needs space for the old and the new files together."""
+    """The size of each kernel mount. An update needs space for both the old and the new files."""
     inodes: int = _DEFAULT_INODES
     budget_bytes: int | None = None
-    """The most memory for the files of all services together. None: what the memory of the machine,
-    or of the agent's control group, allows.
-    """
+    """The memory limit for the files of all services together. By default it is derived from the
+    memory of the machine, or of the agent's control group."""
     metrics_listen: str | None = None
-    """A loopback HOST:PORT for /metrics, which every local user can read. None: no metrics."""
+    """A loopback HOST:PORT for /metrics, which every local user can read. By default, no metrics
+    are served."""
     service_ids: IdRange | None = None
-    """The uids and gids that services may have on this node, within the cluster's range. None: the
-    whole range.
-    """
+    """The uids and gids that services may have on this node, within the cluster's range. By
+    default, the whole range."""
 
     docker_plugin: Path | None = None
-    """The socket of the Docker plugin, for volumes with secrets. None: a supervisor's, if any."""
+    """The socket of the Docker plugin, which provides volumes with secrets. By default, the agent
+    uses a socket that systemd passes to it, if there is one."""
     engine_socket: Path | None = None
-    """The container engine's own socket, with which the agent starts the containers that it held
-    for lack of files, and restarts those whose secrets changed. It is as good as root on this
-    machine. None: it may not.
-    """
+    """Docker's own socket. The agent uses it to start containers that were held because files were
+    missing, and to restart containers whose secrets changed. Access to it is equivalent to root on
+    this machine. Without it, the agent does neither."""
     unisolated: bool = False
     """For `strongroom dev` and the lab only, and no flag or file sets it: instead of given volumes,
     services get directories in `given_root` that all belong to the agent's user.

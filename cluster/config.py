@@ -42,19 +42,21 @@ class Config:
     """The settings of a manager."""
 
     name: str
-    """Name of the manager and of its engine member."""
+    """The name of the manager, and of its etcd member."""
     advertise: str
-    """Host name or IP address at which agents, operators and other managers reach it."""
+    """The host name or IP address at which agents, operators and other managers reach this
+    manager."""
     data_dir: Path = DEFAULT_DATA_DIR
-    """The seal file and the engine's data; mode 0700."""
+    """The directory for the seal file and the storage engine's data; mode 0700."""
     run_dir: Path = DEFAULT_RUN_DIR
-    """Sockets; mode 0700."""
+    """The directory for sockets; mode 0700."""
     api_listen: Address = _API
-    """Where the API and agents' sessions are served."""
+    """The listen address for the API and for agents' sessions."""
     join_listen: Address = _JOIN
-    """Where joining, returning and health are served, without certificates."""
+    """The listen address for joining, for nodes that return with an expired certificate, and for
+    health checks. It needs no client certificate."""
     peer_listen: Address = _PEER
-    """Where the etcd member listens to other managers' members."""
+    """The listen address for etcd's traffic between managers."""
     metrics_listen: Address | None = None
     """A loopback address for /metrics, /healthz and /readyz, which every local user can read, also
     while the manager is locked. Without it, metrics are served on 7443 only."""
@@ -68,10 +70,10 @@ class Config:
     `strongroom status` reports it."""
     unlock_command: tuple[str, ...] = ()
     """A command that prints the unlock key, such as `/usr/local/bin/unlock-key m1`. It runs without
-    a shell, again and again until the manager is unlocked."""
+    a shell, and is retried until the manager is unlocked."""
     hook_directory: Path | None = None
-    """Directory of the hooks, which change credentials at third parties. Without it there are
-    none."""
+    """The directory of the hooks, which change credentials at third parties. Without it, no hooks
+    are available."""
     hook_timeout_s: float = 30.0
     """Time limit for one call of a hook, in seconds."""
     audit_keep_days: int | None = None
@@ -79,15 +81,15 @@ class Config:
     Without it, all are kept."""
     backup_every: timedelta | None = None
     """How often this manager creates a backup in `backup_directory`, such as 24h; 10 minutes to 31
-    days. Without it, it creates none by itself."""
+    days. Without it, no backups are scheduled."""
     backup_directory: Path | None = None
-    """An existing directory for these backups."""
+    """An existing directory for the scheduled backups."""
     backup_keep: int = 7
-    """How many of them are kept there."""
+    """How many scheduled backups are retained in `backup_directory`."""
     backup_command: tuple[str, ...] = ()
-    """A command that gets each of these backups on its standard input, to store it elsewhere.
-    `{name}` in it becomes the file's name. It runs without a shell, with PATH as its only
-    variable, for an hour at most."""
+    """A command that receives each scheduled backup on its standard input, to store it elsewhere.
+    `{name}` in the command is replaced by the file's name. It runs without a shell, with PATH as
+    its only environment variable, for at most an hour."""
     log_format: str = "json"
     """"json" or "text"."""
 

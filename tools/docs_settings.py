@@ -10,10 +10,10 @@ from strongroom.agent.config import AgentConfig
 from strongroom.cluster.config import Config
 
 _AGENT_TEXTS = {
-    "data_dir": "The node's identity; mode 0700.",
-    "run_dir": "Sockets, and the kernel mounts in `secrets/`.",
-    "mounts": "`kernel`: the agent mounts; `given`: it writes into volumes.",
-    "inodes": "Of each kernel mount.",
+    "data_dir": "The directory for the node's identity; mode 0700.",
+    "run_dir": "The directory for sockets, and for the kernel mounts in `secrets/`.",
+    "mounts": "`kernel`: the agent mounts each tmpfs; `given`: it writes into existing volumes.",
+    "inodes": "The number of inodes of each kernel mount.",
 }
 
 
@@ -25,14 +25,15 @@ def settings_page() -> str:
         "The settings of managers and agents. Written by `make docs` from `cluster/config.py` and",
         "`agent/config.py`; do not edit.",
         "",
-        "Both programs take a TOML file by `--config`, and flags that go before it: `--data-dir`",
-        "for `data_dir`. Unknown settings are refused, and the environment is not read, except that",
+        "Both programs read a TOML file, which you name with `--config`. Flags override the file:",
+        "for example, `--data-dir` overrides `data_dir`. Unknown settings are refused. Settings",
+        "are never read from the environment, except that",
         "[`strongroom dev`](../how-to/dev.md#your-own-clusters) moves the default directories.",
-        "Paths may start with `~/`, or at the current directory.",
+        "A path may start with `~/`, or be relative to the current directory.",
         "",
         "## Manager",
         "",
-        "`strongroom manager run`. Values in the file are strings; numbers need no quotes.",
+        "Settings of `strongroom manager run`. Values are strings, but numbers need no quotes.",
         "",
         *_table(Config, {}),
         "",
@@ -44,8 +45,8 @@ def settings_page() -> str:
         "",
         "## Agent",
         "",
-        "`strongroom-agent run`. The flag of `managers` is `--manager`; `size_bytes`, `inodes` and",
-        "`budget_bytes` have none.",
+        "Settings of `strongroom-agent run`. The flag for `managers` is `--manager`. `size_bytes`,",
+        "`inodes` and `budget_bytes` have no flags.",
         "",
         *_table(AgentConfig, _AGENT_TEXTS),
         "",
