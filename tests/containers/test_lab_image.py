@@ -17,6 +17,7 @@ from tests.e2e.how_to_pages import ROOT, commands_of
 from tests.support.dev import Terminal, User
 
 PATIENCE_S = 600
+PROMPT_PATIENCE_S = 180
 ENVIRONMENT = os.environ | {"COMPOSE_PROJECT_NAME": "laptop"}
 RUN = ("docker-compose", "run", "--rm", "-T", "lab")
 FETCH = """
@@ -98,7 +99,7 @@ def open_terminal(place: Path, command: str) -> Iterator[Terminal]:
 
 def enter(terminal: Terminal, line: str, prompt: str) -> str:
     terminal.type(f"{line}\n")
-    return terminal.read_until(prompt, PATIENCE_S)
+    return terminal.read_until(prompt, PROMPT_PATIENCE_S)
 
 
 @pytest.mark.threat("T-129")
@@ -108,7 +109,7 @@ def test_readme_command_gives_a_task_and_dev_with_their_page(tmp_path: Path) -> 
     )
     assert commands_of("lab-image") == [command]
     with open_terminal(tmp_path, command) as terminal:
-        assert "strongroom lab task --list" in terminal.read_until("lab# ", PATIENCE_S)
+        assert "strongroom lab task --list" in terminal.read_until("lab# ", PROMPT_PATIENCE_S)
         (container,) = list_containers()
         (found,) = json.loads(run("docker", "inspect", container))
         assert not found["HostConfig"]["Privileged"]
@@ -131,7 +132,7 @@ def test_readme_command_gives_a_task_and_dev_with_their_page(tmp_path: Path) -> 
         enter(terminal, "exit", "lab# ")
 
         # The next cluster's page has the same port.
-        dev = "(strongroom dev) lab# "
+        dev = ":/lab# "  # how its prompt ends
         host, path = find_page(enter(terminal, "strongroom dev", dev))
         cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
         enter(terminal, "echo $((6 * 7))x | strongroom secret create db-password", dev)
@@ -152,7 +153,7 @@ def test_page_on_a_port_without_an_address_is_open_to_the_network(tmp_path: Path
     files = "-f docker-compose.yml -f wide.yml"
     command = f"docker compose {files} run --rm --service-ports lab strongroom dev"
     with open_terminal(tmp_path, command) as terminal:
-        host, path = find_page(terminal.read_until("(strongroom dev) ", PATIENCE_S))
+        host, path = find_page(terminal.read_until("(strongroom dev) ", PROMPT_PATIENCE_S))
         assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
         assert fetch(find_other_address(), 8001, path, Host=host)["status"] == 200
 
