@@ -37,7 +37,7 @@ take() { # program, oldest version, origin: ends the script if the program will 
     version=$(read_version "$1")
     is_between "$version" "$2" 3.6 || return 0
     mkdir -p "$(dirname "$output")"
-    install -m 0755 "$1" "$output"
+    [ "$1" -ef "$output" ] || install -m 0755 "$1" "$output"
     say "the images get etcd $version, from $3"
     is_between "$version" "3.5.$fresh_patch" 3.6 ||
         say "warning: no etcd from 3.5.$fresh_patch to 3.5.x could be had, so \`strongroom status\` will call this one" \
