@@ -91,7 +91,9 @@ class Terminal:
         self._unread = ""
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), slave)
         # `setsid --ctty` would fork, because `start` has made it a session leader already.
-        take = "import fcntl, os, sys, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0); "
+        take = "import fcntl, os, signal, sys, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0); "
+        # Tests that a shell runs in the background inherit an ignored SIGINT.
+        take += "signal.signal(signal.SIGINT, signal.SIG_DFL); "
         take += "os.execvp(sys.argv[1], sys.argv[1:])"
         self.process = user.start(sys.executable, "-ISc", take, *words, **streams, **how)
         os.close(slave)
