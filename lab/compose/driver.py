@@ -139,7 +139,8 @@ def make_lab(repository: Path, disk: Path, runtime: Path, narrator: Narrator) ->
     """Return the stage. `disk`: where the engine writes; `runtime`: a tmpfs for values."""
     layout = Layout(repository, disk, runtime, first_port=0)
     layout.private.mkdir(mode=0o700, parents=True, exist_ok=True)
-    environment = dict(os.environ)
+    # The probes run on this machine, as `python` of the lab's own installation.
+    environment = dict(os.environ, PATH=f"{layout.programs}:{os.environ['PATH']}")
     engine = Engine(environment, repository)
     capabilities = Capabilities(Means.GIVEN, delivery="", isolation=ISOLATION)
     shell = ContainerShell(narrator, environment, layout, engine)

@@ -164,12 +164,6 @@ def test_only_the_compose_file_takes_the_page_off_loopback() -> None:
     assert "PATH=" in variables
 
 
-def test_compose_up_does_not_start_the_lab_image() -> None:
-    """`config` lists what `up` starts, in both versions of compose."""
-    services = run("docker-compose", "config", "--services").split()
-    assert ("m1" in services, "lab" in services) == (True, False)
-
-
 @pytest.mark.extended
 @pytest.mark.parametrize("scenario", ["tour", "hostile-app"])
 def test_scenario_shows_everything(scenario: str) -> None:

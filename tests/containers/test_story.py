@@ -18,6 +18,12 @@ def test_status_does_not_call_the_etcd_of_the_images_weak(lab: ContainerLab) -> 
     assert [one["why"] for one in status["findings"] if "etcd" in one["why"]] == []
 
 
+def test_up_does_not_start_the_lab_image(lab: ContainerLab) -> None:
+    label = '{{.Label "com.docker.compose.service"}}'
+    services = lab.engine.run("docker", "ps", "--all", "--format", label).split()
+    assert ("m1" in services, "lab" in services) == (True, False)
+
+
 def test_what_containers_cannot_show_is_known(lab: ContainerLab) -> None:
     observed = lab.narrator.observations
     assert {one.claim for one in observed if one.verdict is Verdict.NOT_SHOWN} == NOT_SHOWN
