@@ -15,7 +15,7 @@
 set -eu
 
 output=$1 tools=${2:-.tools} keyring=${3:-/usr/share/keyrings/debian-archive-keyring.gpg}
-# The first 3.5 that `strongroom status` does not call weak: FRESH_PATCH in cluster/engine/etcd_member.py.
+# The first 3.5 that `strongroom status` does not call weak: FRESH_PATCH in cluster/engine/etcd_version.py.
 fresh_patch=28
 
 work=$(mktemp -d)

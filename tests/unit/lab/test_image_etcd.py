@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.engine.etcd_member import accept_version, may_read_stale, parse_version
+from strongroom.cluster.engine.etcd_version import accept_version, may_read_stale, parse_version
 
 SCRIPT = Path(__file__).resolve().parents[3] / "lab" / "compose" / "fetch_etcd.sh"
 CONTROL = "Package: etcd-server\nVersion: {}\nArchitecture: all\nMaintainer: x\nDescription: x\n"
