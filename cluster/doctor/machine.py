@@ -263,7 +263,7 @@ def _flush_times(data_dir: Path, clock: Clock) -> list[float]:
 # have them too.
 
 NAME: Final = "left behind"
-_FILES: Final = ("*.key", "*.token")
+_FILES: Final = (".key", ".token")
 _SETTINGS: Final = ".config/strongroom"
 _UNLOCK_KEY: Final = b"SRUNLK-"
 _TOKEN: Final = b"SRTKN-"
@@ -283,17 +283,28 @@ def left_behind_checks(
     """Return the credentials in these home directories, and in this command's `settings` directory,
     that should not be on a manager's machine."""
     found: list[Check] = []
+    closed: list[Path] = []
     for place in sorted(places):
-        found += _keys(place, data_dir)
+        try:
+            found += _keys(place, data_dir)
+        except PermissionError:
+            closed.append(place)
     for directory in sorted({settings, *(place / _SETTINGS for place in places)}):
-        found += _admins(directory / "contexts", now_s)
+        try:
+            found += _admins(directory / "contexts", now_s)
+        except PermissionError:
+            if not any(directory.is_relative_to(place) for place in closed):
+                closed.append(directory)
+    if closed:
+        names = ", ".join(map(str, closed))
+        found.append(Check(NAME, Strength.WEAK, f"no permission to search {names}; run as root"))
     return found or [
         Check(NAME, Strength.SECURE, "no unlock key, token or admin's key in a home directory")
     ]
 
 
 def _keys(place: Path, data_dir: Path) -> Iterator[Check]:
-    for path in sorted(one for pattern in _FILES for one in place.glob(pattern)):
+    for path in _list_files(place, _FILES):
         head = _read(path, _HEAD_BYTES)
         if head.startswith(_UNLOCK_KEY):
             same = data_dir.exists() and path.stat().st_dev == data_dir.stat().st_dev
@@ -307,7 +318,7 @@ def _keys(place: Path, data_dir: Path) -> Iterator[Check]:
 
 
 def _admins(contexts: Path, now_s: float) -> Iterator[Check]:
-    for path in sorted(contexts.glob("*.json")):
+    for path in _list_files(contexts, (".json",)):
         try:
             context = json.loads(_read(path, _CONTEXT_BYTES))
             used = context["role"] == "admin" and context["not_after"] > now_s
@@ -322,6 +333,16 @@ def _admins(contexts: Path, now_s: float) -> Iterator[Check]:
                 f"`strongroom operator rm {operator}` there and `strongroom context rm "
                 f"{path.stem}` here",
             )
+
+
+def _list_files(directory: Path, endings: tuple[str, ...]) -> list[Path]:
+    """Return the entries with these endings. Unlike `glob`, always raise PermissionError."""
+    try:
+        return sorted(path for path in directory.iterdir() if path.name.endswith(endings))
+    except PermissionError:
+        raise
+    except OSError:
+        return []
 
 
 def _read(path: Path, size: int) -> bytes:

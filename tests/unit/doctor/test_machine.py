@@ -2,6 +2,7 @@
 
 import json
 import os
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -181,6 +182,25 @@ def test_keys_tokens_and_admins_are_found(tmp_path: Path) -> None:
         (Strength.WEAK, str(admin)),
     ]
     assert left_behind(tmp_path, Path("/proc"))[1][0] is Strength.WEAK, "on another disk"
+
+
+@pytest.mark.needs_root
+def test_homes_of_other_users_are_named_and_the_rest_is_searched() -> None:
+    with tempfile.TemporaryDirectory() as name:
+        top = Path(name)
+        closed, own = top / "closed", top / "own"
+        context(closed, "default", "admin")
+        admin = context(own, "default", "admin")
+        for path in (top, *top.rglob("*")):
+            path.chmod(0o700 if path == closed else 0o755)
+        os.seteuid(12_345)
+        try:
+            checks = left_behind_checks([closed, own, top / "none"], own / "none", own, NOW_S)
+        finally:
+            os.seteuid(ROOT)
+    assert [check.strength for check in checks] == [Strength.WEAK, Strength.WEAK]
+    assert checks[0].detail.startswith(f"{admin} has the key")
+    assert checks[1].detail == f"no permission to search {closed}; run as root"
 
 
 def test_harmless_files_are_not_reported(tmp_path: Path) -> None:
