@@ -53,6 +53,8 @@ def read_settings(environment: Mapping[str, str] = os.environ) -> Settings:
     """Return the settings. A relative XDG_CONFIG_HOME is ignored, as its specification requires."""
     if environment.get(dev_paths.VARIABLE, "").startswith("/"):
         return _read_dev_settings(environment)
+    if directory := dev_paths.find_directory_of_command():
+        return _read_dev_settings({**environment, dev_paths.VARIABLE: directory})
     configured = environment.get("XDG_CONFIG_HOME", "")
     if configured.startswith("/"):
         base = Path(configured)

@@ -19,10 +19,11 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.dev import kernel
+from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.errors import Conflict
 
 PREFIX: Final = "strongroom-dev-"
-MARKER: Final = ".strongroom-dev"
+MARKER: Final = dev_paths.MARKER
 _PRIVATE: Final = 0o700
 _OPEN_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _OCTAL_ESCAPE: Final = re.compile(rb"\\([0-7]{3})")

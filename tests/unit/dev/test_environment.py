@@ -13,6 +13,7 @@ from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.cli.context_files import read_settings
 from strongroom.cluster.cli.dev import add_commands, describe_missing_isolation
 from strongroom.cluster.cli.main import _reordered, main
+from strongroom.cluster.dev.directory import MARKER
 from strongroom.cluster.dev.shell import PROMPT, build_environment, link_programs, prepare_shell
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.errors import NotFound
@@ -70,6 +71,28 @@ def test_contexts_of_the_user_are_out_of_reach(tmp_path, monkeypatch):
     assert read_settings(inside | {"STRONGROOM_CONTEXT": dev_paths.CONTEXT}).context is None
     monkeypatch.setattr(context_files, "_read_dev_settings", lambda _: read_settings(own))
     assert read_settings(inside).directory.is_relative_to(tmp_path / "own")
+
+
+def test_commands_on_the_path_of_dev_stay_inside_without_its_variables(tmp_path):
+    """Tools such as tox pass on PATH, and remove the variables that they do not know."""
+    directory = tmp_path / "dev"
+    (directory / dev_paths.CONTEXTS).mkdir(parents=True)
+    link_programs(directory)
+    own = tmp_path / ".config/strongroom/contexts/production.json"
+    own.parent.mkdir(parents=True)
+    own.touch()
+    environment = {"HOME": str(tmp_path), "PATH": str(directory / dev_paths.PROGRAMS)}
+
+    def run(*words):
+        return subprocess.run(words, env=environment, capture_output=True, text=True, check=False)
+
+    (directory / MARKER).touch()
+    run("strongroom", "context", "rm", "production")
+    assert own.exists()
+    assert f"no socket at {directory}/run/" in run("strongroom-agent", "ls").stderr
+    (directory / MARKER).unlink()  # now it is like any other directory of programs
+    assert run("strongroom", "context", "rm", "production").returncode == 0
+    assert not own.exists()
 
 
 def test_no_default_socket_or_directory_is_the_machines():
