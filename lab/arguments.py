@@ -54,7 +54,8 @@ def add_arguments(parser: Parser) -> None:
     shell = verbs.add_parser("shell", help="open a shell as a service of the running lab")
     shell.add_argument("service", metavar="SERVICE", help="red, blue or twitter")
     _add_place_flags(shell)
-    _add_task_flags(verbs.add_parser("task", help="set up a task for you, and check your solution"))
+    task = verbs.add_parser("task", help="set up a task for you, and check your solution")
+    _add_task_flags(task)
     _add_class_verbs(verbs.add_parser("class", help="for trainers: students, results, CTFd"))
     reset = verbs.add_parser(
         "reset", help="stop the processes that a killed lab left behind, and remove its files"
@@ -67,6 +68,13 @@ def add_arguments(parser: Parser) -> None:
         metavar="FILE",
         help="the archive to write (default: a file in build/)",
     )
+    _accept_abbreviations(parser, task, bundle)
+
+
+def _accept_abbreviations(*parsers: Parser) -> None:
+    """Accept `--scen` for `--scenario`, as the lab of earlier releases does."""
+    for parser in parsers:
+        parser.allow_abbrev = True
 
 
 # The default SUPPRESS keeps a value that stands before the verb.
@@ -166,3 +174,4 @@ def _add_class_verbs(parser: Parser) -> None:
     )
     for verb in (add, board, page, ctfd):
         verb.add_argument("--file", type=Path, default=SUPPRESS, metavar="FILE", help=file_help)
+    _accept_abbreviations(parser, page)
