@@ -372,7 +372,10 @@ async def _waiting(started: StartedEngine) -> str:
             "waiting for the engine, which ends at every start; see "
             f"{member.settings.log_path} and docs/how-to/managers.md#a-manager-is-lost"
         )
-    return f"waiting for quorum, {up} of {voters // 2 + 1}" if voters else "waiting for the engine"
+    if not voters:
+        return "waiting for the engine"
+    majority = voters // 2 + 1
+    return f"waiting for quorum, {min(up, majority)} of {majority}"
 
 
 async def require_not_superseded(started: StartedEngine, patience_s: float = OWN_VIEW_S) -> None:

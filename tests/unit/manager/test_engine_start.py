@@ -58,3 +58,14 @@ async def test_engine_that_stopped_once_is_waited_for(member: RunningMember) -> 
     await member.kill()
     assert set(await told(member, "engine")) == {"waiting for the engine"}
     assert not member.member.keeps_failing
+
+
+async def test_count_of_managers_does_not_exceed_the_majority(
+    member: RunningMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def all_three(_started: StartedEngine) -> tuple[int, int]:
+        return 3, 3
+
+    await member.kill()
+    monkeypatch.setattr(StartedEngine, "reachable", all_three)
+    assert await told(member, "of 2") == ["waiting for quorum, 2 of 2"]
