@@ -1,6 +1,7 @@
 """Runs what the arguments of `strongroom lab` ask for: a scenario, a task, or another verb."""
 
 import argparse
+import os
 import sys
 from pathlib import Path
 
@@ -21,7 +22,7 @@ _NEEDS_ETCD = " (needs etcd)"
 def run(arguments: argparse.Namespace) -> int:
     """Do what the arguments say and return an exit code."""
     checkout = find_checkout()
-    layout = Layout(
+    layout = _find_sourced_lab(arguments, checkout) or Layout(
         checkout,
         (arguments.directory or default_state(checkout)).resolve(),
         (arguments.runtime or default_runtime()).resolve(),
@@ -32,6 +33,23 @@ def run(arguments: argparse.Namespace) -> int:
     except (LabError, OSError) as error:
         sys.stderr.write(f"lab: {adapt_commands(str(error))}\n")
         return UNUSABLE
+
+
+def _find_sourced_lab(arguments: argparse.Namespace, checkout: Path | None) -> Layout | None:
+    """Return the running lab whose file `env` this terminal has sourced, unless flags name another.
+
+    Only for the commands of a second terminal; those that start or remove a lab ignore `env`.
+    """
+    if not (arguments.verb == "shell" or (arguments.verb == "task" and arguments.word)):
+        return None
+    try:
+        state, runtime = Path(os.environ["LAB_STATE"]), Path(os.environ["LAB"])
+        layout = Layout(checkout, state, runtime, int(os.environ["LAB_PORT"]))
+        running = (state / "env").exists()
+    except (KeyError, ValueError, OSError):
+        return None
+    named = ((arguments.directory or state).resolve(), (arguments.runtime or runtime).resolve())
+    return layout if running and named == (state, runtime) else None
 
 
 def _run(arguments: argparse.Namespace, layout: Layout) -> int:

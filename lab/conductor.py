@@ -50,7 +50,7 @@ def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOpti
         narrator.say(f"The scenario {scenario.name} cannot run on SQLite.")
         for step in scenario.steps:
             narrator.not_shown(step.title, NEEDS_THREE_MANAGERS)
-        narrator.say(f"To run it: {storage.why_sqlite}.")
+        narrator.say(f"To run it, {storage.why_sqlite}.")
         return explain_exit_code(narrator, narrator.exit_code)
     try:
         story = (storage, scenario.managers, scenario.init_options)
@@ -59,7 +59,7 @@ def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOpti
             _tell_steps(lab, scenario, shows=options.shows)
             narrator.summary()
             if any(one.seen == NEEDS_THREE_MANAGERS for one in narrator.observations):
-                narrator.say(f"To see what needs three managers: {storage.why_sqlite}.")
+                narrator.say(f"To see what needs three managers, {storage.why_sqlite}.")
             if options.stays:
                 _stay_up(lab)
     except KeyboardInterrupt:
@@ -153,7 +153,7 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
     if lab.storage.engine == "sqlite":
         lab.narrator.say(
             f"""The manager stores its data in SQLite. Anything that needs three managers is marked
-            as NOT SHOWN; {lab.storage.why_sqlite}."""
+            as NOT SHOWN. To see it, {lab.storage.why_sqlite}."""
         )
     if lab.capabilities.means is not Means.KERNEL:
         lab.narrator.say(

@@ -240,6 +240,7 @@ def write_environment(layout: Layout, context: str) -> None:
         f"export STRONGROOM_CONTEXT={context}",
         f"export LAB={shlex.quote(str(layout.runtime))}",
         f"export LAB_STATE={shlex.quote(str(layout.state))}",
+        f"export LAB_PORT={layout.first_port}",
     ]
     (layout.state / "env").write_text("\n".join(lines) + "\n")
 

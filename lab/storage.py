@@ -28,7 +28,7 @@ class Storage:
     etcd: Path | None = None
     """The program; None on SQLite, and where the managers find their own."""
     why_sqlite: str = ""
-    """Why etcd is not used, and how to get it; empty on etcd."""
+    """How to get etcd, and why it is not used; continues "To run it, ". Empty on etcd."""
 
     @property
     def manager_flags(self) -> tuple[str, ...]:
@@ -43,7 +43,7 @@ class Storage:
 def choose_storage(wanted: str | None, checkout: Path | None) -> Storage:
     """Return the engine for the flag `--engine`; raise LabError if it wants a missing etcd."""
     if wanted == "sqlite":
-        return Storage("sqlite", why_sqlite="leave out `--engine sqlite` to use etcd")
+        return Storage("sqlite", why_sqlite="leave out `--engine sqlite`")
     refusals = []
     for program in _find_etcd_programs(checkout):
         try:
@@ -52,10 +52,10 @@ def choose_storage(wanted: str | None, checkout: Path | None) -> Storage:
             refusals.append(f"{program} cannot be used ({error})")
         else:
             return Storage("etcd", program)
-    reason = f"{refusals[0] if refusals else 'etcd is not installed'}; {_GET_ETCD}"
+    reason = refusals[0] if refusals else "etcd is not installed"
     if wanted == "etcd":
-        raise LabError(reason)
-    return Storage("sqlite", why_sqlite=reason)
+        raise LabError(f"{reason}; {_GET_ETCD}")
+    return Storage("sqlite", why_sqlite=f"{_GET_ETCD}. At present, {reason}")
 
 
 def _find_etcd_programs(checkout: Path | None) -> list[Path]:

@@ -30,7 +30,7 @@ _STYLE = Path(ui.__file__).parent / "static"
 
 
 def write(group: Class, out: TextIO) -> None:
-    """Write the board as a table; a task is its number in `task --list`."""
+    """Write the board as a table; the columns are numbered, and a legend names their tasks."""
     width = max((len(name) for name in group.students), default=0)
     numbers = " ".join(f"{number:>2}" for number in range(1, len(TASKS) + 1))
     out.write(f"{'':<{width}}  {numbers}\n")
@@ -38,6 +38,9 @@ def write(group: Class, out: TextIO) -> None:
         solved = group.solved.get(name, {})
         marks = " ".join(" x" if task.name in solved else " ." for task in TASKS)
         out.write(f"{name:<{width}}  {marks}  {len(solved)}\n")
+    out.write("\n")
+    for number, task in enumerate(TASKS, 1):
+        out.write(f"{number:>2}  {task.name}\n")
 
 
 def application(file: Path) -> Starlette:

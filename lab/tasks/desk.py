@@ -47,7 +47,7 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
     narrator = Narrator()
     if storage.limit_managers(task.managers) != task.managers:
         narrator.not_shown(f"the task {task.name}", NEEDS_THREE_MANAGERS)
-        narrator.say(f"To do it: {storage.why_sqlite}.")
+        narrator.say(f"To do it, {storage.why_sqlite}.")
         return explain_exit_code(narrator, narrator.exit_code)
     try:
         with lab_up(layout, narrator, storage, task.managers) as lab:
@@ -134,6 +134,7 @@ def environment(lab: Lab) -> dict[str, str]:
     found = verdict.environment_for(layout)
     found["PATH"] = f"{layout.apps / 'words'}:{found['PATH']}"
     found["LAB_ENGINE"] = lab.storage.engine
+    found["LAB_PORT"] = str(layout.first_port)
     return found | {"LAB": str(layout.runtime), "LAB_STATE": str(layout.state)}
 
 

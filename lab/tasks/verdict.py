@@ -49,7 +49,10 @@ class Memory:
             raise LabError("the task was started as root: use sudo") from None
         except FileNotFoundError:
             pass
-        raise LabError("no task is running; start one with `strongroom lab task NAME`")
+        raise LabError(
+            "no task is running; start one with `strongroom lab task NAME`. If you started one "
+            "with `--directory DIR` or `--runtime`, run `. DIR/env` first"
+        )
 
 
 def check(layout: Layout) -> int:

@@ -1,8 +1,14 @@
-"""The lab's command line accepts what the released `make lab` accepted."""
+"""The lab's command line: abbreviated flags, and which lab a second terminal addresses."""
+
+import re
+import subprocess
 
 import pytest
 
 from strongroom.cluster.cli.main import main
+from strongroom.lab import leftovers, stage
+from strongroom.lab.layout import Layout
+from strongroom.lab.tasks import verdict
 
 
 @pytest.mark.parametrize(
@@ -11,3 +17,33 @@ from strongroom.cluster.cli.main import main
 def test_flags_may_be_abbreviated(words, shown, capsys):
     assert main(["lab", *words]) == 0
     assert shown in capsys.readouterr().out
+
+
+@pytest.fixture
+def running_task(tmp_path, monkeypatch):
+    """Run a task in directories of its own, and source its file `env`."""
+    layout = Layout(None, tmp_path / "state", tmp_path / "runtime", 24_400)
+    with leftovers.only_lab(layout):
+        layout.private.mkdir(parents=True)
+        stage.write_environment(layout, "lab")
+        verdict.Memory("move-it", {}).save(layout)
+        script = ["sh", "-c", '. "$0"; env', str(layout.state / "env")]
+        exported = subprocess.run(script, capture_output=True, text=True, check=True).stdout
+        for name, value in re.findall(r"^(LAB\w*)=(.*)$", exported, re.MULTILINE):
+            monkeypatch.setenv(name, value)
+        yield layout
+
+
+def test_second_terminal_finds_the_task_whose_env_it_has_sourced(running_task, monkeypatch):
+    asked = []
+    monkeypatch.setitem(verdict.WORDS, "check", lambda layout: asked.append(layout) or 1)
+    assert main(["lab", "task", "--check"]) == 1
+    assert main(["lab", "task", "--check", "--directory", str(running_task.state)]) == 1
+    places = [(one.state, one.runtime, one.first_port) for one in asked]
+    assert places == [(running_task.state, running_task.runtime, 24_400)] * 2
+
+
+@pytest.mark.usefixtures("running_task")
+def test_another_directory_wins_over_the_sourced_env(tmp_path, capsys):
+    assert main(["lab", "task", "--hint", "--directory", str(tmp_path / "other")]) == 2
+    assert "run `. DIR/env` first" in capsys.readouterr().err

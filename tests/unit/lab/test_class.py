@@ -83,7 +83,9 @@ def test_board_in_a_terminal_counts_what_is_solved(group: Class) -> None:
     group.accept(group.student("alice").result(TASKS[1].name))
     out = io.StringIO()
     board.write(group, out)
-    _head, alice, other = out.getvalue().splitlines()
+    table, _, legend = out.getvalue().partition("\n\n")
+    _head, alice, other = table.splitlines()
+    assert legend.splitlines()[1].split() == ["2", TASKS[1].name]
     assert alice.split() == ["alice", ".", "x", *["."] * (len(TASKS) - 2), "1"]
     assert other.startswith(HOSTILE)
 
