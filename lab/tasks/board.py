@@ -39,8 +39,7 @@ def write(group: Class, out: TextIO) -> None:
         marks = " ".join(" x" if task.name in solved else " ." for task in TASKS)
         out.write(f"{name:<{width}}  {marks}  {len(solved)}\n")
     out.write("\n")
-    for number, task in enumerate(TASKS, 1):
-        out.write(f"{number:>2}  {task.name}\n")
+    out.writelines(f"{number:>2}  {task.name}\n" for number, task in enumerate(TASKS, 1))
 
 
 def application(file: Path) -> Starlette:
