@@ -9,4 +9,5 @@ Strongroom's lab. Type one of these:
   strongroom dev                 an empty cluster to try commands on
 
 Each prints an address for your browser. `exit` removes this container and everything in it.
+The pages that messages name, docs/..., are in your clone.
 TEXT
