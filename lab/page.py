@@ -21,12 +21,19 @@ def show(lab: Lab) -> None:
     if NAME in lab.processes or not (lab.layout.config / "strongroom").is_dir():
         return
     page = lab.processes.start(NAME, COMMAND)
+
+    def read_last_line() -> str:
+        return "".join(page.last_lines(1))
+
     try:
-        lab.wait_until("the page has an address", lambda: bool(page.last_lines()), NAME)
+        lab.wait_until(
+            "the page has an address", lambda: read_last_line().startswith("http://"), NAME
+        )
     except LabError as error:
-        lab.narrator.say(f"There is no live picture: {error}; see {page.log}.")
+        reason = read_last_line().removeprefix("strongroom: error: ") or error
+        lab.narrator.say(f"There is no live picture: {reason}; see {page.log}.")
         return
-    (address,) = page.last_lines(1)
+    address = read_last_line()
     lab.narrator.say("The live picture of this cluster, for one browser on this machine:")
     lab.narrator.output(address)
     if sits_at_a_desktop():

@@ -1,8 +1,10 @@
 """`strongroom dev`: a temporary cluster on this machine, with a shell or a command inside it."""
 
 import argparse
+import os
 import sys
 from argparse import Namespace
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -65,11 +67,24 @@ def _announce(cluster: "DevCluster", args: Namespace) -> None:
             f"Web page: {cluster.page_address}",
             f"Files of services: ${dev_paths.VARIABLE}/{dev_paths.SECRETS}/SERVICE/",
         ]
+        if warning := describe_other_port(cluster.page_address, os.environ):
+            lines.append(warning)
     is_swapped = cluster.is_swappable and bool(active_swaps())
     if warning := describe_missing_isolation(cluster.isolation, is_swapped=is_swapped):
         lines.append(warning)
     sys.stderr.write("".join(f"{line}\n" for line in lines))
     sys.stderr.flush()
+
+
+def describe_other_port(address: str, environment: Mapping[str, str]) -> str:
+    """Return one line if the page is not on the port that the environment selects, or ""."""
+    port = environment.get("STRONGROOM_UI_PORT", "").lstrip("0")
+    if not port or f":{port}/" in address:
+        return ""
+    return (
+        "The port in STRONGROOM_UI_PORT is not available, so a browser outside a container cannot "
+        "reach this page. End the other lab, task or `strongroom dev` first."
+    )
 
 
 def describe_missing_isolation(isolation: str, *, is_swapped: bool) -> str:

@@ -66,8 +66,9 @@ def _serve(args: Namespace) -> int:
 
     listen, port = default_place(os.environ)
     args.listen = listen if args.listen is None else args.listen
-    args.port = port if args.port is None else args.port
-    server = Server(args)
+    is_default_port = args.port is None
+    args.port = port if is_default_port else args.port
+    server = Server(args, is_default_port=is_default_port)
     if args.format == "json":
         print_json({"address": server.address})
         sys.stdout.flush()

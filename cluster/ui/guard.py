@@ -35,7 +35,7 @@ HEADERS: Final[Mapping[str, str]] = {
     "x-content-type-options": "nosniff",
 }
 
-_AGAIN: Final = "stop `strongroom ui` with Ctrl-C and run it again for a new address"
+_AGAIN: Final = "for a new address, end the command that printed this one and run it again"
 # Not a redirect: after a click in another site's terminal, the browser would count the redirected
 # request as that site's and leave out the cookie.
 _ENTERED: Final = (

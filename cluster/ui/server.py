@@ -31,6 +31,11 @@ _STRANGE: Final = (
     "{name!r} is no address of this machine or container; give --listen one of its own, or leave "
     "it out for loopback"
 )
+_OTHER_PORT: Final = "choose another one with --port, or leave it out"
+_FREE_THE_PORT: Final = (
+    "STRONGROOM_UI_PORT selects it, and the lab image publishes no other: end the lab, task or "
+    "`strongroom dev` whose page has it"
+)
 NAME_BYTES: Final = 10
 
 
@@ -39,11 +44,11 @@ def new_host_name(entropy: Entropy) -> str:
     return f"{entropy.token(NAME_BYTES).hex()}.localhost"
 
 
-def listen(port: int, name: str = "") -> list[socket.socket]:
+def listen(port: int, name: str = "", advice: str = _OTHER_PORT) -> list[socket.socket]:
     """Return listening sockets on one port of all loopback addresses; 0 selects a free port.
 
-    `name`: a name or address of this machine to listen on instead. Raises Conflict if the port is
-    taken on any address, or if the name is none of this machine's.
+    `name`: a name or address of this machine to listen on instead. Raises Conflict, with `advice`,
+    if the port is taken on any address, and also if the name is none of this machine's.
     """
     places = _places(name) if name else _FAMILIES
     for _ in range(_TRIES if port == 0 else 1):
@@ -62,7 +67,7 @@ def listen(port: int, name: str = "") -> list[socket.socket]:
                 return sockets
             raise Conflict(_STRANGE.format(name=name[:64]))
     raise Conflict(
-        f"port {port} is in use on this machine; choose another one with --port, or leave it out"
+        f"port {port} is in use on this machine; {advice}"
         if port
         else "no port is free on all loopback addresses; choose one with --port"
     )
@@ -107,12 +112,13 @@ CONNECTIONS: Final = 100
 class Server:
     """One run of `strongroom ui`."""
 
-    def __init__(self, args: Namespace) -> None:
+    def __init__(self, args: Namespace, *, is_default_port: bool) -> None:
         """Take a port. Raises the errors of `connect` if the operator has no usable context."""
         connect(args)
         pages = application(args, Clock())
         entropy = Entropy()
-        self._sockets = listen(args.port, args.listen)
+        advice = _FREE_THE_PORT if is_default_port else _OTHER_PORT
+        self._sockets = listen(args.port, args.listen, advice)
         port = self._sockets[0].getsockname()[1]
         host = f"{new_host_name(entropy)}:{port}"
         self._guard = Guard(pages, host, entropy, first="/picture" if args.picture else "/")

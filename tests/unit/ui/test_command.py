@@ -1,5 +1,7 @@
 """`strongroom ui` before it serves: wrong flags and unusable credentials end it at once."""
 
+import socket
+
 import pytest
 
 from strongroom.cluster.cli.context_files import Context, ContextFiles
@@ -22,6 +24,20 @@ def test_wrong_port_in_the_environment_is_named(run: Run, monkeypatch: pytest.Mo
     monkeypatch.setenv("STRONGROOM_UI_PORT", "http")
     done = run("ui")
     assert (done.code, "STRONGROOM_UI_PORT takes a whole number" in done.err) == (1, True)
+
+
+def test_advice_for_a_port_in_use_fits_where_the_port_came_from(
+    run: Run, files: ContextFiles, context: Context, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files.save(context)
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = str(other.getsockname()[1])
+        monkeypatch.setenv("STRONGROOM_UI_PORT", port)
+        by_variable, by_flag = run("ui"), run("ui", "--port", port)
+    assert (by_variable.code, by_flag.code) == (1, 1)
+    assert "STRONGROOM_UI_PORT" in by_variable.err
+    assert "leave it out" not in by_variable.err
+    assert "choose another one with --port" in by_flag.err
 
 
 def test_without_usable_credentials_there_is_no_page(
