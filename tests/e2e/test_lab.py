@@ -253,6 +253,7 @@ def test_reset_ends_what_a_killed_lab_left_and_nothing_of_others(place: Place) -
 
 
 @pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.needs_root
 def test_bundle_runs_the_lab_without_a_network(place: Place) -> None:
     """Unpacked in a network namespace with nothing in it but loopback."""
