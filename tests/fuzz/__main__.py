@@ -55,19 +55,9 @@ def main() -> int:
 def load_targets() -> dict[str, Any]:
     """Return every target by its name."""
     # Not at the top: a module that is imported already stays without instrumentation.
-    from tests.fuzz import adopted, asked, imported, networked, signed, stored
+    from tests.fuzz.every_target import TARGETS
 
-    return {
-        target.name: target
-        for target in (
-            *networked.TARGETS,
-            *stored.TARGETS,
-            *asked.TARGETS,
-            *imported.TARGETS,
-            *adopted.TARGETS,
-            *signed.TARGETS,
-        )
-    }
+    return TARGETS
 
 
 def load_instrumented_targets() -> dict[str, Any]:

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from tests.fuzz import adopted, asked, imported, networked, signed, stored
+from tests.fuzz.every_target import TARGETS
 
 SPARE_BYTES: Final = 192 * 1024 * 1024
 OWN_BYTES: Final = 64 * 1024
@@ -41,14 +41,7 @@ def main() -> None:
         bytearray(2 * SPARE_BYTES)
     except MemoryError:
         sys.stdout.write("limited\n")
-    for target in (
-        *networked.TARGETS,
-        *stored.TARGETS,
-        *asked.TARGETS,
-        *imported.TARGETS,
-        *adopted.TARGETS,
-        *signed.TARGETS,
-    ):
+    for target in TARGETS.values():
         for bomb in BOMBS.values():
             target.check(bomb[:OWN_BYTES] if target.may_echo else bomb)
         sys.stdout.write(f"{target.name}\n")

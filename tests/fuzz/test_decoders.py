@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage
-from tests.fuzz import adopted, asked, etcd_database, imported, networked, signed, stored
+from tests.fuzz.every_target import TARGETS
 from tests.fuzz.mutations import inputs
 from tests.fuzz.target import CANARY, EchoedError, Target
 
@@ -21,18 +21,6 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore::cryptography.utils.CryptographyDeprecationWarning"),
 ]
 
-TARGETS: Final = {
-    target.name: target
-    for target in (
-        *networked.TARGETS,
-        *stored.TARGETS,
-        *asked.TARGETS,
-        *imported.TARGETS,
-        *adopted.TARGETS,
-        *signed.TARGETS,
-        *etcd_database.TARGETS,
-    )
-}
 EXAMPLES: Final = 40
 BYTES_CHANGED: Final = 100
 """Of each target's seeds together: more is `make fuzz`'s business."""

@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from tests.fuzz.test_decoders import TARGETS
+from tests.fuzz.every_target import TARGETS
 
 ROOT: Final = Path(__file__).parents[2]
 PARSERS: Final = re.compile(
