@@ -10,6 +10,8 @@ import pytest
 from tests.support.etcd_cluster import TOOLS
 from tests.support.running import wait_until
 
+pytestmark = pytest.mark.extended
+
 PASSWORD = "pa$s w'rd/4711@db"
 TOKEN = "token-0815-of-the-worker"
 LEGACY = "stays-with-the-legacy-service"

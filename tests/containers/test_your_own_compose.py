@@ -44,6 +44,8 @@ from tests.containers.example import (
     wait_until,
 )  # fmt: skip
 
+pytestmark = pytest.mark.extended
+
 START = "./small-cluster start --key"
 HERE = ROOT / HOME.lstrip("/")
 
@@ -372,7 +374,6 @@ def unpack_release(commit: str) -> str:
     return f"/{(release / EXAMPLE).relative_to(ROOT)}"
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("example")
 def test_cluster_of_the_images_of_0_2_0_is_upgraded_with_its_present_key() -> None:
     remove_cluster()
