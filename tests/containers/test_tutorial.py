@@ -41,6 +41,7 @@ def place(lab: ContainerLab, tmp_path: Path) -> Iterator[Path]:
     enter("docker-compose down --volumes --timeout 2", tmp_path)
 
 
+@pytest.mark.extended
 def test_tutorial_does_what_it_says(place: Path) -> None:
     said: dict[str, str] = {}
     for command in commands():

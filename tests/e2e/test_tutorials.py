@@ -15,10 +15,9 @@ from tests.support.pages import section
 
 SHOWN_PORT = 17_440
 """The pages show the lab at its default place."""
-LONGEST = ("encryption", "failover", "locked")
-MARKS = {HOSTILE_APP.name: ()} | dict.fromkeys(LONGEST, (pytest.mark.slow, pytest.mark.extended))
+EXTENDED = (pytest.mark.slow, pytest.mark.extended)
 OTHERS = [
-    pytest.param(one, id=one.name, marks=MARKS.get(one.name, pytest.mark.slow))
+    pytest.param(one, id=one.name, marks=() if one is HOSTILE_APP else EXTENDED)
     for one in SCENARIOS
     if one is not TOUR
 ]

@@ -16,6 +16,7 @@ SEED = os.environ.get("FAULT_SEED", "11")
 
 
 @pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.needs_root
 def test_everything_holds_under_faults(tmp_path: Path) -> None:
     """Linearizable histories, ordered watches, receipts before deliveries, converged agents, whole
