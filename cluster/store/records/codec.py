@@ -98,6 +98,12 @@ RECORD_TYPES: dict[Kind, type[Record]] = {
 }
 
 
+def _in_service_specs(*fields: str) -> list[str]:
+    """Return the paths of fields of `ServiceSpec` in every record that holds a spec."""
+    specs = ("service.spec", "service.previous_spec", "rollout.held_specs.spec")
+    return [f"{spec}.{field}" for spec in specs for field in fields]
+
+
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODERS = {kind: msgspec.msgpack.Decoder(record) for kind, record in RECORD_TYPES.items()}
 _AUDIT_DECODER = msgspec.msgpack.Decoder(AuditRecord)
@@ -143,17 +149,14 @@ NEW_IN_2: Final = frozenset(
         "task-status.warning",
         "task.renewed_in",
         "team",
-        *(
-            f"{spec}.{field}"
-            for spec in ("service.spec", "service.previous_spec", "rollout.held_specs.spec")
-            for field in ("account", "own_ids")
-        ),
+        *_in_service_specs("account", "own_ids"),
     }
 )
 """Kinds ("name") and fields ("service.spec.account") that format 1 does not have. Structs with such
 fields are declared with `omit_defaults=True`, so that defaults are not written either."""
 NEW_IN_3: Final = frozenset(
     {
+        "config.versions.revoked",
         "exposed-value",
         "image-signature",
         "node-status.checks_images",

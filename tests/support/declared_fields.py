@@ -1,0 +1,33 @@
+"""The fields that a msgspec type declares, at every depth, as dotted paths."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from msgspec import inspect
+
+
+class DeclaredField(NamedTuple):
+    """A field, with the struct that declares it."""
+
+    path: str
+    field: inspect.Field
+    struct: inspect.StructType
+
+
+def list_fields(declared: object, prefix: str) -> list[DeclaredField]:
+    """Return the fields of a type; lists, mappings and unions add nothing to a path."""
+    return list(_walk(inspect.type_info(declared), prefix))
+
+
+def _walk(info: inspect.Type, prefix: str) -> Iterator[DeclaredField]:
+    match info:
+        case inspect.StructType():
+            for field in info.fields:
+                path = f"{prefix}.{field.encode_name}"
+                yield DeclaredField(path, field, info)
+                yield from _walk(field.type, path)
+        case inspect.UnionType(types=inner) | inspect.TupleType(item_types=inner):
+            for one in inner:
+                yield from _walk(one, prefix)
+        case inspect.CollectionType(item_type=one) | inspect.DictType(value_type=one):
+            yield from _walk(one, prefix)
