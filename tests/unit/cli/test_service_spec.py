@@ -1,0 +1,123 @@
+"""Every field of a service's spec can be set by a flag, and survives a read and a write.
+
+The fields come from the types. To pass with a new field, add its flag to one of `EXAMPLES`: the
+tests then fail until request, record, response and command all carry it.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strongroom.cluster.cli.context_files import Context
+from strongroom.cluster.control.rules.service_draft import ServiceDraft
+from strongroom.cluster.store.records import ServiceSpec
+from tests.support.declared_fields import list_fields
+from tests.support.stores import sqlite_lab
+from tests.unit.api.lab import ApiLab
+from tests.unit.cli.canned import Asked, Canned, Reply
+from tests.unit.cli.conftest import Run
+
+EXAMPLES = {
+    "replicated": """
+        --secret source=db,target=password,uid=40001,gid=40002,mode=0400,version=1
+        --secret source=db,on-lease-loss=wipe,lease=5m,previous --config settings
+        --constraint node.labels.zone==a --placement-pref spread=node.labels.rack --replicas 3
+        --label team=blue --certificate --logs --on-change-signal USR1 --on-change-timeout 7s
+        --update-parallelism 2 --update-delay 3s --update-canary 1 --update-monitor 4s
+        --update-patience 5s --update-failure-action rollback --health-cmd /bin/true
+        --health-interval 2s --health-timeout 3s --health-retries 4 --health-replace 1m
+    """,
+    "global": """
+        --global --account postgres --on-change-command /bin/reload --health-url http://127.0.0.1/
+    """,
+    "ids": "--uid 40003 --gid 40004 --health-process",
+}
+"""Flags of `service create`; more than one service, because some flags exclude each other."""
+
+Command = Callable[..., Awaitable[None]]
+
+
+@pytest.fixture
+async def lab(tmp_path: Path, seed: int) -> AsyncIterator[ApiLab]:
+    async with sqlite_lab(tmp_path, seed) as stores:
+        lab = ApiLab(stores, await stores.open("m1"))
+        await lab.initialise()
+        await lab.ask("POST", "/v1/secrets?name=db", b"value")
+        await lab.ask("POST", "/v1/configs?name=settings", b"text")
+        yield lab
+
+
+@pytest.fixture
+async def service(lab: ApiLab, manager: Canned, context: Context, run: Run) -> Command:
+    """Run `strongroom service` against the real API, which has the services of `EXAMPLES`."""
+    loop = asyncio.get_running_loop()
+
+    def forward(request: Asked) -> Reply:
+        sent = lab.ask(request.method, request.path, request.body)
+        response = asyncio.run_coroutine_threadsafe(sent, loop).result(30)
+        return response.status, response.content
+
+    async def run_service(*words: str) -> None:
+        transcript = await asyncio.to_thread(run, "service", *words, "--detach")
+        assert transcript.code == 0, transcript.err
+
+    manager.on("POST /v1/services", forward)
+    for name, flags in EXAMPLES.items():
+        manager.on(f"GET /v1/services/{name}", forward)
+        manager.on(f"PUT /v1/services/{name}", forward)
+        await run_service("create", name, *flags.split())
+    return run_service
+
+
+def stored_spec(lab: ApiLab, name: str) -> ServiceSpec:
+    stored = lab.store.view.service_by_name(name)
+    assert stored is not None
+    return stored.record.spec
+
+
+def list_set_fields(value: object, prefix: str) -> Iterator[str]:
+    """Yield the paths of the fields that do not have their default."""
+    if isinstance(value, tuple):
+        for one in value:
+            yield from list_set_fields(one, prefix)
+    elif isinstance(value, msgspec.Struct):
+        for field in msgspec.structs.fields(value):
+            has_factory = field.default_factory is not msgspec.NODEFAULT
+            default = field.default_factory() if has_factory else field.default
+            if (found := getattr(value, field.name)) != default:
+                yield f"{prefix}.{field.encode_name}"
+                yield from list_set_fields(found, f"{prefix}.{field.encode_name}")
+
+
+@pytest.mark.usefixtures("service")
+async def test_the_examples_set_every_field_of_request_and_record(
+    lab: ApiLab, manager: Canned
+) -> None:
+    requests = tuple(msgspec.json.decode(one.body, type=ServiceDraft) for one in manager.asked)
+    specs = tuple(stored_spec(lab, name) for name in EXAMPLES)
+    for name, declared, values in (
+        ("request", ServiceDraft, requests),
+        ("record", ServiceSpec, specs),
+    ):
+        fields = {one.path for one in list_fields(declared, name)}
+        assert sorted(fields - set(list_set_fields(values, name))) == []
+
+
+@pytest.mark.usefixtures("service")
+async def test_a_spec_survives_get_then_put(lab: ApiLab) -> None:
+    for name in EXAMPLES:
+        before = stored_spec(lab, name)
+        spec = (await lab.ask("GET", f"/v1/services/{name}")).body["spec"]
+        assert (await lab.ask("PUT", f"/v1/services/{name}", {"spec": spec})).status == 200
+        assert stored_spec(lab, name) == before
+
+
+async def test_an_update_changes_only_what_its_flag_names(lab: ApiLab, service: Command) -> None:
+    for name in EXAMPLES:
+        before = stored_spec(lab, name)
+        await service("update", name, "--label-add", "tier=web")
+        labels = {**before.labels, "tier": "web"}
+        assert stored_spec(lab, name) == msgspec.structs.replace(before, labels=labels)
