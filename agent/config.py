@@ -18,9 +18,9 @@ from strongroom.agent.mounts.mounts import MountKind
 from strongroom.cluster.protocol.addresses import LoopbackUrl, api_address, parse_loopback_url
 from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.parsing import path
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.protocol.supervisor import Supervisor, take_passed_socket
-from strongroom.cluster.protocol.typed import path
 from strongroom.cluster.protocol.written_files import read_settings_file
 
 DEFAULT_DATA_DIRECTORY = Path(get_default_path("/var/lib/strongroom-agent"))

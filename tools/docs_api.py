@@ -15,23 +15,23 @@ import msgspec
 from fastapi.routing import APIRoute, APIWebSocketRoute
 
 from strongroom.cluster.api import (
-    routes_admin,
     routes_agent,
     routes_audit,
+    routes_backup,
     routes_cluster,
     routes_events,
     routes_join,
     routes_metrics,
     routes_secrets,
     routes_services,
+    routes_sign_on,
     routes_signing,
     routes_teams,
 )
-from strongroom.cluster.backup import routes as routes_backup
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
+from strongroom.cluster.manager import routes_admin
 from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from strongroom.cluster.sign_on import routes as routes_sign_on
 from strongroom.cluster.store.records import Level
 from tests.adversarial.test_authorisation import TABLE
 

@@ -9,8 +9,8 @@ import re
 import textwrap
 from collections.abc import Iterator
 
-from strongroom.agent.cli.output import FAILED, NOT_FOUND_OR_NOT_PERMITTED, OK, TIMED_OUT, USAGE
 from strongroom.agent.cli.verbs import VERBS, load_verb
+from strongroom.agent.output import FAILED, NOT_FOUND_OR_NOT_PERMITTED, OK, TIMED_OUT, USAGE
 from strongroom.cluster.cli.arguments import (
     Parser,
     add_connection,
@@ -18,7 +18,7 @@ from strongroom.cluster.cli.arguments import (
     add_waiting,
 )
 from strongroom.cluster.cli.main import COMMANDS, command_module
-from strongroom.cluster.cli.output import ExitCode
+from strongroom.cluster.client.output import ExitCode
 
 EXIT_CODES = {
     ExitCode.DONE: "done",

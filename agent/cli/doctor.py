@@ -14,15 +14,15 @@ from dataclasses import asdict
 from pathlib import Path
 
 from strongroom.agent import linux
-from strongroom.agent.cli.output import FAILED, print_result
 from strongroom.agent.mounts.proof import prove
+from strongroom.agent.output import FAILED, print_result
 from strongroom.agent.programs import seccomp
 from strongroom.agent.programs.id_owners import owners_within
 from strongroom.cluster.protocol import memory
 from strongroom.cluster.protocol.checks import Check, Strength, check_if, weakest
 from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.parsing import path_flag
 from strongroom.cluster.protocol.service_ids import IdRange
-from strongroom.cluster.protocol.typed import path_flag
 
 _OLDEST_KERNEL = (5, 12)
 _NAMED = 3

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from strongroom.agent import linux
-from strongroom.agent.cli.output import TIMED_OUT, USAGE, code_of, fail
+from strongroom.agent.output import TIMED_OUT, USAGE, code_of, fail
 from strongroom.agent.programs.launch import (
     FAILED_BEFORE_EXEC,
     Launch,
@@ -28,7 +28,7 @@ from strongroom.agent.programs.processes import mark_as_job, open_namespace
 from strongroom.agent.programs.standard_streams import open_closed
 from strongroom.agent.workload.call import Refused, call
 from strongroom.cluster.protocol import dev_paths
-from strongroom.cluster.protocol.typed import duration_s, flag, path_flag
+from strongroom.cluster.protocol.parsing import duration_s, flag, path_flag
 
 DEFAULT_RUN_DIRECTORY = Path(dev_paths.get_default_path("/run/strongroom-agent"))
 _POLL_PERIOD_S = 0.1

@@ -10,10 +10,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from strongroom.agent.cli.output import NOT_FOUND_OR_NOT_PERMITTED, fail, note, print_result
+from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, fail, note, print_result
 from strongroom.cluster.protocol.addresses import join_address
 from strongroom.cluster.protocol.dev_paths import get_default_path
-from strongroom.cluster.protocol.typed import flag, path_flag
+from strongroom.cluster.protocol.parsing import flag, path_flag
 
 if TYPE_CHECKING:
     from strongroom.cluster.pki.join_token import JoinToken

@@ -4,8 +4,8 @@ import argparse
 import json
 
 from strongroom.agent.cli.get import add_socket_argument
-from strongroom.agent.cli.output import print_result
 from strongroom.agent.cli.workload import CallFailed, ask
+from strongroom.agent.output import print_result
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

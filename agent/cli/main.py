@@ -35,7 +35,7 @@ def _dispatch(words: list[str]) -> int:
     try:
         return dispatch(words)
     except ImportError as error:
-        from strongroom.agent.cli.output import fail
+        from strongroom.agent.output import fail
         from strongroom.cluster.protocol.platform import explain_missing_module
 
         if reason := explain_missing_module(error):

@@ -4,9 +4,9 @@ import argparse
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from strongroom.agent.cli.output import OK, USAGE, fail, log_to_stderr, note
+from strongroom.agent.output import OK, USAGE, fail, log_to_stderr, note
 from strongroom.cluster.protocol.addresses import api_address
-from strongroom.cluster.protocol.typed import flag, path_flag
+from strongroom.cluster.protocol.parsing import flag, path_flag
 
 if TYPE_CHECKING:
     from strongroom.agent.main import Agent

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from strongroom.agent import linux
-from strongroom.agent.cli.output import OK, USAGE, code_of, fail, log_to_stderr
+from strongroom.agent.output import OK, USAGE, code_of, fail, log_to_stderr
 from strongroom.agent.workload.call import Refused, call
 from strongroom.cluster.protocol import memory
 from strongroom.cluster.protocol.dev_paths import get_default_path
-from strongroom.cluster.protocol.typed import path_flag
+from strongroom.cluster.protocol.parsing import path_flag
 
 if TYPE_CHECKING:
     import asyncio

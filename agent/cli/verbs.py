@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final, NoReturn, Protocol, cast
 
 from strongroom import __version__
-from strongroom.agent.cli.output import FAILED, USAGE, fail
+from strongroom.agent.output import FAILED, USAGE, fail
 
 VERBS = {
     "run": "run the agent",
@@ -69,7 +69,7 @@ def dispatch(words: Sequence[str]) -> int:
     elif words[:1] == ["help"]:
         words = [*words[1:], "--help"]
     elif words and words[0].startswith(("--format", "--socket", "-q", "--quiet")):
-        from strongroom.cluster.protocol.typed import command_first
+        from strongroom.cluster.protocol.parsing import command_first
 
         command, flags, rest = command_first(words, 1, ("--format", "--socket"), ("-q", "--quiet"))
         words = [*command, *(word for flag in flags for word in flag), *rest]
@@ -91,7 +91,7 @@ def dispatch(words: Sequence[str]) -> int:
         arguments = parser.parse_args(words)
     except SystemExit as ended:
         if not ended.code:  # after --help or --version: flush the output and handle its errors
-            from strongroom.agent.cli.output import print_result
+            from strongroom.agent.output import print_result
 
             ended.code = print_result("")
         raise

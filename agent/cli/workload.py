@@ -6,7 +6,7 @@ Imports neither argparse nor pathlib, because applications wait for `print_value
 import os
 import sys
 
-from strongroom.agent.cli.output import NOT_FOUND_OR_NOT_PERMITTED, OK, code_of, fail
+from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, OK, code_of, fail
 from strongroom.agent.workload.call import Refused, call
 from strongroom.cluster.protocol import dev_paths
 

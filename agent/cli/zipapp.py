@@ -28,7 +28,7 @@ MODULES = (
     "agent/cli/get.py",
     "agent/cli/ls.py",
     "agent/cli/main.py",
-    "agent/cli/output.py",
+    "agent/output.py",
     "agent/cli/verbs.py",
     "agent/cli/workload.py",
     "agent/dev/__init__.py",
@@ -57,7 +57,7 @@ MODULES = (
     "cluster/protocol/printable.py",
     "cluster/protocol/service_ids.py",
     "cluster/protocol/system_calls.py",
-    "cluster/protocol/typed.py",
+    "cluster/protocol/parsing.py",
     "cluster/system.py",
 )
 

@@ -9,13 +9,13 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
-from strongroom.agent.cli.output import note
 from strongroom.agent.dev.namespaces import (
     bind,
     can_enter_user_namespace,
     enter_user_namespace,
     make_run_private,
 )
+from strongroom.agent.output import note
 from strongroom.agent.programs.launch import (
     RUNTIME_DIRECTORY,
     SECRETS_DIRECTORY,

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Collection, Sequence
 from typing import Any, Final, NoReturn, cast
 
-from strongroom.cluster.cli.output import ExitCode, complain, warn
+from strongroom.cluster.client.output import ExitCode, complain, warn
 from strongroom.cluster.protocol.dev_paths import get_default_path
 
 # Argparse would look on the disk for a translation of each of its words. Ours are all English.
@@ -283,7 +283,7 @@ def add_admin_socket(parser: Parser) -> None:
 def add_join_addresses(parser: Parser) -> None:
     """Add the flag for the managers that a newcomer asks."""
     from strongroom.cluster.protocol.addresses import join_address
-    from strongroom.cluster.protocol.typed import flag
+    from strongroom.cluster.protocol.parsing import flag
 
     parser.add_argument(
         "--manager",
@@ -453,7 +453,7 @@ def warn_of_absent(owner: str, absent: object) -> None:
 
 def duration(text: str) -> float:
     """Return the seconds in `30s`, `500ms`, `1h30m`, `7d` or `30`."""
-    from strongroom.cluster.protocol.typed import duration_s, flag
+    from strongroom.cluster.protocol.parsing import duration_s, flag
 
     return flag(duration_s)(text)
 

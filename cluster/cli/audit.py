@@ -28,9 +28,9 @@ from strongroom.cluster.cli.arguments import (
     positive,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import Connection, Query, connect
-from strongroom.cluster.cli.context_files import Context, ContextFiles, read_settings
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.client.connection import Connection, Query, connect
+from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
+from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     complain,
@@ -41,7 +41,7 @@ from strongroom.cluster.cli.output import (
 )
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, NotFound
-from strongroom.cluster.protocol.typed import duration_s, looks_like_date, moment
+from strongroom.cluster.protocol.parsing import duration_s, looks_like_date, moment
 from strongroom.cluster.protocol.written_files import decoded
 
 FOLLOW_S: Final = 1.0
@@ -372,7 +372,7 @@ def _export(args: Namespace) -> int:
         if any(getattr(args, name) for name in (*_FILTERS, "since", "until", "refused")):
             raise InvalidRequest("--archive exports a whole file; run it again without filters")
         path = f"/admin/audit/archives/{quote(args.archive, safe='')}"
-        from strongroom.cluster.cli import admin_socket
+        from strongroom.cluster.client import admin_socket
 
         entries = admin_socket.lines(args.archives_at, path)
     number = 0
@@ -389,7 +389,7 @@ def _export(args: Namespace) -> int:
 
 
 def _archives(args: Namespace) -> int:
-    from strongroom.cluster.cli import admin_socket
+    from strongroom.cluster.client import admin_socket
 
     answer = admin_socket.call(args.admin_socket, "GET", "/admin/audit/archives")
     rows = answers.rows(answer, "archives")

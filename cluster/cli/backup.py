@@ -22,8 +22,8 @@ from strongroom.cluster.cli.arguments import (
     add_connection_or_admin_socket,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import connect, path_of
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.client.connection import connect, path_of
+from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     clear_progress,
@@ -366,7 +366,7 @@ def _timestamp() -> str:
 def opening_key(args: Namespace) -> "OpeningKey | None":
     """Return the key that a flag names."""
     from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
-    from strongroom.cluster.cli.credentials import read_credential
+    from strongroom.cluster.client.credentials import read_credential
 
     if args.recovery_key_file is not None:
         return RecoveryKey.parse(read_credential(args.recovery_key_file, "recovery key"))
@@ -478,17 +478,17 @@ def _time(unix_s: float) -> str:
 def _restore(args: Namespace) -> int:
     from contextlib import nullcontext
 
-    from strongroom.cluster.cli import admin_socket
     from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
-    from strongroom.cluster.cli.context_files import ContextFiles, read_settings
-    from strongroom.cluster.cli.credentials import (
+    from strongroom.cluster.client import admin_socket
+    from strongroom.cluster.client.context_files import ContextFiles, read_settings
+    from strongroom.cluster.client.credentials import (
         ReservedFile,
         json_body,
         read_credential,
         read_unlock_key,
         request_text,
     )
-    from strongroom.cluster.cli.enrolment import keep, new_name
+    from strongroom.cluster.client.enrolment import keep, new_name
 
     recovery = args.recovery_key_file is not None
     if recovery != (args.new_unlock_key_file is not None):
@@ -538,7 +538,7 @@ def _restore(args: Namespace) -> int:
 
 def _restoring(socket_path: str, body: SecretBytes) -> Iterator[answers.Answer]:
     """Yield the steps of the restore, and the line with its result."""
-    from strongroom.cluster.cli import admin_socket
+    from strongroom.cluster.client import admin_socket
 
     with admin_socket.stream(socket_path, "POST", "/admin/restore", body) as answer:
         yield from admin_socket.contents(answer, socket_path)
@@ -547,7 +547,7 @@ def _restoring(socket_path: str, body: SecretBytes) -> Iterator[answers.Answer]:
 def _send(socket_path: str, paths: list[Path]) -> None:
     """Send a backup to the local manager, which may not see these files."""
     from strongroom.cluster.backup.reading import read_covers
-    from strongroom.cluster.cli import admin_socket
+    from strongroom.cluster.client import admin_socket
 
     read_covers(paths)  # refuses other files at once
     for number, path in enumerate(paths):
@@ -626,7 +626,7 @@ def _lost(args: Namespace) -> int:
 
 def _create_key(args: Namespace) -> int:
     from strongroom.cluster.backup.keys import RecoveryKey
-    from strongroom.cluster.cli.credentials import keep_new_key
+    from strongroom.cluster.client.credentials import keep_new_key
     from strongroom.cluster.system import Entropy
 
     connection = connect(args)

@@ -5,8 +5,8 @@ from argparse import Namespace
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
-from strongroom.cluster.cli.connection import Connection, connect, path_of
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     clear_progress,

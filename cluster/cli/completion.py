@@ -9,7 +9,7 @@ from importlib.resources import files
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser
-from strongroom.cluster.cli.output import ExitCode
+from strongroom.cluster.client.output import ExitCode
 
 _SCRIPTS: Final = {"bash": "strongroom.bash", "zsh": "_strongroom", "fish": "strongroom.fish"}
 _EPILOG: Final = """\

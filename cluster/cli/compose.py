@@ -26,9 +26,9 @@ from strongroom.cluster.cli.arguments import (
     label,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import PAUSE_S, Connection, connect, path_of
-from strongroom.cluster.cli.output import ExitCode, complain, say
 from strongroom.cluster.cli.service_spec import config_reference, reference
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect, path_of
+from strongroom.cluster.client.output import ExitCode, complain, say
 from strongroom.cluster.protocol.answers import Answer, nested, number, rows
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -124,7 +124,7 @@ def _told(args: Namespace) -> int:
         except ArgumentTypeError as error:
             return complain(f"an option of the provider {error}", ExitCode.USAGE)
         except Exception as error:  # noqa: BLE001  # the top level: compose shows messages alone
-            from strongroom.cluster.cli.failures import explain
+            from strongroom.cluster.client.failures import explain
 
             return explain(error)
 

@@ -12,16 +12,16 @@ from strongroom.cluster.cli.arguments import (
     add_labels,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import Connection, connect, path_of
-from strongroom.cluster.cli.credentials import read_value
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.cli.bulk import add_filter, for_each, inspect, labels_query, matching
+from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.credentials import read_value
+from strongroom.cluster.client.output import (
     ExitCode,
     print_object,
     print_result,
     print_rows,
     say,
 )
-from strongroom.cluster.cli.several import add_filter, for_each, inspect, labels_query, matching
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage
 from strongroom.cluster.protocol.printable import printable
@@ -140,13 +140,13 @@ def _print_content(args: Namespace, connection: Connection, name: str) -> None:
 
 
 def _label(args: Namespace) -> int:
-    from strongroom.cluster.cli.several import change_labels
+    from strongroom.cluster.cli.bulk import change_labels
 
     return change_labels(args, "config")
 
 
 def _remove(args: Namespace) -> int:
-    from strongroom.cluster.cli.several import remove_each
+    from strongroom.cluster.cli.bulk import remove_each
 
     return remove_each(args, "config")
 

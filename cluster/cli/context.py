@@ -7,13 +7,13 @@ from pathlib import Path
 
 from strongroom.cluster import durable
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
-from strongroom.cluster.cli.connection import connect
-from strongroom.cluster.cli.context_files import (
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.context_files import (
     Context,
     ContextFiles,
     read_settings,
 )
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.client.output import (
     ExitCode,
     print_object,
     print_result,
@@ -28,7 +28,7 @@ from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     PermissionDenied,
 )
-from strongroom.cluster.protocol.typed import flag, path_flag
+from strongroom.cluster.protocol.parsing import flag, path_flag
 
 _COLUMNS = (
     ("", "used"),

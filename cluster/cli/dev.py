@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.arguments import Parser
-from strongroom.cluster.cli.output import ExitCode, complain, say
+from strongroom.cluster.client.output import ExitCode, complain, say
 from strongroom.cluster.protocol import dev_paths
 
 if TYPE_CHECKING:

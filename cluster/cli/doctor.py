@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket
-from strongroom.cluster.cli.context_files import read_settings
-from strongroom.cluster.cli.output import ExitCode, cell, print_json, say
+from strongroom.cluster.client.context_files import read_settings
+from strongroom.cluster.client.output import ExitCode, cell, print_json, say
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.checks import Check, Strength, weakest
 from strongroom.cluster.protocol.dev_paths import get_dev_directory
@@ -98,7 +98,7 @@ def _config(args: Namespace) -> "Config":
 
 def _manager_checks(socket_path: str) -> Iterator[Check]:
     """Yield the manager's checks of itself and of its cluster."""
-    from strongroom.cluster.cli import admin_socket
+    from strongroom.cluster.client import admin_socket
 
     try:
         status = admin_socket.call(socket_path, "GET", "/admin/status")

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection
-from strongroom.cluster.cli.connection import Query, connect
-from strongroom.cluster.cli.output import ExitCode, cell, say, warn
+from strongroom.cluster.client.connection import Query, connect
+from strongroom.cluster.client.output import ExitCode, cell, say, warn
 from strongroom.cluster.protocol.answers import Answer, parse_line
 from strongroom.cluster.protocol.errors import MalformedMessage, Unavailable
 

@@ -16,8 +16,8 @@ from strongroom.cluster.cli.arguments import (
     add_waiting,
     positive,
 )
-from strongroom.cluster.cli.connection import PAUSE_S, Connection, connect, path_of
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect, path_of
+from strongroom.cluster.client.output import (
     Column,
     ExitCode,
     cell,

@@ -5,8 +5,15 @@ from collections.abc import Sequence
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, add_consent, verbs_of
-from strongroom.cluster.cli.connection import Connection, connect
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.cli.signing_preview import (
+    NO_IMPACT,
+    confirm,
+    describe_impact,
+    name_services,
+    print_preview,
+)
+from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     complain,
@@ -15,13 +22,6 @@ from strongroom.cluster.cli.output import (
     print_rows,
     say,
     warn,
-)
-from strongroom.cluster.cli.signing_preview import (
-    NO_IMPACT,
-    confirm,
-    describe_impact,
-    name_services,
-    print_preview,
 )
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer

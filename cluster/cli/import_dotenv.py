@@ -18,7 +18,6 @@ import re
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
-from strongroom.cluster.cli.credentials import VALUE_LIMIT
 from strongroom.cluster.cli.import_encrypted import find_encryption
 from strongroom.cluster.cli.import_entries import (
     EXPANDED_LIMIT,
@@ -27,6 +26,7 @@ from strongroom.cluster.cli.import_entries import (
     is_chosen,
     match_end,
 )
+from strongroom.cluster.client.credentials import VALUE_LIMIT
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 

@@ -12,7 +12,6 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from strongroom.cluster.cli.credentials import VALUE_LIMIT, warn_of_additions
 from strongroom.cluster.cli.import_dotenv import read_dotenv
 from strongroom.cluster.cli.import_encrypted import find_encryption, find_whole_encryption
 from strongroom.cluster.cli.import_entries import (
@@ -24,7 +23,8 @@ from strongroom.cluster.cli.import_entries import (
 )
 from strongroom.cluster.cli.import_kubernetes import read_kubernetes
 from strongroom.cluster.cli.import_vault import read_vault
-from strongroom.cluster.cli.output import warn
+from strongroom.cluster.client.credentials import VALUE_LIMIT, warn_of_additions
+from strongroom.cluster.client.output import warn
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.written_files import decoded, read_secret_file

@@ -11,11 +11,12 @@ from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from strongroom.cluster.cli.connection import Connection, connect, path_of
-from strongroom.cluster.cli.credentials import VALUE_LIMIT
 from strongroom.cluster.cli.import_entries import STORE_WHOLE_FILE, Entry
 from strongroom.cluster.cli.import_formats import read_entries
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.cli.secret_versions import warn_if_exposed
+from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.credentials import VALUE_LIMIT
+from strongroom.cluster.client.output import (
     ExitCode,
     clear_progress,
     complain,
@@ -24,7 +25,6 @@ from strongroom.cluster.cli.output import (
     show_progress,
     warn,
 )
-from strongroom.cluster.cli.secret_versions import warn_if_exposed
 from strongroom.cluster.pki.value_mark import marked
 from strongroom.cluster.protocol.answers import Answer, number, rows, text
 from strongroom.cluster.protocol.errors import (

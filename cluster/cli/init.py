@@ -10,12 +10,12 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import Final
 
-from strongroom.cluster.cli import admin_socket
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, duration
-from strongroom.cluster.cli.context_files import Context, ContextFiles, read_settings
-from strongroom.cluster.cli.credentials import ReservedFile, json_body, request_text, show_once
-from strongroom.cluster.cli.enrolment import keep, new_name
-from strongroom.cluster.cli.output import say, warn
+from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
+from strongroom.cluster.client.credentials import ReservedFile, json_body, request_text, show_once
+from strongroom.cluster.client.enrolment import keep, new_name
+from strongroom.cluster.client.output import say, warn
 from strongroom.cluster.protocol.answers import Answer, text, texts
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes

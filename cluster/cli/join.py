@@ -3,10 +3,10 @@
 import sys
 from argparse import Namespace
 
-from strongroom.cluster.cli import admin_socket
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, add_join_addresses
-from strongroom.cluster.cli.credentials import json_body, read_credential, read_unlock_key
-from strongroom.cluster.cli.output import say
+from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.credentials import json_body, read_credential, read_unlock_key
+from strongroom.cluster.client.output import say
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 

@@ -13,8 +13,8 @@ from strongroom.cluster.cli.arguments import (
     add_connection_or_admin_socket,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import Connection, connect, path_of
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     clear_progress,
@@ -260,7 +260,7 @@ def _remove(args: Namespace) -> int:
 def _create(args: Namespace, connection: Connection, method: str, path: str) -> Answer:
     """Create a key, hand it over, and let the cluster seal to it."""
     from strongroom.cluster.backup.keys import UnlockKey
-    from strongroom.cluster.cli.credentials import keep_new_key
+    from strongroom.cluster.client.credentials import keep_new_key
     from strongroom.cluster.system import Entropy
 
     key = UnlockKey.generate(Entropy())
@@ -326,7 +326,7 @@ def _list(args: Namespace) -> int:
 
 def _verify(args: Namespace) -> int:
     from strongroom.cluster.backup.keys import UnlockKey
-    from strongroom.cluster.cli.credentials import read_unlock_key
+    from strongroom.cluster.client.credentials import read_unlock_key
 
     key = UnlockKey.parse(read_unlock_key(args.unlock_key_file))
     answer = connect(args).write("POST", "/v1/unlock-keys/verify", key.for_cluster())

@@ -8,7 +8,7 @@ from importlib.util import find_spec
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser
-from strongroom.cluster.cli.output import ExitCode, complain
+from strongroom.cluster.client.output import ExitCode, complain
 
 _NOT_INSTALLED: Final = (
     "this installation has no lab, as in a manager's image; use the lab image, or install the "

@@ -10,16 +10,16 @@ from collections.abc import Callable, Sequence
 from threading import Thread
 from typing import Final
 
-from strongroom.cluster.cli.context_files import (
+from strongroom.cluster.client.context_files import (
     Context,
     ContextFiles,
     SignOnPlace,
     has_browser,
     read_settings,
 )
-from strongroom.cluster.cli.credentials import json_body, request_text
-from strongroom.cluster.cli.enrolment import DEFAULT_NAME, keep
-from strongroom.cluster.cli.output import say, warn
+from strongroom.cluster.client.credentials import json_body, request_text
+from strongroom.cluster.client.enrolment import DEFAULT_NAME, keep
+from strongroom.cluster.client.output import say, warn
 from strongroom.cluster.pki.csr import check_csr, public_key_digest
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
 from strongroom.cluster.protocol.answers import Answer, number, parse, text, texts

@@ -14,7 +14,7 @@ from typing import Final, Protocol, cast
 
 from strongroom import __version__
 from strongroom.cluster.cli.arguments import Parser
-from strongroom.cluster.cli.output import ExitCode, complain, open_streams
+from strongroom.cluster.client.output import ExitCode, complain, open_streams
 
 COMMANDS: Final = {
     "dev": "start a temporary cluster on this machine, and a shell that uses it",
@@ -102,7 +102,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         sys.stdout = None
         return ExitCode.FAILED
     except Exception as error:  # noqa: BLE001  # the top level: operators get a message, no traceback
-        from strongroom.cluster.cli.failures import explain
+        from strongroom.cluster.client.failures import explain
 
         return explain(error)
 
@@ -133,7 +133,7 @@ def _dispatch(words: list[str]) -> int:
 
 def _reordered(words: list[str]) -> list[str]:
     """Return the words with --context first, and other common flags behind the command."""
-    from strongroom.cluster.protocol.typed import command_first
+    from strongroom.cluster.protocol.parsing import command_first
 
     command, flags, rest = command_first(words, 2, _COMMON_FLAGS[:2], _COMMON_FLAGS[2:])
     if not command:

@@ -11,8 +11,8 @@ from strongroom.cluster.cli.arguments import (
     duration,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import Connection, connect, path_of
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.output import (
     ExitCode,
     clear_progress,
     complain,

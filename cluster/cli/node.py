@@ -12,10 +12,10 @@ from strongroom.cluster.cli.arguments import (
     verbs_of,
     warn_of_absent,
 )
-from strongroom.cluster.cli.connection import connect, path_of
+from strongroom.cluster.cli.bulk import add_filter, for_each, inspect, matching
 from strongroom.cluster.cli.exposure import add_node_verbs
-from strongroom.cluster.cli.output import ExitCode, print_result, print_rows, warn
-from strongroom.cluster.cli.several import add_filter, for_each, inspect, matching
+from strongroom.cluster.client.connection import connect, path_of
+from strongroom.cluster.client.output import ExitCode, print_result, print_rows, warn
 from strongroom.cluster.protocol.answers import Answer, number, text
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.printable import printable

@@ -14,12 +14,12 @@ from strongroom.cluster.cli.arguments import (
     add_labels,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import connect, path_of
-from strongroom.cluster.cli.output import ExitCode, print_result, print_rows, say, warn
-from strongroom.cluster.cli.several import for_each
+from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.cli.signing_key import add_signing_key_verbs
+from strongroom.cluster.client.connection import connect, path_of
+from strongroom.cluster.client.output import ExitCode, print_result, print_rows, say, warn
 from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.typed import flag
+from strongroom.cluster.protocol.parsing import flag
 
 if TYPE_CHECKING:
     from strongroom.cluster.sign_on.login_address import LoginAddress
@@ -148,7 +148,7 @@ def _add_context_name(parser: Parser) -> None:
 
 
 def _add(args: Namespace) -> int:
-    from strongroom.cluster.cli.credentials import deliver_token
+    from strongroom.cluster.client.credentials import deliver_token
 
     connection = connect(args)
     draft = {"name": args.name, "role": args.role, "labels": dict(args.label)}
@@ -208,8 +208,8 @@ def _login(args: Namespace) -> int:
 
 
 def _enrol(args: Namespace) -> int:
-    from strongroom.cluster.cli.credentials import read_credential
-    from strongroom.cluster.cli.enrolment import enrol
+    from strongroom.cluster.client.credentials import read_credential
+    from strongroom.cluster.client.enrolment import enrol
 
     context = enrol(args.manager, read_credential(args.token_file, "join token"), args.context)
     say(f"enrolled as {context.operator} ({context.role}); context {context.name} is ready")
@@ -217,7 +217,7 @@ def _enrol(args: Namespace) -> int:
 
 
 def _renew(args: Namespace) -> int:
-    from strongroom.cluster.cli.enrolment import renew_as_root
+    from strongroom.cluster.client.enrolment import renew_as_root
 
     context = renew_as_root(args.admin_socket, args.name, args.context)
     say(f"renewed {context.operator} ({context.role}); context {context.name} is ready")

@@ -4,9 +4,9 @@ from argparse import ArgumentTypeError, Namespace
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, count, label, verbs_of
-from strongroom.cluster.cli.connection import connect, path_of
-from strongroom.cluster.cli.output import ExitCode, print_result, print_rows
-from strongroom.cluster.cli.several import for_each
+from strongroom.cluster.cli.bulk import for_each
+from strongroom.cluster.client.connection import connect, path_of
+from strongroom.cluster.client.output import ExitCode, print_result, print_rows
 from strongroom.cluster.protocol import answers
 
 _LIMITS: Final = {

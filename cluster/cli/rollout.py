@@ -19,8 +19,8 @@ from strongroom.cluster.cli.arguments import (
     on_terminal,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import PAUSE_S, Connection, connect, path_of
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect, path_of
+from strongroom.cluster.client.output import (
     ExitCode,
     clear_progress,
     complain,

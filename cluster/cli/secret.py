@@ -15,15 +15,8 @@ from strongroom.cluster.cli.arguments import (
     refuse_flag,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import connect, path_of
+from strongroom.cluster.cli.bulk import add_filter, inspect, labels_query, matching
 from strongroom.cluster.cli.exposure import add_where
-from strongroom.cluster.cli.output import (
-    ExitCode,
-    complain,
-    print_result,
-    print_rows,
-    warn,
-)
 from strongroom.cluster.cli.secret_versions import (
     SCHEDULE,
     add_generation,
@@ -33,8 +26,15 @@ from strongroom.cluster.cli.secret_versions import (
     add_version_verbs,
     terms_query,
 )
-from strongroom.cluster.cli.several import add_filter, inspect, labels_query, matching
 from strongroom.cluster.cli.update_flags import add_policy_flags, policy_query
+from strongroom.cluster.client.connection import connect, path_of
+from strongroom.cluster.client.output import (
+    ExitCode,
+    complain,
+    print_result,
+    print_rows,
+    warn,
+)
 from strongroom.cluster.protocol import answers
 
 _COLUMNS = (
@@ -202,7 +202,7 @@ def _create(args: Namespace) -> int:
 
 
 def _create_given(args: Namespace) -> answers.Answer:
-    from strongroom.cluster.cli.credentials import read_secret_value
+    from strongroom.cluster.client.credentials import read_secret_value
 
     value = read_secret_value(args.file)
     labels = [("label", f"{key}={item}") for key, item in args.label]
@@ -234,8 +234,8 @@ def _inspect(args: Namespace) -> int:
 
 
 def _rotate(args: Namespace) -> int:
-    from strongroom.cluster.cli.credentials import read_secret_value
     from strongroom.cluster.cli.rollout import follow
+    from strongroom.cluster.client.credentials import read_secret_value
 
     if args.give_up:
         return secret_rotation.give_up(args)
@@ -252,13 +252,13 @@ def _rotate(args: Namespace) -> int:
 
 
 def _label(args: Namespace) -> int:
-    from strongroom.cluster.cli.several import change_labels
+    from strongroom.cluster.cli.bulk import change_labels
 
     return change_labels(args, "secret")
 
 
 def _remove(args: Namespace) -> int:
-    from strongroom.cluster.cli.several import remove_each
+    from strongroom.cluster.cli.bulk import remove_each
 
     return remove_each(args, "secret")
 

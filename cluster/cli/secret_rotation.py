@@ -10,8 +10,8 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Final
 
-from strongroom.cluster.cli.connection import PAUSE_S, Connection, connect, path_of
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect, path_of
+from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     clear_progress,

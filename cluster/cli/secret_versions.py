@@ -20,8 +20,9 @@ from strongroom.cluster.cli.arguments import (
     duration,
     positive,
 )
-from strongroom.cluster.cli.connection import Connection, connect, path_of
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.cli.update_flags import policy_of
+from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     complain,
@@ -31,7 +32,6 @@ from strongroom.cluster.cli.output import (
     say,
     warn,
 )
-from strongroom.cluster.cli.update_flags import policy_of
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, SecretNotFound
@@ -314,7 +314,7 @@ def expiry(text: str) -> answers.Answer:
     if text[-1:].isalpha() and not text.endswith("Z"):
         return {"expires_in_s": duration(text)}
     if "-" in text:
-        from strongroom.cluster.protocol.typed import flag, moment
+        from strongroom.cluster.protocol.parsing import flag, moment
 
         return {"expires_at": flag(moment)(text).isoformat()}
     raise argparse.ArgumentTypeError(

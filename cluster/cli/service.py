@@ -22,17 +22,8 @@ from strongroom.cluster.cli.arguments import (
     count,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import Connection, Query, connect, path_of
+from strongroom.cluster.cli.bulk import add_filter, for_each, inspect, matching
 from strongroom.cluster.cli.exposure import print_files
-from strongroom.cluster.cli.output import (
-    ExitCode,
-    cell,
-    complain,
-    print_result,
-    print_rows,
-    say,
-    warn,
-)
 from strongroom.cluster.cli.rollout import follow
 from strongroom.cluster.cli.service_spec import (
     add_change_flags,
@@ -43,9 +34,18 @@ from strongroom.cluster.cli.service_spec import (
     draft_of,
     refuse_changes,
 )
-from strongroom.cluster.cli.several import add_filter, for_each, inspect, matching
 from strongroom.cluster.cli.signing_policy import policy_for_new, update_policy
 from strongroom.cluster.cli.update_flags import add_health_flags
+from strongroom.cluster.client.connection import Connection, Query, connect, path_of
+from strongroom.cluster.client.output import (
+    ExitCode,
+    cell,
+    complain,
+    print_result,
+    print_rows,
+    say,
+    warn,
+)
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer, nested, rows
 from strongroom.cluster.protocol.dev_paths import get_dev_directory

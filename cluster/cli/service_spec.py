@@ -16,7 +16,6 @@ from strongroom.cluster.cli.arguments import (
     user_id,
     warn_of_absent,
 )
-from strongroom.cluster.cli.output import warn
 from strongroom.cluster.cli.update_flags import (
     add_health_flags,
     add_policy_flags,
@@ -25,6 +24,7 @@ from strongroom.cluster.cli.update_flags import (
     given_health,
     given_update,
 )
+from strongroom.cluster.client.output import warn
 from strongroom.cluster.protocol.answers import Answer, nested, rows, texts
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.labels import without_labels

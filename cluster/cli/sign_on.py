@@ -12,11 +12,11 @@ from strongroom.cluster.cli.arguments import (
     duration,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import connect
-from strongroom.cluster.cli.output import ExitCode, print_object, print_result, say, warn
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import ExitCode, print_object, print_result, say, warn
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.typed import path_flag
+from strongroom.cluster.protocol.parsing import path_flag
 
 _FILE_LIMIT: Final = 48 * 1024
 _SHOWN_OTHERWISE: Final = {"authorities", "login", "port", "revision", "ttl_s"}

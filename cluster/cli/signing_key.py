@@ -4,8 +4,8 @@ from argparse import Namespace
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Verbs, add_connection, verbs_of
-from strongroom.cluster.cli.connection import connect, path_of
-from strongroom.cluster.cli.output import ExitCode, print_result, print_rows, warn
+from strongroom.cluster.client.connection import connect, path_of
+from strongroom.cluster.client.output import ExitCode, print_result, print_rows, warn
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.errors import NotFound
 

@@ -8,8 +8,6 @@ from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from strongroom.cluster.cli.connection import Connection, connect, path_of
-from strongroom.cluster.cli.output import ExitCode, print_result, warn
 from strongroom.cluster.cli.signing_preview import (
     NO_IMPACT,
     confirm,
@@ -17,6 +15,8 @@ from strongroom.cluster.cli.signing_preview import (
     name_services,
     print_preview,
 )
+from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.output import ExitCode, print_result, warn
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.errors import (

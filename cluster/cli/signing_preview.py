@@ -5,7 +5,7 @@ from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from strongroom.cluster.cli.output import cell, print_json, say
+from strongroom.cluster.client.output import cell, print_json, say
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.errors import InvalidRequest

@@ -4,7 +4,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 
 from strongroom.cluster.cli.arguments import DEFAULT_ADMIN_SOCKET, Parser, add_connection
-from strongroom.cluster.cli.output import ExitCode, cell, print_json, print_table, say
+from strongroom.cluster.client.output import ExitCode, cell, print_json, print_table, say
 from strongroom.cluster.protocol import answers
 
 _HEADINGS = ("NAME", "STATE", "LEADER", "API ADDRESS", "JOIN ADDRESS")
@@ -27,7 +27,7 @@ def add_commands(parser: Parser) -> None:
 
 def _status(args: Namespace) -> int:
     if args.admin_socket is not None:
-        from strongroom.cluster.cli import admin_socket
+        from strongroom.cluster.client import admin_socket
 
         status = admin_socket.call(args.admin_socket, "GET", "/admin/status")
     else:
@@ -44,7 +44,7 @@ def _status(args: Namespace) -> int:
 
 
 def _ask_cluster(args: Namespace) -> answers.Answer:
-    from strongroom.cluster.cli.connection import connect
+    from strongroom.cluster.client.connection import connect
 
     connection = connect(args)
     status = connection.get("/v1/status")

@@ -4,10 +4,10 @@ import sys
 from argparse import Namespace
 from typing import Final
 
-from strongroom.cluster.cli import admin_socket
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, verbs_of
-from strongroom.cluster.cli.credentials import json_body
-from strongroom.cluster.cli.output import ExitCode, complain, say, warn
+from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.credentials import json_body
+from strongroom.cluster.client.output import ExitCode, complain, say, warn
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.errors import InvalidRequest
 

@@ -12,10 +12,10 @@ from strongroom.cluster.cli.arguments import (
     positive,
     verbs_of,
 )
-from strongroom.cluster.cli.connection import connect, path_of
-from strongroom.cluster.cli.credentials import deliver_token
-from strongroom.cluster.cli.output import ExitCode, print_result, print_rows
-from strongroom.cluster.cli.several import for_each
+from strongroom.cluster.cli.bulk import for_each
+from strongroom.cluster.client.connection import connect, path_of
+from strongroom.cluster.client.credentials import deliver_token
+from strongroom.cluster.client.output import ExitCode, print_result, print_rows
 from strongroom.cluster.protocol import answers
 
 _COLUMNS = (

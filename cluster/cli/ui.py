@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, count
-from strongroom.cluster.cli.output import ExitCode, print_json, say, warn
+from strongroom.cluster.client.output import ExitCode, print_json, say, warn
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 LAST_PORT: Final = 65_535

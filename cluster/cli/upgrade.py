@@ -3,8 +3,8 @@
 from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
-from strongroom.cluster.cli.connection import connect
-from strongroom.cluster.cli.output import ExitCode, print_result
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import ExitCode, print_result
 from strongroom.cluster.protocol.errors import Conflict, NotFound
 
 

@@ -14,10 +14,10 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from strongroom.cluster.cli import admin_socket
-from strongroom.cluster.cli.context_files import ContextFiles, Settings
-from strongroom.cluster.cli.credentials import ReservedFile, json_body, request_text
-from strongroom.cluster.cli.enrolment import keep
+from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.context_files import ContextFiles, Settings
+from strongroom.cluster.client.credentials import ReservedFile, json_body, request_text
+from strongroom.cluster.client.enrolment import keep
 from strongroom.cluster.dev import kernel
 from strongroom.cluster.dev.processes import (
     HOST,
@@ -75,7 +75,7 @@ class DevCluster:
             manager += ["--api-listen", api, "--join-listen", join, "--peer-listen", peer]
             self._spawn("manager", "strongroom", [*manager, "--log-format", "text"])
             self._spawn("agent", "strongroom.agent.dev.node", [NODE, join])
-            self._spawn("page", "strongroom.cluster.dev.page", [])
+            self._spawn("page", "strongroom.cluster.cli.dev_page", [])
             self._create_cluster()
         self._send("page", b"")
         token = self._call("/v1/tokens", {"role": "worker", "name": NODE, "ttl_s": 600})

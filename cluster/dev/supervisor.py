@@ -18,8 +18,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
 
-from strongroom.cluster.cli.failures import explain
-from strongroom.cluster.cli.output import ExitCode, complain, warn
+from strongroom.cluster.client.failures import explain
+from strongroom.cluster.client.output import ExitCode, complain, warn
 from strongroom.cluster.dev import kernel
 from strongroom.cluster.dev.cluster import DevCluster
 from strongroom.cluster.dev.directory import create_directory, remove_directory

@@ -22,7 +22,6 @@ import structlog
 
 from strongroom.cluster.api.listener import bind_tcp, require_free
 from strongroom.cluster.backup.keys import opening_key
-from strongroom.cluster.backup.restoring import ReceivedBackup, RestoredStore, Restorer
 from strongroom.cluster.config import Config
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.measured import measured
@@ -49,6 +48,7 @@ from strongroom.cluster.manager.joining import (
 from strongroom.cluster.manager.migration import check_migrated_to, settle_import
 from strongroom.cluster.manager.new_cluster import DataDirectory, create_store
 from strongroom.cluster.manager.quorum_recovery import RecoveryDirectory
+from strongroom.cluster.manager.restoring import ReceivedBackup, RestoredStore, Restorer
 from strongroom.cluster.manager.serving import UnlockedManager
 from strongroom.cluster.manager.unlocking import KeySource, SealFile, key_source, protection
 from strongroom.cluster.metrics import Metrics

@@ -10,7 +10,7 @@ from typing import Final
 from strongroom.cluster.control.operations.rollouts import rollout_resource
 from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
 from strongroom.cluster.control.rules.receipts import must_rotate
-from strongroom.cluster.control.rules.shown import failure_of, notification_failure_of
+from strongroom.cluster.control.rules.responses import failure_of, notification_failure_of
 from strongroom.cluster.store.records import (
     NodeState,
     RolloutState,

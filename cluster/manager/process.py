@@ -25,12 +25,13 @@ import structlog
 import uvicorn
 import uvloop
 
-from strongroom.cluster.api import routes_admin, routes_audit, routes_metrics
+from strongroom.cluster.api import routes_audit, routes_metrics
 from strongroom.cluster.api.application import application
 from strongroom.cluster.api.edge import with_cluster
 from strongroom.cluster.api.listener import BoundedHttpProtocol, Listener, bind_admin, bind_tcp
 from strongroom.cluster.config import Config, supervisor
 from strongroom.cluster.logs import configure_logs
+from strongroom.cluster.manager import routes_admin
 from strongroom.cluster.manager.gauges import state_gauges
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.unlocking import unlock_by_itself

@@ -17,12 +17,14 @@ from fastapi import FastAPI
 from strongroom.cluster.api import (
     routes_agent,
     routes_audit,
+    routes_backup,
     routes_cluster,
     routes_events,
     routes_join,
     routes_metrics,
     routes_secrets,
     routes_services,
+    routes_sign_on,
     routes_signing,
     routes_teams,
 )
@@ -35,7 +37,6 @@ from strongroom.cluster.api.listener import Listener
 from strongroom.cluster.api.peer import ConnectionRegistry, connection_places, peer_protocols
 from strongroom.cluster.api.refused import CountRefused, LimitedLog, Refused
 from strongroom.cluster.api.request_log import RequestLog
-from strongroom.cluster.backup import routes as routes_backup
 from strongroom.cluster.backup.creating import Backups, RecoveryKeys
 from strongroom.cluster.backup.lost import LostVersions
 from strongroom.cluster.backup.schedule import Schedule, ScheduledBackups
@@ -69,7 +70,6 @@ from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.identity import SpiffeId
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.seal.unlock import SealFileContents
-from strongroom.cluster.sign_on import routes as routes_sign_on
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records import (
     Kind,

@@ -35,9 +35,9 @@ from strongroom.cluster.control.rules.authorities import (
     find_rotation,
 )
 from strongroom.cluster.control.rules.placement import short_of_tasks, shortages
+from strongroom.cluster.control.rules.responses import failing_rotations
 from strongroom.cluster.control.rules.retention import expiring as expiring_of
 from strongroom.cluster.control.rules.retention import expiring_shown, findings
-from strongroom.cluster.control.rules.shown import failing_rotations
 from strongroom.cluster.dispatcher import unacknowledged
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.engine.etcd_version import Minor

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Self
 
 from fastapi import FastAPI
 
-from strongroom.cluster.api import routes_audit, routes_cluster
+from strongroom.cluster.api import routes_audit, routes_cluster, routes_sign_on
 from strongroom.cluster.api.application import Router, application
 from strongroom.cluster.api.edge import Edge, LocalEdge
 from strongroom.cluster.api.routes_join import Membership
@@ -38,7 +38,6 @@ from strongroom.cluster.dispatcher.sessions import SessionParts
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
-from strongroom.cluster.sign_on import routes as routes_sign_on
 from strongroom.cluster.sign_on.operations import SignOn
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import Clock, Entropy

@@ -1,7 +1,7 @@
 """All errors that clients can receive: one class tree, with one stable code for each class.
 
 Other modules raise these without knowing about HTTP. `cluster.api.error_map` and
-`cluster.cli.output` translate them by their class fields. A message is lower case without a full
+`cluster.client.output` translate them by their class fields. A message is lower case without a full
 stop, names the cause and what to do next, and never contains a secret's value.
 """
 

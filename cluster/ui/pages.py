@@ -20,13 +20,13 @@ from starlette.responses import HTMLResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from strongroom.cluster.cli.failures import explanation
-from strongroom.cluster.cli.output import cell
+from strongroom.cluster.client.failures import explanation
+from strongroom.cluster.client.output import cell
 from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied
 from strongroom.cluster.protocol.printable import printable
 from strongroom.cluster.system import Clock
 from strongroom.cluster.ui import views
-from strongroom.cluster.ui.asking import Asking
+from strongroom.cluster.ui.client import Asking
 from strongroom.cluster.ui.commands import Commands, explained
 
 PAUSE_S: Final = 2.0

@@ -17,7 +17,7 @@ from typing import Final
 
 import uvicorn
 
-from strongroom.cluster.cli.connection import connect
+from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.system import Clock, Entropy
 from strongroom.cluster.ui.guard import Guard

@@ -7,13 +7,13 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from strongroom.cluster.cli.audit import with_names
-from strongroom.cluster.cli.connection import path_of
 from strongroom.cluster.cli.status import manager_addresses
+from strongroom.cluster.client.connection import path_of
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer, number, rows, text, texts
 from strongroom.cluster.protocol.errors import NotFound, Unavailable
 from strongroom.cluster.ui import deliveries, drawing
-from strongroom.cluster.ui.asking import Asking, first_row
+from strongroom.cluster.ui.client import Asking, first_row
 from strongroom.cluster.ui.commands import Commands
 
 CONNECT_S: Final = 0.5

@@ -13,7 +13,7 @@ import sys
 from base64 import b64decode
 from contextlib import suppress
 
-from strongroom.cluster.cli.context_files import Context, ContextFiles, read_settings
+from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.pki.tls import client_context
 
 _UNFINISHED = b"POST /v1/secrets?name=none HTTP/1.1\r\nHost: manager\r\nContent-Length: 9\r\n\r\nno"

@@ -11,7 +11,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from strongroom.agent.cli.output import NOT_FOUND_OR_NOT_PERMITTED, fail
+from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, fail
 from strongroom.agent.workload.call import Refused, call
 from strongroom.cluster.protocol import dev_paths
 from strongroom.lab.layout import NODES, Layout

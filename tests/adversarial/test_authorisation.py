@@ -18,16 +18,17 @@ from starlette.routing import Route, WebSocketRoute
 from strongroom.cluster.api import (
     routes_agent,
     routes_audit,
+    routes_backup,
     routes_cluster,
     routes_events,
     routes_metrics,
     routes_secrets,
     routes_services,
+    routes_sign_on,
     routes_signing,
     routes_teams,
 )
 from strongroom.cluster.api.docker import routes as docker
-from strongroom.cluster.backup import routes as routes_backup
 from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.protocol import wire
@@ -37,7 +38,6 @@ from strongroom.cluster.protocol.ids import format_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import hpke_keypair
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
-from strongroom.cluster.sign_on import routes as routes_sign_on
 from strongroom.cluster.store.records import Kind
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.attacker import (

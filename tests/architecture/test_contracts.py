@@ -14,7 +14,7 @@ from tests.support.planted import plant_tree
 VIOLATIONS = [
     # the start of the contract's name, the importing module, the imported one
     ("The manager's layers", "cluster.store.batch", "strongroom.cluster.control.policy"),
-    ("The command line", "cluster.cli.output", "strongroom.cluster.store.batch"),
+    ("The command line", "cluster.client.output", "strongroom.cluster.store.batch"),
     ("The agent shares", "agent.config", "strongroom.cluster.config"),
     ("The agent shares", "agent.main", "strongroom.cluster.logs"),
     ("The agent shares", "agent.session.lease", "strongroom.cluster.hook.program"),

@@ -20,11 +20,11 @@ from strongroom.agent.plugin import volumes
 from strongroom.agent.plugin.image_rules import Clearance
 from strongroom.agent.plugin.state_files import load_state
 from strongroom.cluster.backup.reading import OpenBackup, Verification
-from strongroom.cluster.cli import context_files
 from strongroom.cluster.cli import main as operator_command
 from strongroom.cluster.cli.arguments import Parser
-from strongroom.cluster.cli.context_files import Settings
-from strongroom.cluster.cli.output import ExitCode
+from strongroom.cluster.client import context_files
+from strongroom.cluster.client.context_files import Settings
+from strongroom.cluster.client.output import ExitCode
 from strongroom.cluster.hook.directory import read_description
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import OpenFailed

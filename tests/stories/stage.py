@@ -12,7 +12,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from strongroom.cluster.cli.context_files import ContextFiles, read_settings
+from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.protocol import wire
 from tests.stories.clock import set_offset
 from tests.stories.model import (

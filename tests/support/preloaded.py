@@ -28,7 +28,7 @@ MODULES = (
     "strongroom.agent.cli.run",
     "strongroom.agent.cli.verbs",
     "strongroom.agent.main",
-    "strongroom.cluster.cli.failures",
+    "strongroom.cluster.client.failures",
     "strongroom.cluster.manager.process",
     "cryptography.hazmat.backends.openssl",
     "encodings.idna",

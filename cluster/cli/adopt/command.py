@@ -32,8 +32,8 @@ from strongroom.cluster.cli.adopt.storing import (
     fetch_own_secrets,
 )
 from strongroom.cluster.cli.compose import await_files
-from strongroom.cluster.cli.connection import Connection, connect
-from strongroom.cluster.cli.output import ExitCode, warn
+from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.output import ExitCode, warn
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
 

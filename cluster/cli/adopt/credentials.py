@@ -30,7 +30,7 @@ from strongroom.cluster.cli.adopt.project import (
     walk_texts,
     words_of,
 )
-from strongroom.cluster.cli.credentials import VALUE_LIMIT
+from strongroom.cluster.client.credentials import VALUE_LIMIT
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _PROBE: Final = "strongroom-probe"

@@ -9,7 +9,7 @@ from strongroom.cluster.cli.adopt.moves import WORD_FIELDS, Move, Text, inserts_
 from strongroom.cluster.cli.adopt.originals import Original
 from strongroom.cluster.cli.adopt.places import Place
 from strongroom.cluster.cli.adopt.planning import Left
-from strongroom.cluster.cli.output import print_json, print_table, say
+from strongroom.cluster.client.output import print_json, print_table, say
 
 
 class Row(NamedTuple):

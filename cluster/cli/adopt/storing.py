@@ -12,9 +12,9 @@ from typing import Final
 
 from strongroom.cluster.cli.adopt.moves import Adoption, Move
 from strongroom.cluster.cli.adopt.planning import Plan
-from strongroom.cluster.cli.connection import Connection, path_of
 from strongroom.cluster.cli.importing import has_value
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
+from strongroom.cluster.client.connection import Connection, path_of
 from strongroom.cluster.pki.value_mark import marked, salt_of
 from strongroom.cluster.protocol.answers import Answer, nested, number, rows, text
 from strongroom.cluster.protocol.errors import (

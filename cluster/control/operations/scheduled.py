@@ -19,6 +19,7 @@ from strongroom.cluster.control.policy import (
 )
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.generators import Maker, is_format, recipe
+from strongroom.cluster.control.rules.responses import shown_rotation, shown_schedule
 from strongroom.cluster.control.rules.revocations import (
     has_room_to_fail,
     owed_revocations,
@@ -29,7 +30,6 @@ from strongroom.cluster.control.rules.revocations import (
 from strongroom.cluster.control.rules.rotation import new_rotation, next_time, open_rotation
 from strongroom.cluster.control.rules.rotation_queue import admit_request, end_on_request
 from strongroom.cluster.control.rules.rotation_report import progress_shown
-from strongroom.cluster.control.rules.shown import shown_rotation, shown_schedule
 from strongroom.cluster.control.rules.versions import VersionTerms, check_terms, overlap_of
 from strongroom.cluster.hook.contract import OWN_HOOKS, Credential
 from strongroom.cluster.hook.directory import HookDirectory

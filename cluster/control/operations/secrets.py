@@ -28,6 +28,7 @@ from strongroom.cluster.control.policy import (
     hook_of,
 )
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.responses import ListedSecrets, secret_shown, versions_shown
 from strongroom.cluster.control.rules.retention import (
     retire_if_crowded,
     retire_steps,
@@ -42,7 +43,6 @@ from strongroom.cluster.control.rules.rollouts import (
     new_primary,
 )
 from strongroom.cluster.control.rules.rotation import open_rotation, rotation_removals
-from strongroom.cluster.control.rules.shown import ListedSecrets, secret_shown, versions_shown
 from strongroom.cluster.control.rules.signatures import signed_by_shown
 from strongroom.cluster.control.rules.versions import (
     NO_TERMS,

@@ -22,6 +22,7 @@ from strongroom.cluster.control.policy import Action, Principal, Resource, in_re
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.held_containers import describe_missing_service, held_shown
 from strongroom.cluster.control.rules.placement import shortage_reason
+from strongroom.cluster.control.rules.responses import service_shown, tasks_shown
 from strongroom.cluster.control.rules.rollouts import (
     AT_ONCE,
     UNCHANGED,
@@ -44,7 +45,6 @@ from strongroom.cluster.control.rules.service_ids import (
     range_of,
     restored_spec,
 )
-from strongroom.cluster.control.rules.shown import service_shown, tasks_shown
 from strongroom.cluster.control.rules.signatures import signed_by_shown
 from strongroom.cluster.control.rules.task_history import ended_shown
 from strongroom.cluster.protocol.errors import (

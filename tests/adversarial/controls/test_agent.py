@@ -13,13 +13,13 @@ import pytest
 from msgspec.structs import replace
 
 from strongroom.agent import linux
-from strongroom.agent.cli.output import NOT_FOUND_OR_NOT_PERMITTED
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts import mounts
 from strongroom.agent.mounts.generations import Generations
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.agent.mounts.proof import MountProof
 from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED
 from strongroom.agent.programs import health_checks, launch
 from strongroom.agent.programs.launch import restriction
 from strongroom.agent.programs.service_command import (

@@ -13,10 +13,10 @@ from typing import Any, cast
 
 import pytest
 
-from strongroom.cluster.backup import restoring
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import principal_of
 from strongroom.cluster.control.policy import Role
+from strongroom.cluster.manager import restoring
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.migration import after_lost
 from strongroom.cluster.pki.csr import make_csr, new_key
@@ -129,7 +129,7 @@ async def test_restored_cluster_has_the_secrets_and_nobody_else(config: Config) 
             await life.receive_backup(0, CONTENT)
 
 
-@pytest.mark.control("T-85", without="cluster/backup/restoring.py::removals")
+@pytest.mark.control("T-85", without="cluster/manager/restoring.py::removals")
 async def test_node_of_the_backup_is_refused(
     config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:

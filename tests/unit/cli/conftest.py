@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strongroom.cluster.cli.context_files import Context, ContextFiles, Settings
 from strongroom.cluster.cli.main import main
+from strongroom.cluster.client.context_files import Context, ContextFiles, Settings
 from strongroom.cluster.pki.ca import issue_leaf
 from strongroom.cluster.pki.csr import check_csr
 from strongroom.cluster.pki.tls import server_context

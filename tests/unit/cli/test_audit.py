@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from strongroom.cluster.cli import audit
-from strongroom.cluster.cli.context_files import Context
+from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, sign
 from strongroom.cluster.protocol.identity import Kind
 from tests.support.authority import TRUST_DOMAIN, ClusterAuthority

@@ -10,7 +10,7 @@ import pytest
 
 from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.backup.reading import digest_of, read_cover
-from strongroom.cluster.cli.context_files import ContextFiles
+from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.support.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from strongroom.cluster.cli.context_files import Context
 from strongroom.cluster.cli.main import main
+from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from strongroom.cluster.cli.connection import Connection
-from strongroom.cluster.cli.context_files import Context, ContextFiles
-from strongroom.cluster.cli.failures import explain
+from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.client.context_files import Context, ContextFiles
+from strongroom.cluster.client.failures import explain
 from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import request

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.cli.context_files import Context, ContextFiles
+from strongroom.cluster.client.context_files import Context, ContextFiles
 from tests.support.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run, context_for
@@ -153,7 +153,7 @@ def test_what_was_seen_may_be_lost(run: Run, home: Path, manager: Canned, contex
 
 
 def test_a_relative_config_home_is_ignored(tmp_path: Path) -> None:
-    from strongroom.cluster.cli.context_files import read_settings
+    from strongroom.cluster.client.context_files import read_settings
 
     settings = read_settings({"XDG_CONFIG_HOME": "here", "HOME": str(tmp_path)})
     assert settings.directory == tmp_path / ".config" / "strongroom"

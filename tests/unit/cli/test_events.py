@@ -6,7 +6,7 @@ from collections.abc import Mapping
 import pytest
 
 from strongroom.cluster.cli import events
-from strongroom.cluster.cli.context_files import Context
+from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Asked, Canned
 from tests.unit.cli.conftest import Run
 

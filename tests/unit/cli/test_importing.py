@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from strongroom.cluster.cli.context_files import Context
+from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Asked, Canned
 from tests.unit.cli.conftest import Run
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from strongroom.cluster.cli.context_files import ContextFiles
+from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.identity import Kind

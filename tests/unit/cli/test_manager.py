@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.cli.context_files import Context
+from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 

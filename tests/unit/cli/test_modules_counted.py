@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from strongroom.cluster.cli.context_files import Context
+from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
 
 PROBE: Final = """

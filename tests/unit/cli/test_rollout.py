@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
-from strongroom.cluster.cli.context_files import Context
-from strongroom.cluster.cli.output import clear_progress, say, show_progress
 from strongroom.cluster.cli.rollout import BAR, bars
+from strongroom.cluster.client.context_files import Context
+from strongroom.cluster.client.output import clear_progress, say, show_progress
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 

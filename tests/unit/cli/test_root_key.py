@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.cli.context_files import ContextFiles
+from strongroom.cluster.client.context_files import ContextFiles
 from tests.support.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run, context_for

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.cli.context_files import Context
+from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 

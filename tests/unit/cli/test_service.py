@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl
 import pytest
 
 from strongroom.cluster.cli import service
-from strongroom.cluster.cli.context_files import Context
+from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Asked, Canned, Reply
 from tests.unit.cli.conftest import Run
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.cli.arguments import Parser
-from strongroom.cluster.cli.context_files import Context
 from strongroom.cluster.cli.main import COMMANDS, command_module
+from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 
@@ -38,7 +38,7 @@ NEVER_FOR_LS = {
     "structlog",
     "uvicorn",
     "strongroom.cluster.cli.service",
-    "strongroom.cluster.cli.enrolment",
+    "strongroom.cluster.client.enrolment",
     "strongroom.cluster.config",
     "strongroom.cluster.manager.process",
 }

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.backup.keys import UnlockKey
-from strongroom.cluster.cli.context_files import ContextFiles
+from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.support.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned

@@ -8,11 +8,11 @@ from argparse import Namespace
 
 import pytest
 
-from strongroom.cluster.cli import context_files
 from strongroom.cluster.cli.arguments import Parser
-from strongroom.cluster.cli.context_files import read_settings
 from strongroom.cluster.cli.dev import add_commands, describe_missing_isolation
 from strongroom.cluster.cli.main import _reordered, main
+from strongroom.cluster.client import context_files
+from strongroom.cluster.client.context_files import read_settings
 from strongroom.cluster.dev.directory import MARKER
 from strongroom.cluster.dev.shell import PROMPT, build_environment, link_programs, prepare_shell
 from strongroom.cluster.protocol import dev_paths
@@ -60,7 +60,7 @@ def test_shell_reads_the_users_start_files_and_still_uses_the_dev_cluster(shell,
         terminal.close()
 
 
-@pytest.mark.control("T-128", without="cluster/cli/context_files.py::_read_dev_settings")
+@pytest.mark.control("T-128", without="cluster/client/context_files.py::_read_dev_settings")
 def test_contexts_of_the_user_are_out_of_reach(tmp_path, monkeypatch):
     own = {"XDG_CONFIG_HOME": str(tmp_path / "own"), "STRONGROOM_CONTEXT": "production"}
     inside = own | {dev_paths.VARIABLE: str(tmp_path / "dev")}

@@ -8,8 +8,8 @@ import pytest
 
 from strongroom.cluster.control.operations.events import EventFilter, Events
 from strongroom.cluster.control.rules.receipts import receipts_shown
+from strongroom.cluster.control.rules.responses import not_notified, tasks_shown
 from strongroom.cluster.control.rules.service_draft import HealthDraft
-from strongroom.cluster.control.rules.shown import not_notified, tasks_shown
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.dispatcher.health_notes import HealthNotes
 from strongroom.cluster.protocol import wire

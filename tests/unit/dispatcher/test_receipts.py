@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 
 from strongroom.cluster.control.callers import LOCAL_ROOT
-from strongroom.cluster.control.rules.shown import tasks_shown
+from strongroom.cluster.control.rules.responses import tasks_shown
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
 from strongroom.cluster.engine.interface import Engine

@@ -12,7 +12,7 @@ import pytest
 from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
-from strongroom.cluster.control.rules.shown import service_shown
+from strongroom.cluster.control.rules.responses import service_shown
 from strongroom.cluster.control.rules.versions import VersionTerms
 from strongroom.cluster.manager.object_findings import MAX_NAMED
 from strongroom.cluster.manager.status import ClusterStatus

@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.cluster.protocol.addresses import api_address, join_address
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.typed import duration_s, moment, path
+from strongroom.cluster.protocol.parsing import duration_s, moment, path
 
 
 @pytest.fixture

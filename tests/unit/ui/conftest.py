@@ -4,7 +4,7 @@ from argparse import Namespace
 
 import pytest
 
-from strongroom.cluster.cli.context_files import Context
+from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.system import Clock
 from strongroom.cluster.ui.pages import application
 from tests.unit.cli.conftest import authority, context, files, home, manager, run

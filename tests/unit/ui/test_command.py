@@ -4,8 +4,8 @@ import socket
 
 import pytest
 
-from strongroom.cluster.cli.context_files import Context, ContextFiles
 from strongroom.cluster.cli.ui import default_place
+from strongroom.cluster.client.context_files import Context, ContextFiles
 from tests.unit.cli.conftest import Run
 
 

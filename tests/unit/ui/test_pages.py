@@ -6,7 +6,7 @@ from argparse import Namespace
 
 import pytest
 
-from strongroom.cluster.cli.context_files import Context, ContextFiles
+from strongroom.cluster.client.context_files import Context, ContextFiles
 from strongroom.cluster.system import Clock
 from strongroom.cluster.ui import pages
 from strongroom.cluster.ui.commands import Commands, explained

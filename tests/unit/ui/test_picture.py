@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from strongroom.cluster.cli import connection
+from strongroom.cluster.client import connection
 from strongroom.cluster.ui import drawing
 from strongroom.cluster.ui.drawing import Box, picture
 from tests.unit.cli.canned import Canned

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strongroom.agent.certificates.installer import CertificateInstaller
 from strongroom.agent.config import AgentConfig
+from strongroom.agent.mounts.certificate_installer import CertificateInstaller
 from strongroom.agent.mounts.mounts import MountKind
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.workload import call

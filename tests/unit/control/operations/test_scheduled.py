@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.cluster.control.duties.rotations import MAX_OPEN, OVERDUE_S
 from strongroom.cluster.control.operations.scheduled import RotationDraft, ScheduleDraft
-from strongroom.cluster.control.rules.shown import failing_rotations
+from strongroom.cluster.control.rules.responses import failing_rotations
 from strongroom.cluster.control.rules.versions import VersionTerms
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.errors import (

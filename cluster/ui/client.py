@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from typing import Any, Final, TypeVar
 
-from strongroom.cluster.cli.connection import Query, connect
+from strongroom.cluster.client.connection import Query, connect
 from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.errors import PermissionDenied
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, label_change, warn_of_absent
-from strongroom.cluster.cli.connection import Connection, connect, path_of
-from strongroom.cluster.cli.output import (
+from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     complain,
@@ -93,7 +93,7 @@ def for_each(names: Sequence[str], act: Callable[[str], object]) -> int:
     if len(names) == 1:
         act(names[0])
         return ExitCode.DONE
-    from strongroom.cluster.cli.failures import explanation
+    from strongroom.cluster.client.failures import explanation
 
     codes = []
     for name in names:

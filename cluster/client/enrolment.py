@@ -11,15 +11,15 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from strongroom.cluster.cli import admin_socket
-from strongroom.cluster.cli.context_files import (
+from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.context_files import (
     Context,
     ContextFiles,
     SignOnPlace,
     read_settings,
 )
-from strongroom.cluster.cli.credentials import check_chain, json_body, pinned_root, request_text
-from strongroom.cluster.cli.output import warn
+from strongroom.cluster.client.credentials import check_chain, json_body, pinned_root, request_text
+from strongroom.cluster.client.output import warn
 from strongroom.cluster.protocol.answers import Answer, nested, parse, text, texts
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,

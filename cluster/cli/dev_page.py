@@ -1,4 +1,4 @@
-"""The web page of `strongroom dev`:  python -m strongroom.cluster.dev.page
+"""The web page of `strongroom dev`:  python -m strongroom.cluster.cli.dev_page
 
 Loads the page's modules while the manager starts, and runs `strongroom ui` when standard input
 ends, which means that the context exists.

@@ -15,8 +15,8 @@ from contextlib import contextmanager
 from typing import Final
 from urllib.parse import quote
 
-from strongroom.cluster.cli.context_files import Context, ContextFiles, Seen, read_settings
-from strongroom.cluster.cli.output import warn
+from strongroom.cluster.client.context_files import Context, ContextFiles, Seen, read_settings
+from strongroom.cluster.client.output import warn
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.answers import Answer, error_of, parse, rows, text
 from strongroom.cluster.protocol.errors import (
@@ -297,7 +297,7 @@ class Connection:
             self._renew()
 
     def _renew(self) -> None:
-        from strongroom.cluster.cli.enrolment import renew_on_use
+        from strongroom.cluster.client.enrolment import renew_on_use
 
         self.context = renew_on_use(self._files, self.context, self._send_renewal, self._entropy)
         self._must_renew = False
@@ -432,7 +432,7 @@ class LocalConnection(Connection):
         timeout_s: float = ANSWER_TIMEOUT_S,
     ) -> Iterator[LineStream]:
         """Give a successful answer of the local manager as it arrives."""
-        from strongroom.cluster.cli import admin_socket
+        from strongroom.cluster.client import admin_socket
 
         del query, turn
         with admin_socket.stream(self._path, "GET", path, timeout_s=timeout_s) as answer:
@@ -447,7 +447,7 @@ class LocalConnection(Connection):
         headers: dict[str, str],
         timeout_s: float,
     ) -> Answer:
-        from strongroom.cluster.cli import admin_socket
+        from strongroom.cluster.client import admin_socket
 
         path = endpoints[0].removeprefix("unix:")
         return admin_socket.call(path, method, target, body, headers, timeout_s)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
 
-from strongroom.cluster.cli.output import ExitCode, print_json, say, warn
+from strongroom.cluster.client.output import ExitCode, print_json, say, warn
 from strongroom.cluster.durable import flush_directory
 from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.errors import (

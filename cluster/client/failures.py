@@ -7,7 +7,7 @@ type and the place are shown, because its text may quote input.
 from typing import Final
 
 from strongroom.cluster.cli.arguments import DEFAULT_ADMIN_SOCKET
-from strongroom.cluster.cli.output import ExitCode, complain
+from strongroom.cluster.client.output import ExitCode, complain
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     PermissionDenied,
@@ -73,7 +73,7 @@ def _local_advice(admin_socket: str) -> str:
 
     Only root can ask it. After a restart, this is the usual reason why no manager answers.
     """
-    from strongroom.cluster.cli.admin_socket import call
+    from strongroom.cluster.client.admin_socket import call
 
     try:
         status = call(admin_socket, "GET", "/admin/status", timeout_s=_LOCAL_TIMEOUT_S)
