@@ -10,11 +10,11 @@ import socket
 import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 from pathlib import Path
 
 import msgspec
 
-from strongroom.agent.mounts.mounts import MountKind
 from strongroom.cluster.protocol.addresses import LoopbackUrl, api_address, parse_loopback_url
 from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -30,6 +30,13 @@ _DEFAULT_INODES = 1024
 _TYPES = re.compile(
     r"Expected `(?P<wanted>\w+)(?: \| null)?`, got `\w+` - at `\$\.(?P<setting>\w+)(?:\[.*)?`"
 )
+
+
+class MountKind(StrEnum):
+    """Who creates the mounts: the agent, or a container engine."""
+
+    KERNEL = "kernel"
+    GIVEN = "given"
 
 
 @dataclass(frozen=True, slots=True)

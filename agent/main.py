@@ -19,11 +19,10 @@ from typing import TYPE_CHECKING, Final, assert_never
 import structlog
 
 from strongroom.agent.certificates.certificates import SPREAD_S
-from strongroom.agent.config import AgentConfig
+from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.metrics.listener import AgentState, Counters, MetricsService
 from strongroom.agent.mounts.certificate_installer import CertificateInstaller
-from strongroom.agent.mounts.mounts import MountKind
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.plugin.deliveries import Deliveries
 from strongroom.agent.plugin.plugin import DockerPlugin

@@ -93,10 +93,9 @@ def run(arguments: argparse.Namespace, *, unisolated: bool = False) -> int:
     import asyncio
     from dataclasses import replace
 
-    from strongroom.agent.config import Overrides, load, passed_socket, supervisor
+    from strongroom.agent.config import MountKind, Overrides, load, passed_socket, supervisor
     from strongroom.agent.hardening import harden_process
     from strongroom.agent.main import Agent
-    from strongroom.agent.mounts.mounts import MountKind
     from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, first_error
     from strongroom.cluster.system import Clock, Entropy
 

@@ -11,13 +11,13 @@ import sys
 from pathlib import Path
 
 from strongroom.agent import linux
-from strongroom.agent.config import AgentConfig
+from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.dev.namespaces import can_enter_user_namespace, succeeds_in_child
 from strongroom.agent.hardening import harden_process
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.joining import join
 from strongroom.agent.main import Agent
-from strongroom.agent.mounts.mounts import MountKind, ServiceMount
+from strongroom.agent.mounts.mounts import ServiceMount
 from strongroom.agent.output import USAGE, fail, log_to_stderr, note, print_result
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol import dev_paths

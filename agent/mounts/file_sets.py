@@ -7,7 +7,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from strongroom.agent.certificates.certificates import CertificateFiles
-from strongroom.agent.mounts.mounts import DEFAULT_FILE_MODE, File, MountKind, ServiceMount
+from strongroom.agent.config import MountKind
+from strongroom.agent.mounts.mounts import DEFAULT_FILE_MODE, File, ServiceMount
 from strongroom.agent.mounts.rendering import contents_of, texts_of
 from strongroom.cluster.protocol.errors import MountRefused, StorageFull
 from strongroom.cluster.protocol.secret_bytes import SecretBytes

@@ -14,12 +14,12 @@ import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from enum import StrEnum
 from pathlib import Path
 
 import structlog
 
 from strongroom.agent import linux
+from strongroom.agent.config import MountKind
 from strongroom.agent.mounts.generations import Generations, PlainFile
 from strongroom.agent.mounts.proof import MountProof, prove, prove_unisolated
 from strongroom.cluster.protocol import memory
@@ -41,13 +41,6 @@ DEFAULT_FILE_MODE = 0o440
 _PATH_FLAGS = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _READ_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _SOURCE = "strongroom"
-
-
-class MountKind(StrEnum):
-    """Who creates the mounts: the agent, or a container engine."""
-
-    KERNEL = "kernel"
-    GIVEN = "given"
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ from strongroom.agent.certificates.certificates import (
     read_certificate,
     wipe,
 )
-from strongroom.agent.config import AgentConfig
+from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.mounts.budget import MemoryBudget, NodeLimits, memory_of
 from strongroom.agent.mounts.file_sets import (
     SIGNED_MARK,
@@ -32,7 +32,7 @@ from strongroom.agent.mounts.file_sets import (
     publish_set,
     write_set,
 )
-from strongroom.agent.mounts.mounts import MountKind, ServiceMount, attached_services
+from strongroom.agent.mounts.mounts import ServiceMount, attached_services
 from strongroom.agent.mounts.shortages import Shortages
 from strongroom.agent.session.assignments import (
     Action,

@@ -5,8 +5,7 @@ import socket
 
 import structlog
 
-from strongroom.agent.config import AgentConfig
-from strongroom.agent.mounts.mounts import MountKind
+from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.plugin.admission import Admission
 from strongroom.agent.plugin.containers import Containers

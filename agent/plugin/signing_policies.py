@@ -10,8 +10,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from strongroom.agent.config import AgentConfig
-from strongroom.agent.mounts.mounts import MountKind
+from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.plugin.image_rules import list_teams
 from strongroom.agent.plugin.state_files import load_state, save_state

@@ -21,8 +21,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from strongroom.agent.config import AgentConfig
-from strongroom.agent.mounts.mounts import MountKind
+from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.programs.id_owners import owners_of
 from strongroom.cluster.protocol.service_ids import LOWEST, NOBODY, IdRange
 from strongroom.cluster.protocol.wire import HealthCheck, ServiceAssignment

@@ -18,8 +18,7 @@ from pathlib import Path
 
 import structlog
 
-from strongroom.agent.config import AgentConfig
-from strongroom.agent.mounts.mounts import MountKind
+from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.workload import vault
 from strongroom.agent.workload.local_api import LocalApi, ServiceDescription
 from strongroom.agent.workload.server import Access, LocalServer

@@ -6,7 +6,7 @@ No unlock key is ever sent here, only what the cluster needs to seal to it.
 
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import msgspec
 from fastapi import Query, Request
@@ -14,6 +14,7 @@ from starlette.responses import Response
 
 from strongroom.cluster.api.application import Router
 from strongroom.cluster.api.edge import Edge, decoded, long_poll
+from strongroom.cluster.api.manager_interfaces import ManagerRemover, StatusSource
 from strongroom.cluster.api.routes_join import Membership
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.exposure import Exposure, NodePage
@@ -26,10 +27,6 @@ from strongroom.cluster.control.pages import Paging
 from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.seal.unlock import UnlockKeyHalf
 from strongroom.cluster.store.records import Availability, OperatorRole, TokenRole
-
-if TYPE_CHECKING:
-    from strongroom.cluster.manager.admission import MemberRemoval
-    from strongroom.cluster.manager.status import ClusterStatus
 
 WAIT_LIMIT_S: Final = 30.0
 
@@ -130,7 +127,7 @@ class LearnerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether it has no data, even if the members know it already."""
 
 
-def manager_routes(edge: Edge, membership: Membership, removal: "MemberRemoval") -> Router:
+def manager_routes(edge: Edge, membership: Membership, removal: ManagerRemover) -> Router:
     """Return the routes for joining managers and for removals."""
     router = Router(prefix="/v1/managers", tags=["cluster"])
 
@@ -196,7 +193,7 @@ def routes(
     tokens: Tokens,
     operators: Operators,
     upgrade: Upgrade,
-    status: "ClusterStatus",
+    status: StatusSource,
 ) -> Router:
     """Return the routes for running the cluster."""
     router = Router(prefix="/v1")

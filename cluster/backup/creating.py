@@ -18,9 +18,9 @@ from strongroom import __version__
 from strongroom.cluster.backup.file import INCREMENT, LISTED_AT_ONCE, WHOLE, BackupWriter, Head
 from strongroom.cluster.backup.keys import check_public_key, recovery_key_id, seal_root_key
 from strongroom.cluster.control.operations.keys import half_of
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,

@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.reading import OpenBackup, Verification, read_cover
 from strongroom.cluster.config import Config
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, Requests
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.durable import PART, NewFile
 from strongroom.cluster.hook import launch
 from strongroom.cluster.hook.program import check_directory, check_owned, run_on_file

@@ -19,7 +19,6 @@ from typing import Final, TextIO
 from urllib.parse import quote
 
 from strongroom.cluster.cli.arguments import (
-    DEFAULT_ADMIN_SOCKET,
     Parser,
     Verbs,
     add_admin_socket,
@@ -30,6 +29,7 @@ from strongroom.cluster.cli.arguments import (
 )
 from strongroom.cluster.client.connection import Connection, Query, connect
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
+from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import (
     ExitCode,
     cell,
@@ -39,6 +39,7 @@ from strongroom.cluster.client.output import (
     say,
     warn,
 )
+from strongroom.cluster.client.summaries import with_names
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, NotFound
 from strongroom.cluster.protocol.parsing import duration_s, looks_like_date, moment
@@ -285,20 +286,6 @@ def _print_entry(args: Namespace, entry: answers.Answer) -> None:
         say(cell(entry.get("position")))
     else:
         say("  ".join(_columns(with_names(entry))))
-
-
-def with_names(entry: answers.Answer) -> answers.Answer:
-    """Return an entry for people: a delivery has names in place of ids, where they are known."""
-    if not isinstance(entry.get("delivery"), dict):
-        return entry
-    delivery = answers.nested(entry, "delivery")
-    node = answers.text(delivery, "node")
-    objects = (
-        f"{one.get('resource') or one.get('id')} version {one.get('version')}"
-        for one in answers.rows(delivery, "objects")
-    )
-    caller = f"node/{node}" if node else entry.get("caller")
-    return {**entry, "caller": caller, "detail": ", ".join(objects)}
 
 
 def _columns(entry: answers.Answer) -> list[str]:

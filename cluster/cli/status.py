@@ -3,8 +3,10 @@
 from argparse import Namespace
 from collections.abc import Sequence
 
-from strongroom.cluster.cli.arguments import DEFAULT_ADMIN_SOCKET, Parser, add_connection
+from strongroom.cluster.cli.arguments import Parser, add_connection
+from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import ExitCode, cell, print_json, print_table, say
+from strongroom.cluster.client.summaries import manager_addresses
 from strongroom.cluster.protocol import answers
 
 _HEADINGS = ("NAME", "STATE", "LEADER", "API ADDRESS", "JOIN ADDRESS")
@@ -50,15 +52,6 @@ def _ask_cluster(args: Namespace) -> answers.Answer:
     status = connection.get("/v1/status")
     connection.remember_managers(manager_addresses(status))
     return status
-
-
-def manager_addresses(status: answers.Answer) -> list[str]:
-    """Return the API addresses of the managers that have joined."""
-    return [
-        str(manager["api_address"])
-        for manager in answers.rows(status, "managers")
-        if manager.get("api_address") and manager.get("state") != "joining"
-    ]
 
 
 def _print_local(status: answers.Answer) -> None:

@@ -6,7 +6,7 @@ type and the place are shown, because its text may quote input.
 
 from typing import Final
 
-from strongroom.cluster.cli.arguments import DEFAULT_ADMIN_SOCKET
+from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import ExitCode, complain
 from strongroom.cluster.protocol.errors import (
     ClusterError,

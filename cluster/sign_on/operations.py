@@ -22,7 +22,6 @@ from strongroom.cluster.control.issuing import (
 )
 from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import REPLY_KEPT, same_join
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import (
     JSON,
@@ -32,6 +31,7 @@ from strongroom.cluster.control.requests import (
     Requests,
     reason_of,
 )
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,

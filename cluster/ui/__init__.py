@@ -5,7 +5,7 @@ so rights and audit are the operator's. No route of it fetches a secret's value.
 
     loopback   the sockets and the address of a run
     guard      who may see an answer: Host, Origin, one-time address, cookie; headers of each answer
-    asking     requests to the managers, and what the operator's role may not see
+    client     requests to the managers, and what the operator's role may not see
     pages      routes, templates, live updates
     commands   the commands that a page shows
     views/     one module for each view: answers of the managers in, the template's values out

@@ -22,7 +22,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-class Asking:
+class PageClient:
     """The requests of one page.
 
     Each page has its own connection, so that a renewed, expired or replaced certificate counts at

@@ -26,7 +26,7 @@ from strongroom.cluster.protocol.errors import ClusterError, NotFound, Permissio
 from strongroom.cluster.protocol.printable import printable
 from strongroom.cluster.system import Clock
 from strongroom.cluster.ui import views
-from strongroom.cluster.ui.client import Asking
+from strongroom.cluster.ui.client import PageClient
 from strongroom.cluster.ui.commands import Commands, explained
 
 PAUSE_S: Final = 2.0
@@ -39,7 +39,7 @@ several open pages load the managers little."""
 _HERE: Final = Path(__file__).parent
 
 Query = Mapping[str, str]
-View = Callable[[Asking, Commands, Query], dict[str, object]]
+View = Callable[[PageClient, Commands, Query], dict[str, object]]
 """Takes the parameters of path and query; returns the values of the template."""
 
 
@@ -119,32 +119,32 @@ class Pages:
 
     def draw(self, shown: Shown, query: Query) -> Drawn:
         """Return a page, or a page that says why there is none and what to do next."""
-        asking: Asking | None = None
+        client: PageClient | None = None
         try:
-            asking = Asking(self._args, self._kept)
-            values = shown.view(asking, self._commands, query)
-            return Drawn(self._html(shown.template, values, asking, shown), OK)
+            client = PageClient(self._args, self._kept)
+            values = shown.view(client, self._commands, query)
+            return Drawn(self._html(shown.template, values, client, shown), OK)
         except Exception as error:  # noqa: BLE001  # the top level of a page, as `main` of a command
-            return self._failure(error, asking, shown)
+            return self._failure(error, client, shown)
 
-    def _failure(self, error: Exception, asking: Asking | None, shown: Shown) -> Drawn:
+    def _failure(self, error: Exception, client: PageClient | None, shown: Shown) -> Drawn:
         message, _ = explanation(error)
         denied = isinstance(error, PermissionDenied)
-        if denied and asking is not None:
-            role = asking.context.role
+        if denied and client is not None:
+            role = client.context.role
             message = f"the role {role} may not see this, or it does not exist; ask an admin"
         status = error.status if isinstance(error, ClusterError) else 503
         values = {"message": message, "denied": denied}
-        return Drawn(self._html("failure.html", values, asking, shown), status)
+        return Drawn(self._html("failure.html", values, client, shown), status)
 
     def _html(
-        self, template: str, values: dict[str, object], asking: Asking | None, shown: Shown
+        self, template: str, values: dict[str, object], client: PageClient | None, shown: Shown
     ) -> str:
         return self._templates.get_template(template).render(
             **values,
             here=shown.path,
-            context=asking.context if asking else None,
-            hidden=asking.hidden if asking else [],
+            context=client.context if client else None,
+            hidden=client.hidden if client else [],
         )
 
     def nothing_here(self, _request: Request, _error: Exception) -> Response:

@@ -6,14 +6,13 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from strongroom.cluster.cli.audit import with_names
-from strongroom.cluster.cli.status import manager_addresses
 from strongroom.cluster.client.connection import path_of
+from strongroom.cluster.client.summaries import manager_addresses, with_names
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer, number, rows, text, texts
 from strongroom.cluster.protocol.errors import NotFound, Unavailable
 from strongroom.cluster.ui import deliveries, drawing
-from strongroom.cluster.ui.client import Asking, first_row
+from strongroom.cluster.ui.client import PageClient, first_row
 from strongroom.cluster.ui.commands import Commands
 
 CONNECT_S: Final = 0.5
@@ -39,10 +38,12 @@ READINGS: Final = 5
 """Requests of one page; a rare entry can take more, and the page then offers to search on."""
 
 
-def attention(asking: Asking, _commands: Commands, _query: Mapping[str, str]) -> dict[str, object]:
+def attention(
+    client: PageClient, _commands: Commands, _query: Mapping[str, str]
+) -> dict[str, object]:
     """Return the findings, those that are unhealthy first, and the cluster's numbers."""
-    status = asking.get("/v1/status")
-    asking.remember_managers(manager_addresses(status))
+    status = client.get("/v1/status")
+    client.remember_managers(manager_addresses(status))
     findings = answers.rows(status, "findings")
     return {
         "unhealthy": [one for one in findings if one.get("level") == "unhealthy"],
@@ -53,25 +54,27 @@ def attention(asking: Asking, _commands: Commands, _query: Mapping[str, str]) ->
     }
 
 
-def picture(asking: Asking, _commands: Commands, _query: Mapping[str, str]) -> dict[str, object]:
+def picture(
+    client: PageClient, _commands: Commands, _query: Mapping[str, str]
+) -> dict[str, object]:
     """Return the live picture of managers, nodes and services, and the same as text.
 
     While no manager can answer, it shows the nodes as they were last: they keep their secrets then.
     """
     is_old = False
     try:
-        managers, topology = rows(asking.get("/v1/managers"), "managers"), _topology(asking)
-        asking.kept[KEPT] = (managers, topology, asking.now())
+        managers, topology = rows(client.get("/v1/managers"), "managers"), _topology(client)
+        client.kept[KEPT] = (managers, topology, client.now())
     except Unavailable:
-        if KEPT not in asking.kept:
+        if KEPT not in client.kept:
             raise
         is_old = True
-        managers, topology, _ = asking.kept[KEPT]
-        managers = list(asking.each(_alone, managers))
+        managers, topology, _ = client.kept[KEPT]
+        managers = list(client.each(_alone, managers))
         topology = _unconnected(topology)
     return {
         "is_old": is_old,
-        "seen_at": asking.kept[KEPT][2].strftime("%H:%M"),
+        "seen_at": client.kept[KEPT][2].strftime("%H:%M"),
         "picture": drawing.picture(managers, topology),
         "managers": managers,
         "topology": topology,
@@ -79,9 +82,9 @@ def picture(asking: Asking, _commands: Commands, _query: Mapping[str, str]) -> d
     }
 
 
-def _topology(asking: Asking) -> Answer:
+def _topology(client: PageClient) -> Answer:
     try:
-        return asking.get("/v1/topology")
+        return client.get("/v1/topology")
     except NotFound:
         raise NotFound(
             "the managers run an older release, which has no picture: use `strongroom node ls`"
@@ -108,12 +111,12 @@ def _unconnected(topology: Answer) -> Answer:
     return {**topology, "nodes": [{**one, "manager": None} for one in rows(topology, "nodes")]}
 
 
-def secrets(asking: Asking, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+def secrets(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return a page of secrets with a column for each node of a page that had any of them."""
     at = deliveries.moment(query.get("at", ""))
     wanted = [(theirs, query[ours]) for theirs, ours in _SEARCHED.items() if query.get(ours)]
     try:
-        matrix = asking.get("/v1/deliveries", [("limit", str(SECRETS)), *wanted])
+        matrix = client.get("/v1/deliveries", [("limit", str(SECRETS)), *wanted])
     except NotFound:
         raise NotFound(
             "the managers run an older release, which shows one secret at a time: use `strongroom "
@@ -145,13 +148,13 @@ class Bar(NamedTuple):
     width: int
 
 
-def secret(asking: Asking, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+def secret(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return a secret's metadata with a page of its deliveries; of a removed one the deliveries."""
     name = query["name"]
     wanted = [(key, query[key]) for key in ("node", "nodes_after") if query.get(key)]
-    where = asking.get(path_of("secrets", name, "where"), [("nodes", str(NODES)), *wanted])
+    where = client.get(path_of("secrets", name, "where"), [("nodes", str(NODES)), *wanted])
     try:
-        secret = asking.get(path_of("secrets", name))
+        secret = client.get(path_of("secrets", name))
     except NotFound:
         secret = None  # removed; its receipts are kept for some time
     versions = rows(secret, "versions") if secret is not None else []
@@ -159,7 +162,7 @@ def secret(asking: Asking, _commands: Commands, query: Mapping[str, str]) -> dic
         "name": name,
         "secret": secret,
         "versions": versions[::-1],
-        "bars": timeline(versions, asking.now()),
+        "bars": timeline(versions, client.now()),
         "receipts": deliveries.with_states(rows(where, "receipts")),
         "found": where.get("nodes_found"),
         "next": where.get("nodes_next"),
@@ -186,10 +189,10 @@ def timeline(versions: Sequence[Answer], now: datetime) -> list[Bar]:
     ]
 
 
-def nodes(asking: Asking, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+def nodes(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return a page of the nodes whose name contains what was searched."""
     wanted = [(key, query[key]) for key in ("name", "after") if query.get(key)]
-    listed = asking.get_if_permitted("nodes", "/v1/nodes", [("limit", str(ROWS)), *wanted])
+    listed = client.get_if_permitted("nodes", "/v1/nodes", [("limit", str(ROWS)), *wanted])
     return {
         "name": query.get("name", ""),
         "after": query.get("after", ""),
@@ -198,12 +201,12 @@ def nodes(asking: Asking, _commands: Commands, query: Mapping[str, str]) -> dict
     }
 
 
-def node(asking: Asking, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+def node(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return one node, also an evicted one, with a page of its deliveries."""
     name = query["name"]
-    exposure = asking.get(path_of("nodes", name, "exposure"))
+    exposure = client.get(path_of("nodes", name, "exposure"))
     try:
-        record = asking.get(path_of("nodes", name))
+        record = client.get(path_of("nodes", name))
     except NotFound:
         record = None  # evicted
     receipts = deliveries.with_states(rows(exposure, "receipts"))
@@ -241,10 +244,12 @@ def _eviction(exposure: Answer) -> list[Answer]:
     ]
 
 
-def rollouts(asking: Asking, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+def rollouts(
+    client: PageClient, _commands: Commands, query: Mapping[str, str]
+) -> dict[str, object]:
     """Return a page of the rollouts whose secret or service was searched, the newest first."""
     name = query.get("name", "")
-    listed = rows(asking.get("/v1/rollouts"), "rollouts")
+    listed = rows(client.get("/v1/rollouts"), "rollouts")
     found = [one for one in listed if name in text(one, "name")]
     first = first_row(query)
     return {
@@ -255,9 +260,9 @@ def rollouts(asking: Asking, _commands: Commands, query: Mapping[str, str]) -> d
     }
 
 
-def rollout(asking: Asking, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+def rollout(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return one rollout with a page of its tasks, those that failed or wait first."""
-    shown = asking.get(path_of("rollouts", query["id"]))
+    shown = client.get(path_of("rollouts", query["id"]))
     targets = sorted(rows(shown, "targets"), key=lambda one: not one.get("error"))
     first = first_row(query)
     return {
@@ -268,26 +273,28 @@ def rollout(asking: Asking, _commands: Commands, query: Mapping[str, str]) -> di
     }
 
 
-def cluster(asking: Asking, _commands: Commands, _query: Mapping[str, str]) -> dict[str, object]:
+def cluster(
+    client: PageClient, _commands: Commands, _query: Mapping[str, str]
+) -> dict[str, object]:
     """Return the managers, their engine, and the keys that open the store and its backups."""
-    status = asking.get("/v1/status")
+    status = client.get("/v1/status")
     return {
         "status": status,
         "managers": rows(status, "managers"),
-        "recovery_keys": _recovery_keys(asking),
+        "recovery_keys": _recovery_keys(client),
     }
 
 
-def _recovery_keys(asking: Asking) -> list[Answer] | None:
+def _recovery_keys(client: PageClient) -> list[Answer] | None:
     """Return the recovery keys; None if the role may not see them, or the managers have none."""
     try:
-        answer = asking.get_if_permitted("recovery keys", "/v1/recovery-keys")
+        answer = client.get_if_permitted("recovery keys", "/v1/recovery-keys")
     except NotFound:
         return None  # managers of 0.1.0
     return None if answer is None else rows(answer, "recovery_keys")
 
 
-def audit(asking: Asking, commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+def audit(client: PageClient, commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return a page of the audit's entries that match, the newest first.
 
     It does not update itself: each reading of the audit is an entry in it.
@@ -300,7 +307,7 @@ def audit(asking: Asking, commands: Commands, query: Mapping[str, str]) -> dict[
     for _ in range(READINGS):
         behind = [("cursor", str(cursor))] if cursor else []
         limit = ("limit", str(ROWS))
-        answer = asking.get_if_permitted(
+        answer = client.get_if_permitted(
             "the audit", "/v1/audit", [("order", "newest"), limit, *wanted, *behind]
         )
         if answer is None:

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.agent import linux
-from strongroom.agent.config import AgentConfig
-from strongroom.agent.mounts.mounts import MountKind, ServiceMount, _accepted, _Owner
+from strongroom.agent.config import AgentConfig, MountKind
+from strongroom.agent.mounts.mounts import ServiceMount, _accepted, _Owner
 from strongroom.agent.mounts.proof import MountProof, prove
 from strongroom.agent.mounts.table import MountTable, Outcome, read_manifest
 from strongroom.cluster.pki.node_envelope import NodeKeys, SealedValue

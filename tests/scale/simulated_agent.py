@@ -11,9 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from strongroom.agent.config import AgentConfig
+from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.main import Agent
-from strongroom.agent.mounts.mounts import MountKind
 from strongroom.agent.mounts.proof import MountProof
 from strongroom.agent.session import effects
 from strongroom.cluster.system import Clock, Entropy

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from fastapi import Request
@@ -22,6 +22,7 @@ from strongroom.cluster.api.docker import shapes
 from strongroom.cluster.api.docker.shapes import Filters
 from strongroom.cluster.api.edge import Edge, decoded
 from strongroom.cluster.api.error_map import json_response
+from strongroom.cluster.api.manager_interfaces import StatusSource
 from strongroom.cluster.api.peer import caller_of
 from strongroom.cluster.api.routes_events import HeldStream
 from strongroom.cluster.control.callers import principal_of
@@ -56,8 +57,6 @@ from strongroom.cluster.system import Clock
 _OBJECTS = ("secret", "config", "service", "node")
 Contents = Table[SecretRecord] | Table[ConfigRecord]
 
-if TYPE_CHECKING:
-    from strongroom.cluster.manager.status import ClusterStatus
 
 API_VERSION: Final = "1.47"
 MIN_API_VERSION: Final = "1.24"
@@ -180,7 +179,7 @@ class DockerCases:
     configs: Configs
     nodes: Nodes
     services: Services
-    status: "ClusterStatus"
+    status: StatusSource
     events: Events
     event_places: FairSlots
 

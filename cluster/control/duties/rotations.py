@@ -25,8 +25,9 @@ from strongroom.cluster.control.duties.reconcile_loop import (
     changes_of,
 )
 from strongroom.cluster.control.duties.revocations import Revoker
+from strongroom.cluster.control.generator_pool import GeneratorPool
 from strongroom.cluster.control.policy import Action, Resource
-from strongroom.cluster.control.rules.generators import Maker, recipe
+from strongroom.cluster.control.rules.generators import recipe
 from strongroom.cluster.control.rules.retention import retire_if_crowded, value_removals
 from strongroom.cluster.control.rules.revocations import (
     RevocationState,
@@ -101,7 +102,7 @@ class RotationMoves:
     holder: DutyHolder
     entropy: Entropy
     caller: HookCaller
-    maker: Maker
+    maker: GeneratorPool
 
     async def carry_out(self, stored: Stored[RotationRecord], move: Move) -> None:
         """Make one move. Raises StaleVersion and AlreadyExists if another write came first."""
@@ -322,7 +323,7 @@ class RotationDuty:
         self._times = RecordClocks(holder.clock)
         self._entropy = entropy
         caller = HookCaller(holder, hooks)
-        self._moves = RotationMoves(holder, entropy, caller, Maker(entropy))
+        self._moves = RotationMoves(holder, entropy, caller, GeneratorPool(entropy))
         self._revoker = Revoker(holder, caller)
         self._loop = ReconcileLoop(holder.store.view, _CONCERNS, self._reconcile)
         self._running: dict[str, asyncio.Task[None]] = {}

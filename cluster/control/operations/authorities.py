@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.control.callers import serial_text
 from strongroom.cluster.control.issuing import get_cluster
-from strongroom.cluster.control.operations.upgrade import live_managers, require_format
+from strongroom.cluster.control.operations.upgrade import live_managers
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.authorities import (
@@ -25,6 +25,7 @@ from strongroom.cluster.control.rules.authorities import (
     step_ends_at_s,
     tasks_to_renew,
 )
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.pki.ca import Authority, new_intermediate, trust_anchor
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.seal.keyring import FORMAT_2

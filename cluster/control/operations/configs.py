@@ -16,9 +16,9 @@ from strongroom.cluster.control.operations.contents import (
     check_size,
     creation,
 )
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.holders import referring_services
 from strongroom.cluster.control.rules.service_draft import MAX_REFERENCES
 from strongroom.cluster.control.rules.versions import first_version

@@ -13,9 +13,9 @@ import msgspec
 
 from strongroom.cluster.control.operations.services import get_service, service_resource
 from strongroom.cluster.control.operations.signing_keys import keys_of
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.signatures import (
     derive_id,
     operator_name,

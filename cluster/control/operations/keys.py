@@ -18,9 +18,9 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,

@@ -17,9 +17,9 @@ from strongroom.cluster.control.operations.enrolment import pending_join, same_j
 from strongroom.cluster.control.operations.signing_keys import key_removal, keys_of
 from strongroom.cluster.control.operations.teams import without_member
 from strongroom.cluster.control.operations.tokens import find_token, new_token, spend
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import (
     Conflict,

@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.generator_pool import GeneratorPool
 from strongroom.cluster.control.operations.secrets import SECRETS
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import (
     Action,
     Principal,
@@ -18,7 +18,8 @@ from strongroom.cluster.control.policy import (
     hook_of,
 )
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
-from strongroom.cluster.control.rules.generators import Maker, is_format, recipe
+from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.generators import is_format, recipe
 from strongroom.cluster.control.rules.responses import shown_rotation, shown_schedule
 from strongroom.cluster.control.rules.revocations import (
     has_room_to_fail,
@@ -78,7 +79,7 @@ class Scheduled:
         self._requests = requests
         self._entropy = entropy
         self._hooks = hooks
-        self._maker = Maker(entropy)
+        self._maker = GeneratorPool(entropy)
 
     async def make(self, principal: Principal, draft: RotationDraft) -> SecretBytes:
         """Return a new value; check the caller's rights first. Raises InvalidRequest."""

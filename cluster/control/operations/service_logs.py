@@ -8,7 +8,7 @@ Source: docs/how-to/services.md#logs.
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.operations.services import get_service, service_resource
@@ -24,10 +24,6 @@ from strongroom.cluster.protocol.wire import LOG_LINES, LogChunk
 from strongroom.cluster.store.records import ManagerState, ServiceRecord, TaskState
 from strongroom.cluster.system import iso_time
 
-if TYPE_CHECKING:
-    from strongroom.cluster.dispatcher.log_calls import NodeLogs
-
-
 NODES: Final = 32
 """Nodes that one request asks at most; `nodes` selects others."""
 MAX_CONCURRENT: Final = 8
@@ -39,10 +35,24 @@ RECORDED_S: Final = 600.0
 MAX_RECORDED: Final = 1_000
 
 
+class LogSource(Protocol):
+    """The nodes that have a session on this manager; the dispatcher, a layer above, has them."""
+
+    def is_here(self, node_id: NodeId) -> bool:
+        """Return whether a node has a session on this manager."""
+        ...
+
+    async def fetch(
+        self, node_id: NodeId, service_id: ServiceId, tail: int, after_s: float | None
+    ) -> LogChunk:
+        """Return lines of a service's output on a node. Raises Unavailable, SessionExpired."""
+        ...
+
+
 class ServiceLogs:
     """Reads services' output for operators."""
 
-    def __init__(self, requests: Requests, source: "NodeLogs") -> None:
+    def __init__(self, requests: Requests, source: LogSource) -> None:
         self._requests = requests
         self._source = source
         self._places = FairSlots(MAX_CONCURRENT, RESERVED)

@@ -16,10 +16,10 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.pages import WHOLE, Listed, Paging, page_of, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.held_containers import describe_missing_service, held_shown
 from strongroom.cluster.control.rules.placement import shortage_reason
 from strongroom.cluster.control.rules.responses import service_shown, tasks_shown

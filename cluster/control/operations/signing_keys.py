@@ -9,9 +9,9 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.signatures import derive_id, operator_name
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, NotFound

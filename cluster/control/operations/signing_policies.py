@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.signatures import sees_policy, subject_labels
 from strongroom.cluster.control.rules.signing_impact import preview_policy
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound

@@ -15,7 +15,6 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.callers import MOST_TEAMS, TEAM_ROLES, teams_of
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
 from strongroom.cluster.control.requests import (
     JSON,
@@ -25,6 +24,7 @@ from strongroom.cluster.control.requests import (
     Requests,
     sees_project,
 )
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.holders import check_team_change
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name

@@ -13,9 +13,9 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.issuing import trust_bundle
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, NotFound, TokenRefused
 from strongroom.cluster.protocol.ids import check_name

@@ -51,15 +51,6 @@ def outdated_managers(view: View, holders: Mapping[str, str]) -> list[str]:
     )
 
 
-def require_format(view: View, needed: int, what: str) -> None:
-    """Raise Conflict if the store's format is older than `needed`, which introduced `what`."""
-    if view.format < needed:
-        raise Conflict(
-            f"{what} needs the upgrade to be finished; once every manager runs this release, run "
-            "`strongroom upgrade finish`"
-        )
-
-
 class Upgrade:
     """Finishes an upgrade for operators."""
 

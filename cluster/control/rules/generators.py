@@ -9,13 +9,10 @@ text with random parts, for a secret that is more than a password:
 quoting in JSON, a shell or a URL. Source: docs/how-to/scheduled-rotation.md#generate-a-value.
 """
 
-import asyncio
 import re
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, assert_never
-from weakref import WeakValueDictionary
 
 from strongroom.cluster.pki.csr import ed25519_key, rsa_key
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -107,8 +104,6 @@ _LENGTHS: Final = {
     Generator.HEX: _Range(64, 32, 4096, "digits"),
     Generator.RSA: _Range(3072, 2048, 4096, "bits"),
 }
-MAX_CONCURRENT: Final = 2
-"""The most values generated at the same time."""
 _ODD: Final = "a hex string takes an even number of digits"
 
 
@@ -133,23 +128,6 @@ class Recipe:
             case Generator.ED25519:
                 return ed25519_key()
         assert_never(self.generator)
-
-
-class Maker:
-    """Generates values in a few threads: an RSA key takes seconds of CPU time."""
-
-    def __init__(self, entropy: Entropy) -> None:
-        self._entropy = entropy
-        # A pool of its own, because a thread continues and counts after its caller was cancelled.
-        self._threads = ThreadPoolExecutor(MAX_CONCURRENT, "maker")
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-
-    async def make(self, made: Recipe, caller: str) -> SecretBytes:
-        """Return a new value. Each caller gets one at a time, so one caller cannot block others."""
-        turn = self._turns.setdefault(caller, asyncio.Lock())
-        async with turn:
-            loop = asyncio.get_running_loop()
-            return await loop.run_in_executor(self._threads, made.make, self._entropy)
 
 
 def recipe(generator: str, length: int = 0) -> Recipe:

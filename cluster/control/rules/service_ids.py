@@ -16,10 +16,10 @@ from zlib import crc32
 
 import msgspec
 
-from strongroom.cluster.control.operations.upgrade import require_format
 from strongroom.cluster.control.policy import Action, Principal, in_reach
 from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.constraints import check_constraints
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.protocol.service_ids import NOBODY, IdRange, check_id

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.agent.config import AgentConfig
-from strongroom.agent.mounts.mounts import MountKind
+from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.output import TIMED_OUT
 from strongroom.cluster.system import Clock
 from tests.simulation.naive_manager import History, service

@@ -10,9 +10,8 @@ import msgspec
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strongroom.agent.config import AgentConfig
+from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.mounts.certificate_installer import CertificateInstaller
-from strongroom.agent.mounts.mounts import MountKind
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.workload import call
 from strongroom.cluster.pki.ca import issue_leaf, trust_anchor

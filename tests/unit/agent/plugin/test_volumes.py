@@ -313,7 +313,7 @@ async def test_swarm_asks_for_a_secret_by_the_services_name(
 
 
 async def test_volumes_without_kernel_mounts_are_refused_at_the_start(config: AgentConfig) -> None:
-    from strongroom.agent.mounts.mounts import MountKind
+    from strongroom.agent.config import MountKind
     from strongroom.cluster.protocol.errors import InvalidRequest
 
     with pytest.raises(InvalidRequest, match="--mounts kernel"):

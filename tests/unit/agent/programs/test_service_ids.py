@@ -10,8 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from strongroom.agent.config import AgentConfig, Overrides, load
-from strongroom.agent.mounts.mounts import MountKind
+from strongroom.agent.config import AgentConfig, MountKind, Overrides, load
 from strongroom.agent.programs.service_ids import WITHHELD, Facts, NodeIds, with_allowed_ids
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.service_ids import IdRange

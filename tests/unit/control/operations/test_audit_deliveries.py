@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.cli.audit import with_names
+from strongroom.cluster.client.summaries import with_names
 from strongroom.cluster.control.operations.audit import AuditQuery
 from strongroom.cluster.control.rules.service_draft import ReferenceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes

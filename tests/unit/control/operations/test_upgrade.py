@@ -16,8 +16,8 @@ from strongroom.cluster.control.operations.upgrade import (
     Upgrade,
     liveness_value,
     outdated_managers,
-    require_format,
 )
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes

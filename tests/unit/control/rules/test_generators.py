@@ -11,12 +11,11 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from strongroom.cluster.control.generator_pool import MAX_CONCURRENT, GeneratorPool
 from strongroom.cluster.control.rules.generators import (
-    MAX_CONCURRENT,
     MAX_FORMAT,
     MOST_CHARACTERS,
     Generator,
-    Maker,
     Recipe,
     recipe,
 )
@@ -109,7 +108,7 @@ class Slow(Recipe):
 @pytest.mark.threat("T-71")
 async def test_few_values_are_made_at_once_and_one_of_each_caller(seed: int) -> None:
     """Who asks for ten, and goes away, leaves room for others and takes no more threads."""
-    maker, begun, may_end = Maker(SeededEntropy(seed)), Counter[str](), threading.Event()
+    maker, begun, may_end = GeneratorPool(SeededEntropy(seed)), Counter[str](), threading.Event()
     asked = []
     for caller in ("red",) * 10 + ("blue", "green"):
         slow = Slow(Generator.PASSWORD, 32, begun, may_end, caller)

@@ -1,0 +1,35 @@
+"""What routes need of the running manager, which is a layer above them and implements these."""
+
+from typing import Protocol
+
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.requests import JSON, Answer, RequestContext, Requests
+
+
+class StatusSource(Protocol):
+    """Reports the state of the cluster; see `manager/status.py`."""
+
+    @property
+    def requests(self) -> Requests:
+        """The store and the clock that the status is read from."""
+        ...
+
+    def check(self, principal: Principal) -> None:
+        """Raise PermissionDenied unless the caller may see the status."""
+        ...
+
+    async def read(self, principal: Principal) -> dict[str, JSON]:
+        """Return the status as the caller may see it."""
+        ...
+
+    async def managers(self, principal: Principal) -> list[dict[str, JSON]]:
+        """Return the managers and their states."""
+        ...
+
+
+class ManagerRemover(Protocol):
+    """Removes managers from the cluster; see `manager/admission.py`."""
+
+    async def remove(self, context: RequestContext, name: str) -> Answer:
+        """Record the removal of a manager. Raises NotFound, Conflict."""
+        ...

@@ -1,0 +1,26 @@
+"""What both the command and the web page derive from a response."""
+
+from strongroom.cluster.protocol import answers
+
+
+def with_names(entry: answers.Answer) -> answers.Answer:
+    """Return an entry for people: a delivery has names in place of ids, where they are known."""
+    if not isinstance(entry.get("delivery"), dict):
+        return entry
+    delivery = answers.nested(entry, "delivery")
+    node = answers.text(delivery, "node")
+    objects = (
+        f"{one.get('resource') or one.get('id')} version {one.get('version')}"
+        for one in answers.rows(delivery, "objects")
+    )
+    caller = f"node/{node}" if node else entry.get("caller")
+    return {**entry, "caller": caller, "detail": ", ".join(objects)}
+
+
+def manager_addresses(status: answers.Answer) -> list[str]:
+    """Return the API addresses of the managers that have joined."""
+    return [
+        str(manager["api_address"])
+        for manager in answers.rows(status, "managers")
+        if manager.get("api_address") and manager.get("state") != "joining"
+    ]

@@ -1,0 +1,30 @@
+"""Generates secret values in threads, so that the event loop goes on serving."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+from weakref import WeakValueDictionary
+
+from strongroom.cluster.control.rules.generators import Recipe
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.system import Entropy
+
+MAX_CONCURRENT: Final = 2
+"""The most values generated at the same time."""
+
+
+class GeneratorPool:
+    """Generates values in a few threads: an RSA key takes seconds of CPU time."""
+
+    def __init__(self, entropy: Entropy) -> None:
+        self._entropy = entropy
+        # A pool of its own, because a thread continues and counts after its caller was cancelled.
+        self._threads = ThreadPoolExecutor(MAX_CONCURRENT, "generator")
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def make(self, made: Recipe, caller: str) -> SecretBytes:
+        """Return a new value. Each caller gets one at a time, so one caller cannot block others."""
+        turn = self._turns.setdefault(caller, asyncio.Lock())
+        async with turn:
+            loop = asyncio.get_running_loop()
+            return await loop.run_in_executor(self._threads, made.make, self._entropy)
