@@ -493,10 +493,19 @@ class Lifecycle:
         """Serve from an open store, and close it in the end."""
         try:
             seal_file = SealFile(self.config.seal_file, contents, seal_key, self.entropy)
+            api_socket, join_socket = self._sockets
             self._unlocked = UnlockedManager(
-                self.config, seal_file, started, store, self.clock, self.entropy,
-                *self._sockets, health=self.health, metrics=self.metrics,
-            )  # fmt: skip
+                config=self.config,
+                seal_file=seal_file,
+                started=started,
+                store=store,
+                clock=self.clock,
+                entropy=self.entropy,
+                api_socket=api_socket,
+                join_socket=join_socket,
+                health=self.health,
+                metrics=self.metrics,
+            )
             self._step = "opening the listeners"
             async with asyncio.TaskGroup() as group:
                 group.create_task(store.failure(), name="store-failure")

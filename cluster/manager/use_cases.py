@@ -1,15 +1,9 @@
 """The use cases of an unlocked manager, created once and shared by its listeners."""
 
-from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
-from fastapi import FastAPI
-
-from strongroom.cluster.api import routes_audit, routes_cluster, routes_sign_on
-from strongroom.cluster.api.application import Router, application
-from strongroom.cluster.api.edge import Edge, LocalEdge
-from strongroom.cluster.api.routes_join import Membership
+from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.control.issuing import Issuer
 from strongroom.cluster.control.operations.audit import AuditQuery
 from strongroom.cluster.control.operations.authorities import Authorities
@@ -41,10 +35,6 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.sign_on.operations import SignOn
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import Clock, Entropy
-
-if TYPE_CHECKING:
-    from strongroom.cluster.manager.admission import MemberRemoval
-    from strongroom.cluster.manager.status import ClusterStatus
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,37 +130,15 @@ class UseCases:
             manager_removal=ManagerRemoval(requests),
             presence=presence,
             sessions=SessionParts(
-                store,
-                receipts,
-                enrolment,
-                ServiceCertificates(requests, issuer),
-                presence,
-                clock,
-                entropy,
-                manager_id,
+                store=store,
+                receipts=receipts,
+                renewal=enrolment,
+                certificates=ServiceCertificates(requests, issuer),
+                presence=presence,
+                clock=clock,
+                entropy=entropy,
+                manager_id=manager_id,
             ),
             issue=Issue(store, receipts, entropy),
             audit=AuditQuery(requests),
-        )
-
-    def api_of_root(
-        self,
-        status: "ClusterStatus",
-        membership: Membership,
-        removal: "MemberRemoval",
-        backups: Callable[[Edge], Router],
-    ) -> FastAPI:
-        """Return the API for local root on the admin socket, for when no operator has access."""
-        edge = LocalEdge(self.edge.store, self.edge.entropy)
-        return application(
-            "Strongroom API for local root",
-            routes_cluster.routes(
-                edge, self.nodes, self.tokens, self.operators, self.upgrade, status
-            ),
-            routes_cluster.key_routes(edge, self.keys, self.root_key),
-            routes_cluster.exposure_routes(edge, self.exposure, self.evictions),
-            routes_sign_on.routes(edge, self.sign_on),
-            routes_audit.routes(edge, self.audit),
-            routes_cluster.manager_routes(edge, membership, removal),
-            backups(edge),
         )

@@ -1,0 +1,131 @@
+"""Which routes each of a manager's three applications serves. A new router is added here."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from fastapi import FastAPI
+
+from strongroom.cluster.api import (
+    routes_agent,
+    routes_audit,
+    routes_backup,
+    routes_cluster,
+    routes_events,
+    routes_join,
+    routes_metrics,
+    routes_secrets,
+    routes_services,
+    routes_sign_on,
+    routes_signing,
+    routes_teams,
+)
+from strongroom.cluster.api.application import Router, application
+from strongroom.cluster.api.docker import routes as docker
+from strongroom.cluster.api.docker.routes import DockerCases
+from strongroom.cluster.api.edge import Edge, LocalEdge
+from strongroom.cluster.api.routes_join import Membership
+from strongroom.cluster.backup.creating import Backups, RecoveryKeys
+from strongroom.cluster.backup.lost import LostVersions
+from strongroom.cluster.control.issuing import trust_bundle
+from strongroom.cluster.control.operations.audit import AuditStatements
+from strongroom.cluster.control.operations.image_signatures import ImageSignatures
+from strongroom.cluster.control.operations.keys import UnlockKeys
+from strongroom.cluster.control.operations.signing_keys import SigningKeys
+from strongroom.cluster.control.operations.signing_policies import SigningPolicies
+from strongroom.cluster.control.operations.teams import Projects, Teams
+from strongroom.cluster.manager.admission import MemberRemoval
+from strongroom.cluster.manager.status import ClusterStatus
+from strongroom.cluster.manager.use_cases import UseCases
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Applications:
+    """Connects routes to use cases. The fields beside `cases` need this manager's own state."""
+
+    cases: UseCases
+    status: ClusterStatus
+    membership: Membership
+    member_removal: MemberRemoval
+    backups: Backups
+    audit_statements: Callable[[], AuditStatements]
+    read_metrics: Callable[[], Awaitable[bytes]]
+    health: Callable[[], tuple[bool, str]]
+
+    def create_api(self) -> FastAPI:
+        """Return the API of port 7443, for operators, nodes and managers with a certificate."""
+        cases, edge = self.cases, self.cases.edge
+        event_places = routes_events.event_places()
+        docker_cases = DockerCases(
+            secrets=cases.secrets,
+            configs=cases.configs,
+            nodes=cases.nodes,
+            services=cases.services,
+            status=self.status,
+            events=cases.events,
+            event_places=event_places,
+        )
+        return application(
+            "Strongroom API",
+            routes_agent.routes(edge, cases.requests, cases.sessions, cases.issue),
+            routes_secrets.routes(edge, cases.secrets),
+            routes_secrets.version_routes(edge, cases.versions),
+            routes_secrets.config_routes(edge, cases.configs),
+            routes_secrets.rotation_routes(edge, cases.secrets, cases.scheduled),
+            routes_services.routes(edge, cases.services),
+            routes_services.rollout_routes(edge, cases.rollouts, cases.rollout_actions),
+            routes_services.log_routes(edge, cases.service_logs),
+            *self._administration_routes(edge),
+            routes_cluster.authority_routes(edge, cases.authorities),
+            routes_cluster.unlock_key_routes(edge, UnlockKeys(cases.requests)),
+            routes_events.routes(edge, cases.events, event_places),
+            routes_audit.checkpoint_routes(edge, self.audit_statements),
+            routes_metrics.routes(edge, cases.requests, self.read_metrics),
+            routes_teams.team_routes(edge, Teams(cases.requests)),
+            routes_teams.project_routes(edge, Projects(cases.requests)),
+            routes_signing.key_routes(edge, SigningKeys(cases.requests)),
+            routes_signing.signature_routes(edge, ImageSignatures(cases.requests)),
+            routes_signing.policy_routes(edge, SigningPolicies(cases.requests)),
+            *(docker.routes(prefix, edge, docker_cases) for prefix in docker.PREFIXES),
+            docker.refusals(edge, docker_cases),
+        )
+
+    def create_join_api(self) -> FastAPI:
+        """Return the API of port 7444, for callers that have no certificate yet."""
+        cases = self.cases
+        return application(
+            "Strongroom join API",
+            routes_join.routes(
+                cases.enrolment,
+                cases.operators,
+                self.membership,
+                lambda: trust_bundle(cases.edge.store.view),
+                self.health,
+            ),
+            routes_sign_on.login_routes(cases.sign_on),
+        )
+
+    def create_local_api(self) -> FastAPI:
+        """Return the API for local root on the admin socket, for when no operator has access."""
+        edge = LocalEdge(self.cases.edge.store, self.cases.edge.entropy)
+        return application("Strongroom API for local root", *self._administration_routes(edge))
+
+    def _administration_routes(self, edge: Edge) -> list[Router]:
+        """Return the routes that both operators and local root can use."""
+        cases = self.cases
+        return [
+            routes_cluster.routes(
+                edge, cases.nodes, cases.tokens, cases.operators, cases.upgrade, self.status
+            ),
+            routes_cluster.key_routes(edge, cases.keys, cases.root_key),
+            routes_cluster.exposure_routes(edge, cases.exposure, cases.evictions),
+            routes_cluster.manager_routes(edge, self.membership, self.member_removal),
+            routes_sign_on.routes(edge, cases.sign_on),
+            routes_audit.routes(edge, cases.audit),
+            routes_backup.routes(
+                edge,
+                self.backups,
+                RecoveryKeys(cases.requests),
+                cases.enrolment,
+                LostVersions(cases.requests, cases.scheduled),
+            ),
+        ]

@@ -1,0 +1,150 @@
+"""The two TLS listeners of a manager: their limits, and the closing of revoked connections."""
+
+import asyncio
+from typing import Final
+
+import uvicorn
+from starlette.types import ASGIApp
+
+from strongroom.cluster.api.limits import Limits, Rate, RateLimiter
+from strongroom.cluster.api.listener import Listener
+from strongroom.cluster.api.peer import ConnectionRegistry, connection_places, peer_protocols
+from strongroom.cluster.api.refused import LimitedLog, Refused
+from strongroom.cluster.api.request_log import RequestLog
+from strongroom.cluster.manager.certificate import ManagerCertificate
+from strongroom.cluster.metrics import Metrics
+from strongroom.cluster.pki.tls import LiveContext
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.identity import Kind as IdentityKind
+from strongroom.cluster.protocol.identity import SpiffeId
+from strongroom.cluster.store.records import (
+    Kind,
+    ManagerRecord,
+    ManagerState,
+    NodeRecord,
+    OperatorRecord,
+)
+from strongroom.cluster.store.view import ViewChange
+from strongroom.cluster.system import Clock, Entropy
+
+VALUE_BYTES: Final = 512_000
+"""More than a secret's largest value: the use case then refuses it with an error that names the
+limit."""
+JSON_BYTES: Final = 256 * 1024
+JOIN_BYTES: Final = 16 * 1024
+API_RATE: Final = Rate(per_s=5_000, burst=10_000)
+"""Per identity."""
+JOIN_RATE: Final = Rate(per_s=5, burst=50)
+"""Per address, on the listener without client certificates."""
+SESSION_RATE: Final = Rate(per_s=2, burst=50)
+"""Sessions opened per identity: an agent may reconnect often for a short time only."""
+API_CONCURRENCY: Final = 512
+OPERATOR_CONCURRENCY: Final = 128
+"""The part of `API_CONCURRENCY` that nodes cannot use, so that operators can always evict them."""
+JOIN_CONCURRENCY: Final = 64
+LISTENERS: Final = ("api", "join")
+"""The names in metrics of ports 7443 and 7444."""
+CUT_AFTER_S: Final = 2.5
+"""A revoked node may use its sessions for up to 2 s to wipe its files; then its connections are
+closed."""
+
+
+class Listeners:
+    """Creates the listeners, which share one registry of open connections."""
+
+    def __init__(
+        self,
+        *,
+        certificate: ManagerCertificate,
+        trust_domain: str,
+        clock: Clock,
+        entropy: Entropy,
+        metrics: Metrics,
+    ) -> None:
+        self._certificate = certificate
+        self._trust_domain = trust_domain
+        self._clock = clock
+        self._entropy = entropy
+        self._metrics = metrics
+        self._refused = {name: metrics.refusing(name, Refused) for name in LISTENERS}
+        self._limited = {name: LimitedLog(clock, name) for name in LISTENERS}
+        self._registry = ConnectionRegistry(
+            trust_domain,
+            clock,
+            on_eviction=lambda: self._refused["join"](Refused.CONNECTIONS),
+            places=connection_places(),
+            limited=self._limited["api"],
+        )
+        certificate.on_distrust = self._registry.cut_untrusted
+
+    def create_api(self, app: ASGIApp) -> Listener:
+        """Return the listener of port 7443, which requires a client certificate."""
+        limits = Limits(
+            app=self._log_requests(app, "api"),
+            limiter=RateLimiter(API_RATE, self._clock),
+            sessions=RateLimiter(SESSION_RATE, self._clock),
+            concurrency=API_CONCURRENCY,
+            body_bytes=_body_limit,
+            limited=self._limited["api"],
+            count_refused=self._refused["api"],
+            kept=OPERATOR_CONCURRENCY,
+        )
+        return self._create_listener(limits, self._certificate.api_context)
+
+    def create_join(self, app: ASGIApp) -> Listener:
+        """Return the listener of port 7444, for callers that have no certificate yet."""
+        limits = Limits(
+            app=self._log_requests(app, "join"),
+            limiter=RateLimiter(JOIN_RATE, self._clock),
+            sessions=RateLimiter(SESSION_RATE, self._clock),
+            concurrency=JOIN_CONCURRENCY,
+            body_bytes=lambda _path: JOIN_BYTES,
+            limited=self._limited["join"],
+            count_refused=self._refused["join"],
+        )
+        return self._create_listener(limits, self._certificate.join_context)
+
+    def on_change(self, change: ViewChange) -> None:
+        """Close the connections of revoked nodes, operators and managers; follow new CAs."""
+        for kind, record_id, _before, after in change.changed:
+            if isinstance(after, NodeRecord) and after.revoked_at is not None:
+                self._close_connections(IdentityKind.NODE, record_id, CUT_AFTER_S)
+            elif isinstance(after, OperatorRecord) and after.removed_at:
+                self._close_connections(IdentityKind.OPERATOR, record_id, 0.0)
+            elif kind is Kind.AUTHORITY:
+                self._certificate.wake()
+            elif isinstance(after, ManagerRecord) and after.state is ManagerState.REMOVING:
+                self._close_connections(IdentityKind.MANAGER, record_id, 0.0)
+
+    def _close_connections(self, kind: IdentityKind, subject: str, after_s: float) -> None:
+        identity = str(SpiffeId(self._trust_domain, kind, subject))
+        asyncio.get_running_loop().call_later(after_s, self._registry.cut, identity)
+
+    def _log_requests(self, app: ASGIApp, listener: str) -> ASGIApp:
+        # The request log is inside the limits, so that refused requests cannot fill the disk.
+        # `LimitedLog` logs each limited caller once a minute.
+        return RequestLog(app, self._clock, self._entropy, self._metrics, listener)
+
+    def _create_listener(self, limits: Limits, context: LiveContext) -> Listener:
+        http, websocket = peer_protocols(self._registry, limits.count_refused)
+        config = uvicorn.Config(
+            limits,
+            http=http,
+            ws=websocket,
+            ws_max_size=wire.MAX_AGENT_MESSAGE_BYTES,
+            ws_per_message_deflate=False,
+            ssl_context_factory=lambda _config, _default: context.front,
+            log_config=None,
+            access_log=False,
+            server_header=False,
+            proxy_headers=False,
+            timeout_graceful_shutdown=2,
+            lifespan="off",
+        )
+        return Listener(config, limits.count_refused)
+
+
+def _body_limit(path: str) -> int:
+    if path.endswith(("/secrets/create", "/configs/create")):  # Docker's clients send base64
+        return VALUE_BYTES * 4 // 3 + JSON_BYTES
+    return VALUE_BYTES if path.startswith(("/v1/secrets", "/v1/configs")) else JSON_BYTES
