@@ -14,6 +14,11 @@ from tests.support.planted import plant_tree
 VIOLATIONS = [
     # the start of the contract's name, the importing module, the imported one
     ("The manager's layers", "cluster.store.batch", "strongroom.cluster.control.policy"),
+    ("The manager's layers", "cluster.backup.file", "strongroom.cluster.manager.duties"),
+    ("The manager's layers", "cluster.ui.views", "strongroom.cluster.cli.audit"),
+    ("The agent's layers", "agent.config", "strongroom.agent.mounts.mounts"),
+    ("Rules lie", "cluster.control.rules.versions", "strongroom.cluster.control.operations.keys"),
+    ("Decisions are pure", "cluster.control.rules.generators", "asyncio"),
     ("The command line", "cluster.client.output", "strongroom.cluster.store.batch"),
     ("The agent shares", "agent.config", "strongroom.cluster.config"),
     ("The agent shares", "agent.main", "strongroom.cluster.logs"),
@@ -28,12 +33,17 @@ VIOLATIONS = [
 
 @pytest.fixture(scope="module")
 def reports(tmp_path_factory):
-    """Return what the linter says of a copy with all violations, by broken contract."""
+    """Return what the linter says of a copy with all violations, by broken contract.
+
+    They are imports for types only, which count as any other.
+    """
     place = tmp_path_factory.mktemp("contracts")
     plant_tree((), place)
     for _, importer, imported in VIOLATIONS:
         with (place / f"{importer.replace('.', '/')}.py").open("a") as module:
-            module.write(f"import {imported}\n")
+            module.write(f"if TYPE_CHECKING:\n    import {imported}\n")
+    for package in ("agent", "cluster"):
+        (place / package / "unlisted.py").touch()
     done = subprocess.run(
         [Path(sys.executable).with_name("lint-imports"), "--no-cache"],
         cwd=place, env=os.environ | {"COLUMNS": "500"}, capture_output=True, text=True, check=False,
@@ -47,6 +57,14 @@ def reports(tmp_path_factory):
 def test_contract_names_a_planted_import(reports, contract, importer, imported):
     report = "".join(text for name, text in reports.items() if name.startswith(contract))
     assert f"strongroom.{importer} -> {imported} " in report, reports
+
+
+@pytest.mark.parametrize(
+    ("contract", "package"), [("The manager's layers", "cluster"), ("The agent's layers", "agent")]
+)
+def test_package_without_a_layer_is_named(reports, contract, package):
+    report = "".join(text for name, text in reports.items() if name.startswith(contract))
+    assert f"strongroom.{package}.unlisted" in report, reports
 
 
 def test_every_contract_has_a_planted_import(root):

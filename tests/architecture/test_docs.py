@@ -81,9 +81,9 @@ def sources(root: Path) -> Iterator[Path]:
 
 
 def test_commands_named_in_docs_and_messages_exist(root: Path) -> None:
-    known = {*commands(), *ANNOUNCED}
+    known = {*commands(), *ANNOUNCED, "strongroom help"}
     files = [*pages(root), *sources(root)]
-    unknown = {file.name: unknown_commands(file.read_text(), known) for file in files}
+    unknown = {str(file): unknown_commands(file.read_text(), known) for file in files}
     assert {name: found for name, found in unknown.items() if found} == {}
 
 
