@@ -290,7 +290,7 @@ def certified(session: RawSession, credential: Credential) -> Credential:
     return Credential(pem, key_to_pem(key), credential.control)
 
 
-# tests/unit/api/test_shares.py keeps others served without a cluster around it.
+# tests/unit/api/test_limits_fair_shares.py keeps others served without a cluster around it.
 @pytest.mark.slow
 @pytest.mark.threat("T-72")
 def test_node_that_fills_what_it_can_is_evicted(cluster: RunningCluster) -> None:

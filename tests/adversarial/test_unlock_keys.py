@@ -27,7 +27,7 @@ from strongroom.cluster.system import Entropy
 from tests.support.clock import ManualClock
 from tests.support.entropy import SeededEntropy
 from tests.unit.manager.founded import Founded, founded_cluster
-from tests.unit.manager.test_membership import admission, request_of
+from tests.unit.manager.test_admission import admission, request_of
 from tests.unit.seal.test_unlock import CONTENTS
 
 

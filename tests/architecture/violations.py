@@ -59,6 +59,7 @@ APPENDED: Final = {
     "requirements.lock": "planted==1\n",
     "tests/support/preloaded.py": 'MODULES += ("planted",)\n',
     "tests/test_planted.py": _CONTROL,
+    "tests/unit/store/test_planted.py": "",
     _AGENT_UNIT: "[Service]\nPrivateTmp=yes\nPlanted=yes\n",
     _RULES: _ALERT,
 }
@@ -138,6 +139,7 @@ NAMED: Final = {
     "test_the_command_prints_the_completion_of_a_shell": "b'planted",
     "test_the_unit_is_as_closed_as_it_was": "exposure level",
     "test_the_wheel_brings_what_pages_and_messages_name": "share/man",
+    "test_unit_test_files_are_named_after_modules": "tests/unit/store/test_planted.py",
     "test_what_it_starts_is_a_command": "manager planted",
     "test_workload_verb_needs_only_the_standard_library": "msgspec",
     "test_zsh_completes": "planted",

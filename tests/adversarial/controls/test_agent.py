@@ -52,9 +52,9 @@ from tests.support.mounts import (
     reachable_directory,
 )
 from tests.support.node import running_node
-from tests.unit.agent.programs.test_command_limits import TAKES_TOO_MUCH
-from tests.unit.agent.programs.test_command_scheduler import sleeping
 from tests.unit.agent.programs.test_health_checks import found_by
+from tests.unit.agent.programs.test_service_command_limits import TAKES_TOO_MUCH
+from tests.unit.agent.programs.test_service_command_scheduler import sleeping
 from tests.unit.agent.session.test_session import opened, revision
 from tests.unit.hook.test_program import CALL
 

@@ -8,7 +8,7 @@ from strongroom.agent.programs import logs as agent_logs
 from strongroom.cluster.control import requests
 from strongroom.cluster.protocol.errors import PermissionDenied
 from tests.adversarial.controls.test_rights import allow
-from tests.unit.agent.programs.test_service_logs import keeper, line, running, said
+from tests.unit.agent.programs.test_logs import keeper, line, running, said
 from tests.unit.control.lab import AUDITOR, ControlLab
 from tests.unit.control.operations.test_service_logs import Stage, read, texts
 

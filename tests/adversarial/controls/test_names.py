@@ -9,7 +9,7 @@ from strongroom.cluster.control.rules import placement
 from strongroom.cluster.protocol.errors import AlreadyExists
 from strongroom.cluster.store.records import NodeState, RolloutRecord, ServiceRecord
 from strongroom.cluster.store.view import View
-from tests.unit.control.duties.test_at_scale import Lines
+from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines
 from tests.unit.control.lab import AUDITOR, DEPLOYER, drafted
 from tests.unit.dispatcher.lab import DispatchLab
 

@@ -29,7 +29,7 @@ from tests.unit.control.rollout_lab import Fleet
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 from tests.unit.dispatcher.test_health_notes import mounted, report, verdict
 from tests.unit.dispatcher.test_issue import issue as ask
-from tests.unit.dispatcher.test_retired_versions import rotated
+from tests.unit.dispatcher.test_sessions_retired_versions import rotated
 
 NODE = Principal(
     SpiffeId(TRUST_DOMAIN, Kind.NODE, "n1"), f"spiffe://{TRUST_DOMAIN}/node/n1", Role.NODE

@@ -23,8 +23,8 @@ from strongroom.cluster.store.view import View
 from tests.support.stores import StoreLab
 from tests.unit.dispatcher.lab import DispatchLab, Talk
 from tests.unit.dispatcher.test_health_notes import notes, report
-from tests.unit.dispatcher.test_many_receipts import ensured
 from tests.unit.dispatcher.test_receipts import PAIR, ack, assigned
+from tests.unit.dispatcher.test_receipts_many import ensured
 
 COUNT = 5
 

@@ -41,7 +41,9 @@ from tests.support.entropy import SeededEntropy
 from tests.support.killed import killed_before
 from tests.support.ports import free_ports
 from tests.unit.backup.lab import ADA, BackupLab, operator, verified
-from tests.unit.backup.test_restoring import (
+from tests.unit.manager.founded import TRUST_DOMAIN, Founded, config_in, founded_cluster
+from tests.unit.manager.test_admission import admission, request_of
+from tests.unit.manager.test_restoring import (
     PATIENCE_S,
     lifecycle,
     request,
@@ -49,8 +51,6 @@ from tests.unit.backup.test_restoring import (
     send,
     values_in,
 )
-from tests.unit.manager.founded import TRUST_DOMAIN, Founded, config_in, founded_cluster
-from tests.unit.manager.test_membership import admission, request_of
 
 DROPPING = 3
 """The last step of a rotation."""

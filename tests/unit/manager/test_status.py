@@ -43,7 +43,7 @@ from strongroom.cluster.store.view import Stored
 from strongroom.cluster.ui.commands import Commands
 from tests.support.clock import ManualClock
 from tests.support.stores import node, secret
-from tests.unit.control.duties.test_at_scale import Lines
+from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines
 from tests.unit.control.lab import operator
 from tests.unit.manager.founded import Founded, OnEtcd, founded_cluster
 

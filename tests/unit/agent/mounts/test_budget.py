@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment, VersionKey
 from strongroom.cluster.system import Entropy
 from tests.support.mounts import mounts_taken_away
-from tests.unit.agent.mounts.test_templates import KEYS, template
+from tests.unit.agent.mounts.test_rendering import KEYS, template
 
 pytestmark = pytest.mark.needs_root
 

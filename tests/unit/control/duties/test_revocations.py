@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDen
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records import RotationStep
-from tests.unit.control.duties.test_urgent_rotation import HOUR_S, in_overlap
+from tests.unit.control.duties.test_rotations_urgent import HOUR_S, in_overlap
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.control.rotation_lab import RotationLab
 

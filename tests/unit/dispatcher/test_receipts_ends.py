@@ -11,12 +11,12 @@ from strongroom.cluster.protocol.ids import NodeId
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import AUDITOR
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
-from tests.unit.dispatcher.test_many_receipts import (
+from tests.unit.dispatcher.test_receipts import ack, assigned, issued
+from tests.unit.dispatcher.test_receipts_many import (
     InterruptedEngine,
     disturbed,
     interrupted,
 )
-from tests.unit.dispatcher.test_receipts import ack, assigned, issued
 
 __all__ = ["disturbed", "interrupted"]
 

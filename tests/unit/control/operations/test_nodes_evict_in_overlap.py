@@ -16,7 +16,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records import NodeState
 from tests.support.stores import sqlite_lab
-from tests.unit.control.duties.test_urgent_rotation import HOUR_S, in_overlap
+from tests.unit.control.duties.test_rotations_urgent import HOUR_S, in_overlap
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.operations.test_exposure import deliver
 from tests.unit.control.rotation_lab import RotationLab

@@ -14,7 +14,7 @@ from tests.unit.control.duties.test_revocations import (
     rotate,
     unpin,
 )
-from tests.unit.control.duties.test_urgent_rotation import HOUR_S
+from tests.unit.control.duties.test_rotations_urgent import HOUR_S
 from tests.unit.control.rotation_lab import RotationLab
 
 

@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.errors import Conflict, VersionNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain
 from tests.unit.control.lab import ControlLab, drafted
-from tests.unit.control.operations.test_secret_versions import (
+from tests.unit.control.operations.test_secrets_versions import (
     OVERLAP,
     rotate,
     settle,

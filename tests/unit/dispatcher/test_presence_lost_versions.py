@@ -9,9 +9,9 @@ from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId
-from tests.unit.control.duties.test_urgent_rotation import in_overlap
+from tests.unit.control.duties.test_rotations_urgent import in_overlap
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER
-from tests.unit.control.operations.test_evict_rotate import FakeRotations, schedule
+from tests.unit.control.operations.test_nodes_evict_rotate import FakeRotations, schedule
 from tests.unit.control.rotation_lab import RotationLab
 from tests.unit.dispatcher.lab import DispatchLab, hello_of
 

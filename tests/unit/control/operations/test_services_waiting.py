@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.store.records import Availability
-from tests.unit.control.duties.test_at_scale import Lines
+from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines
 from tests.unit.control.lab import AUDITOR, ControlLab, drafted
 
 

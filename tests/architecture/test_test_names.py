@@ -1,0 +1,35 @@
+"""A unit test file is named after the module that it tests, so that each is found from the other.
+
+The tests of `cluster/store/view.py` are `tests/unit/store/test_view.py`, and for one aspect of it
+`tests/unit/store/test_view_<aspect>.py`.
+"""
+
+from pathlib import Path
+
+OUTSIDE_CLUSTER = {"agent": "agent", "lab": "lab", "tools": "tools", "bench": "tests/bench"}
+WITHOUT_A_MODULE = {
+    "tests/unit/bench/test_counts.py": "counts the work of whole requests",
+    "tests/unit/tools/test_workflow.py": "compares the hosted workflow with .ci/run",
+}
+
+
+def list_tested_names(root: Path, test: Path) -> set[str]:
+    """Return the modules, scripts and packages in the folder that a test's folder mirrors."""
+    folders = test.relative_to("tests/unit").parent.parts
+    top = OUTSIDE_CLUSTER.get(folders[0]) if folders else None
+    source = root.joinpath(top, *folders[1:]) if top else root.joinpath("cluster", *folders)
+    return {path.stem for path in source.glob("[a-z]*")}
+
+
+def test_unit_test_files_are_named_after_modules(root: Path) -> None:
+    tests = [path.relative_to(root) for path in (root / "tests" / "unit").rglob("test_*.py")]
+    misnamed = {
+        test.as_posix()
+        for test in tests
+        if not any(
+            f"{test.stem}_".startswith(f"test_{name}_") for name in list_tested_names(root, test)
+        )
+    }
+    assert misnamed == set(WITHOUT_A_MODULE), (
+        "name it test_<module>.py or test_<module>_<aspect>.py"
+    )
