@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from strongroom.cluster.cli.context_files import Context
+from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.control.rules.service_draft import ServiceDraft
 from strongroom.cluster.store.records import ServiceSpec
 from tests.support.declared_fields import list_fields
