@@ -7,7 +7,7 @@ or replays a seed.
 import os
 import time
 from functools import cache, lru_cache, partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, overload
 
 from strongroom.cluster.protocol.ids import ID_SIZE, format_id
 
@@ -55,6 +55,10 @@ class Entropy:
         return random.SystemRandom().uniform(low, high)
 
 
+@overload
+def iso_time(unix_s: float) -> str: ...
+@overload
+def iso_time(unix_s: None) -> None: ...
 @lru_cache(1_024)  # an object that never changed shows the same time several times
 def iso_time(unix_s: float | None) -> str | None:
     """Return a time as ISO 8601 in UTC with milliseconds; None stays None."""
