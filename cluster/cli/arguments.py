@@ -507,6 +507,8 @@ _SAME: Final = {
 _INSTEAD: Final = {
     "kv": "secret",
     "node ps": "service ps SERVICE",
+    "secret export": "backup create FILE`, then `strongroom backup export FILE "
+    "--unlock-key-file KEY --output /dev/shm/exported",
     "secret get": "secret inspect NAME` (no command prints a value to operators); a service reads "
     "its file, or runs `strongroom-agent get NAME",
     "secret patch": "secret rotate NAME",

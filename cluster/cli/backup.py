@@ -111,6 +111,8 @@ def add_commands(parser: Parser) -> None:
     _add_format(verify)
     verify.set_defaults(run=_verify)
 
+    _add_export(verbs)
+
     ls = verbs.add_parser("ls", help="list the backups in a directory, the newest first")
     ls.add_argument(
         "directory",
@@ -175,6 +177,45 @@ def add_commands(parser: Parser) -> None:
     lost.set_defaults(run=_lost)
 
     _add_key_verbs(verbs)
+
+
+def _add_export(verbs: Verbs) -> None:
+    export = verbs.add_parser(
+        "export",
+        help="write the values of secrets in a backup to a pipe or a tmpfs, without a cluster",
+        description="Verifies the backup, then writes the name, labels and current value of each "
+        "secret in a form that `strongroom secret import` reads back exactly. Never writes to a "
+        "terminal, a redirected file or a disk. Needs no manager and no context; see "
+        "docs/how-to/export.md.",
+    )
+    _add_files(export)
+    add_opening_key(export, required=True)
+    export.add_argument(
+        "--secret",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="export only this secret; may be repeated (default: all secrets)",
+    )
+    export.add_argument(
+        "--output",
+        default="-",
+        metavar="DIR",
+        help="write one file (0600) for each secret into this new or empty directory on a tmpfs "
+        "(default: standard output, which must be a pipe)",
+    )
+    export.add_argument(
+        "--raw",
+        action="store_true",
+        help="write only the bytes of one --secret to the pipe, for another program",
+    )
+    export.set_defaults(run=_export)
+
+
+def _export(args: Namespace) -> int:
+    from strongroom.cluster.cli.backup_export import export_secrets
+
+    return export_secrets(args, lambda: opening_key(args))
 
 
 def add_opening_key(parser: Parser, *, required: bool = False) -> None:

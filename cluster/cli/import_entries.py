@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -23,6 +23,8 @@ class Entry(NamedTuple):
     value: SecretBytes
     namespace: str = ""
     """Of a Kubernetes Secret; it tells entries with the same key apart in messages."""
+    labels: Mapping[str, str] | None = None
+    """Of a secret from `backup export`, whose key is its name as it is; None for other entries."""
 
 
 class JsonObject(tuple[tuple[str, object], ...]):

@@ -8,10 +8,12 @@ import re
 import stat
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
+from strongroom.cluster.cli.export_format import INDEX, MAGIC
 from strongroom.cluster.cli.import_dotenv import read_dotenv
 from strongroom.cluster.cli.import_encrypted import find_encryption, find_whole_encryption
 from strongroom.cluster.cli.import_entries import (
@@ -21,13 +23,14 @@ from strongroom.cluster.cli.import_entries import (
     is_chosen,
     read_json_documents,
 )
+from strongroom.cluster.cli.import_export import read_export_folder, read_export_stream
 from strongroom.cluster.cli.import_kubernetes import read_kubernetes
 from strongroom.cluster.cli.import_vault import read_vault
 from strongroom.cluster.client.credentials import VALUE_LIMIT, warn_of_additions
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.written_files import decoded, read_secret_file
+from strongroom.cluster.protocol.written_files import decoded, open_secret_file, read_secret_file
 
 FILE_LIMIT: Final = 4 * 1024 * 1024
 """The most bytes of a file. Its values may have 511,999 each."""
@@ -60,14 +63,22 @@ def read_entries(source: str, form: str | None, keys: Collection[str] = ()) -> l
     """Return the values of `keys`, or all, from a file, a folder or standard input (`-`).
 
     `form`: a key of `READERS`; None: by the content. Raises InvalidRequest. No error quotes
-    `source`: it may be a value that was typed in place of a file name.
+    `source`: it may be a value that was typed in place of a file name. The limits on size and
+    number apply to each batch of an export, not to all of it.
     """
     if source != "-" and _is_folder(source):
         if form is not None:
             raise InvalidRequest("--from is for files; each file of a folder is one value")
+        if (Path(source) / INDEX).is_file():
+            return read_export_folder(Path(source), keys)
         found = _read_folder(Path(source), keys)
     else:
-        found = read_content(_content(source), form, keys, Path(source).suffix.lower())
+        with _open_source(source) as file:
+            start = file.read(len(MAGIC))
+            if start == MAGIC and form is None:
+                return read_export_stream(start, file, keys)
+            content = _read_rest(start, file)
+        found = read_content(content, form, keys, Path(source).suffix.lower())
     entries = list(islice(found, ENTRIES_LIMIT + 1))
     if len(entries) > ENTRIES_LIMIT:
         raise InvalidRequest(f"there are more than {ENTRIES_LIMIT:,} values; import them in parts")
@@ -81,13 +92,16 @@ def _is_folder(source: str) -> bool:
         return False
 
 
-def _content(source: str) -> SecretBytes:
+def _open_source(source: str) -> AbstractContextManager[BinaryIO]:
     if source != "-":
-        content = read_secret_file(source, FILE_LIMIT, "secrets")
-    elif sys.stdin.isatty():
+        return open_secret_file(source, "secrets")
+    if sys.stdin.isatty():
         raise InvalidRequest("standard input is a terminal; name a file or use a pipe")
-    else:
-        content = SecretBytes(sys.stdin.buffer.read(FILE_LIMIT + 1))
+    return nullcontext(sys.stdin.buffer)
+
+
+def _read_rest(start: bytes, file: BinaryIO) -> SecretBytes:
+    content = SecretBytes(start + file.read(FILE_LIMIT + 1 - len(start)))
     if len(content) > FILE_LIMIT:
         raise InvalidRequest(
             f"the file has more than {FILE_LIMIT // 1024**2} MiB; is it the right one?"

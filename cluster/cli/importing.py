@@ -1,9 +1,9 @@
 """`strongroom secret import`: plans an import, writes it, and reports each value by its place.
 
 The file and the secrets that the operator sees are checked before the first write. New secrets come
-first, and all have the same labels, so a request that is refused for them has changed nothing. A
-name that another team has is found only by its write. To complete an interrupted import, run it
-again: `cluster.pki.value_mark` recognises the values that arrived.
+first, and all have the same labels (except those of an export), so a request that is refused for
+them has changed nothing. A name that another team has is found only by its write. To complete an
+interrupted import, run it again: `cluster.pki.value_mark` recognises the values that arrived.
 """
 
 from argparse import Namespace
@@ -86,8 +86,9 @@ def _named(args: Namespace, entries: Sequence[Entry]) -> Mapping[str, Entry]:
     named: dict[str, Entry] = {}
     first_entries: dict[str, Entry] = {}
     for entry in entries:
+        is_exported = entry.labels is not None
         try:
-            name = secret_name(entry.key, args.prefix, keep=args.keep_names)
+            name = secret_name(entry.key, args.prefix, keep=args.keep_names or is_exported)
         except InvalidName:
             problems.append(
                 f"{entry.where}: no secret can have its name; use 1 to 64 letters, digits, "
@@ -225,7 +226,11 @@ def _store(args: Namespace, connection: Connection, step: _Step) -> int:
     request_id = marked(Entropy().id(), connection.context.key_pem, step.name, value)
     if step.plan is _Plan.CREATE:
         path = "/v1/secrets"
-        query = [("name", step.name), *(("label", f"{key}={item}") for key, item in args.label)]
+        labels = [
+            one for one in (step.entry.labels or {}).items() if one[0] not in dict(args.label)
+        ]
+        labels += args.label
+        query = [("name", step.name), *(("label", f"{key}={item}") for key, item in labels)]
     else:
         path, query = path_of("secrets", step.name, "versions"), []
     answer = connection.write("POST", path, query=query, value=value, request_id=request_id)

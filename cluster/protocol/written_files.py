@@ -7,6 +7,9 @@ value of a secret stays as it is.
 
 import codecs
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from io import BufferedReader
 from pathlib import Path
 from typing import Final
 
@@ -52,13 +55,20 @@ def read_credential_file(file: str, what: str) -> SecretBytes:
 
 
 def read_secret_file(file: str, limit: int, what: str) -> SecretBytes:
-    """Return the first `limit` + 1 bytes of a file, so that the caller sees when it is too long.
+    """Return the first `limit` + 1 bytes of a file, so that the caller sees when it is too long."""
+    with open_secret_file(file, what) as opened:
+        return SecretBytes(opened.read(limit + 1))
+
+
+@contextmanager
+def open_secret_file(file: str, what: str) -> Iterator[BufferedReader]:
+    """Open a file for reading; raise InvalidRequest if it cannot be opened or read.
 
     No error quotes `file`: it may be the secret itself, typed in place of a file name.
     """
     try:
         with Path(file).open("rb") as opened:
-            return SecretBytes(opened.read(limit + 1))
+            yield opened
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else None
         raise InvalidRequest(

@@ -21,6 +21,7 @@ MAY_REVEAL = {
     "cluster/client/context_files.py": "writes the operator's key, 0600",
     "cluster/client/credentials.py": "reads and shows tokens and keys on the terminal or in a file",
     "cluster/client/enrolment.py": "sends the operator's one-time token",
+    "cluster/cli/backup_export.py": "writes a backup's values to a pipe or a tmpfs, for its key",
     "cluster/cli/import_formats.py": "reads the values in a file to import",
     "cluster/cli/login.py": "sends the ID token of a person who signs on",
     "cluster/control/operations/configs.py": (

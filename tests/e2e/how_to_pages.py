@@ -45,6 +45,7 @@ ELSEWHERE: Final = {
     ("signed-images", ""): "tests/containers/test_signed_images_page.py",
     ("adopt", ""): "tests/containers/test_adopt.py",
     ("backup", "strongroom"): "tests/e2e/test_command_line.py",
+    ("export", ""): "tests/e2e/test_command_line.py",
     ("clients#docker", ""): "tests/containers/test_docker_command.py",
     ("clients#vault-and-openbao", ""): "tests/e2e/test_vault_clients.py",
     ("managers#somebody-leaves", "strongroom key rotate --root"): "tests/e2e/test_root_key.py",

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.how_to_pages import commands_of
 from tests.support.command_line import RUN_TIMEOUT_S, CommandLine
 from tests.support.lab_place import REPOSITORY
 from tests.support.pages import section
@@ -107,6 +108,26 @@ def test_the_page_on_imports_shows_what_happens(typed: Typed) -> None:
     admin.ok("service", "rm", "imported")
     for name in ("db-password", "api-key"):
         wait_until(lambda name=name: admin.run("secret", "rm", name).code == 0, "removed")
+
+
+def test_the_page_on_exports_gives_the_values(typed: Typed) -> None:
+    """A generated password is read through a service, exported, and imported under a new name."""
+    admin, printed = typed.admin, {}
+    memory = f"/dev/shm/{typed.cluster.base.name}"
+    for command in commands_of("export"):
+        line = command.replace("/dev/shm/exported", memory)
+        line = line.replace(" exec ", f" exec --run-dir {typed.agent.run_dir} ")
+        done = admin.run_program("bash", "-o", "pipefail", "-c", f"PATH={SCRIPTS}:$PATH; {line}")
+        assert done.code == 0, (command, done)
+        printed[command.split()[0]] = done.stdout
+    assert "admin-password" in printed["ls"].split()
+    admin.ok("service", "create", "copied", "--secret", "copy-admin-password")
+    password = typed.agent.read("copied", "copy-admin-password")
+    assert password == printed["strongroom-agent"].encode() != b""
+    admin.ok("service", "rm", "copied")
+    wait_until(lambda: admin.run("secret", "rm", "copy-admin-password").code == 0, "removed")
+    copies = [name for name in admin.ok("secret", "ls", "-q").split() if name.startswith("copy-")]
+    admin.ok("secret", "rm", *copies, "admin-password")
 
 
 def test_a_compose_file_gets_its_service(typed: Typed) -> None:

@@ -2,8 +2,10 @@
 
 from collections.abc import Callable
 from functools import partial
+from io import BytesIO
 from typing import Final
 
+from strongroom.cluster.cli.import_export import read_export_stream
 from strongroom.cluster.cli.import_formats import read_content
 from strongroom.cluster.cli.importing import secret_name
 from strongroom.cluster.protocol.errors import InvalidName
@@ -38,7 +40,14 @@ _LIST: Final = (
 _KV_1: Final = b'{"data":{"password":"%b","port":5432,"tls":true,"none":null}}' % CANARY
 _KV_2: Final = b'{"data":{"data":{"password":"%b"},"metadata":{"version":2}}}' % CANARY
 
+_EXPORT: Final = (
+    b'{"strongroom_export":1,"batch":1,"last":false,"secrets":[{"name":"a","value":"%b"}]}\n'
+    b'{"strongroom_export":1,"batch":2,"last":true,"secrets":[{"name":"b","labels":{"x":"y"}}]}\n'
+    % CANARY
+)
+
 TARGETS: Final = (
+    Target("exported-secrets", lambda data: read_export_stream(b"", BytesIO(data)), (_EXPORT,)),
     Target("dotenv", _reader("env"), (_ENV,), words=(b"$", b"${", b"\\0", b" #", b"export ")),
     Target(
         "kubernetes-secret", _reader("kubernetes"), (_SECRET, _LIST),

@@ -1,0 +1,70 @@
+"""Reads the current values of secrets from a backup, for `strongroom backup export`.
+
+Needs no manager, and gives nothing that the backup's key did not open already. The whole backup is
+verified before the first value is returned; values are then opened one at a time.
+"""
+
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from typing import NamedTuple, Self
+
+from strongroom.cluster.backup.reading import OpenBackup, Verification
+from strongroom.cluster.protocol.errors import IntegrityError, NotFound
+from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records import Kind, SecretRecord, SecretValueRecord, decode, value_id
+
+
+class ChosenSecret(NamedTuple):
+    """What an export has of a secret besides its value."""
+
+    name: str
+    labels: dict[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class SecretExport:
+    """The chosen secrets of a verified backup."""
+
+    backup: OpenBackup
+    chosen: dict[bytes, ChosenSecret]
+    """By the engine key of the primary version's value."""
+
+    @classmethod
+    def choose(cls, backup: OpenBackup, names: Collection[str]) -> Self:
+        """Verify the backup and find the secrets with these names, or all if there are none.
+
+        Case does not matter. Raises NotFound, and the errors of `Verification.run`.
+        """
+        for _ in Verification(backup).run():
+            pass
+        wanted = {name.lower() for name in names}
+        chosen = {}
+        for sealed in backup.entries():
+            if sealed.kind != Kind.SECRET:
+                continue
+            secret = decode(Kind.SECRET, backup.open_entry(sealed).plaintext)
+            if isinstance(secret, SecretRecord) and (not wanted or secret.name.lower() in wanted):
+                record_id = value_id(SecretId(secret.id), secret.primary.number)
+                key = backup.keyring.engine_key(Kind.SECRET_VALUE.value, record_id)
+                chosen[key] = ChosenSecret(secret.name, secret.labels)
+        found = {secret.name.lower() for secret in chosen.values()}
+        if missing := [name for name in names if name.lower() not in found]:
+            raise NotFound(
+                f"the backup has no secret {', '.join(missing)}; check the name, or use a newer "
+                "backup; nothing was exported"
+            )
+        if not chosen:
+            raise NotFound("the backup has no secrets; use a newer backup")
+        return cls(backup, chosen)
+
+    def read_values(self) -> Iterator[tuple[ChosenSecret, SecretBytes]]:
+        """Yield each chosen secret with its value. Raises IntegrityError."""
+        left = dict(self.chosen)
+        for sealed in self.backup.entries():
+            if (secret := left.pop(sealed.key, None)) is not None:
+                record = decode(Kind.SECRET_VALUE, self.backup.open_entry(sealed).plaintext)
+                if isinstance(record, SecretValueRecord):
+                    yield secret, SecretBytes(record.value)
+        if left:
+            raise IntegrityError("the backup lacks the value of a secret; use an earlier backup")

@@ -1,0 +1,151 @@
+"""`strongroom backup export`: writes the values in a backup to a pipe or to a directory on a tmpfs.
+
+Works offline, with a key that opens the backup anyway. Values never go to a terminal or a disk: the
+destination is checked before the key is read. `export_format` defines what is written.
+"""
+
+import os
+import stat
+import sys
+from argparse import Namespace
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster.backup.exporting import SecretExport
+from strongroom.cluster.backup.keys import OpeningKey
+from strongroom.cluster.backup.reading import OpenBackup
+from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
+from strongroom.cluster.cli.export_format import INDEX, ExportedSecret, encode_batches
+from strongroom.cluster.client.output import ExitCode, complain, warn
+from strongroom.cluster.dev.kernel import is_tmpfs
+from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, StorageFull
+from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.system import iso_time
+
+_EXAMPLE: Final = "--output /dev/shm/exported"
+_DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
+_FILE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+
+
+def export_secrets(args: Namespace, read_key: Callable[[], OpeningKey | None]) -> int:
+    """Export the chosen secrets of a backup; `read_key` returns the key that a flag names."""
+    to_pipe = args.output == "-"
+    if args.raw and not (to_pipe and len(args.secret) == 1):
+        wrong = "--raw writes one value to a pipe; name one --secret, and leave out --output"
+        return complain(wrong, ExitCode.USAGE)
+    names = [check_name(name) for name in args.secret]
+    check_standard_input(*args.files, args.unlock_key_file, args.recovery_key_file)
+    with ExitStack() as stack:
+        if to_pipe:
+            _require_pipe()
+        directory = None if to_pipe else stack.enter_context(_private_directory(Path(args.output)))
+        key = read_key()
+        if key is None:
+            raise InvalidRequest("pass --unlock-key-file or --recovery-key-file")
+        paths = stack.enter_context(backup_files(args.files))
+        export = SecretExport.choose(OpenBackup.open(paths[0], key, *paths[1:]), names)
+        secrets = (
+            ExportedSecret(secret.name, secret.labels, value.reveal())
+            for secret, value in export.read_values()
+        )
+        if directory is not None:
+            _write_files(directory, secrets)
+        else:
+            _write_pipe([one.value for one in secrets] if args.raw else encode_batches(secrets))
+    count = len(export.chosen)
+    where = "" if to_pipe else f" to {args.output}; delete that directory when you are done"
+    as_of = iso_time(export.backup.cover.head.at)
+    warn(f"exported {count} secret{'s' * (count != 1)} as of {as_of}{where}")
+    return ExitCode.DONE
+
+
+def _require_pipe() -> None:
+    """Raise InvalidRequest unless standard output is a pipe, or a socket as ssh and ksh use."""
+    try:
+        mode = os.fstat(sys.stdout.fileno()).st_mode
+    except (OSError, ValueError, AttributeError):  # it is closed
+        mode = 0
+    if not (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)):
+        raise InvalidRequest(
+            "values are never written to a terminal or a file; pipe them to a program, such as "
+            f"`| strongroom secret import -`, or name a directory on a tmpfs, such as {_EXAMPLE}"
+        )
+
+
+def _write_pipe(chunks: Iterable[bytes]) -> None:
+    for chunk in chunks:
+        sys.stdout.buffer.write(chunk)
+    sys.stdout.buffer.flush()
+
+
+@contextmanager
+def _private_directory(path: Path) -> Iterator[int]:
+    """Open a new or empty directory on a tmpfs with mode 0700. An error leaves nothing in it.
+
+    The checks apply to the descriptor, so that nobody can swap the directory afterwards.
+    """
+    is_new = not os.path.lexists(path)
+    if not is_tmpfs(path.parent if is_new else path):
+        raise _not_on_tmpfs(path)
+    if is_new:
+        path.mkdir(mode=0o700)
+    if not path.is_dir():
+        raise AlreadyExists(f"{path} is not a directory; name a new directory")
+    with ExitStack() as stack:
+        descriptor = os.open(path, _DIRECTORY_FLAGS)
+        stack.callback(os.close, descriptor)
+        if not is_tmpfs(Path(f"/proc/self/fd/{descriptor}")):
+            raise _not_on_tmpfs(path)
+        found = os.fstat(descriptor)
+        is_shared = found.st_uid != os.geteuid() or found.st_mode & stat.S_ISVTX
+        if is_shared or os.listdir(descriptor):  # noqa: PTH208  # by descriptor
+            raise AlreadyExists(
+                f"{path} is not an empty directory of your own; name a new one, such as "
+                f"{path / 'exported'}"
+            )
+        os.fchmod(descriptor, 0o700)
+        try:
+            yield descriptor
+        except BaseException:
+            for name in os.listdir(descriptor):  # noqa: PTH208  # by descriptor
+                os.unlink(name, dir_fd=descriptor)
+            if is_new:
+                with suppress(OSError):
+                    path.rmdir()
+            raise
+
+
+def _not_on_tmpfs(path: Path) -> InvalidRequest:
+    return InvalidRequest(
+        f"{path} is not on a tmpfs, or its parent directory is missing; values are never written "
+        f"to a disk; use a directory in memory, such as {_EXAMPLE}"
+    )
+
+
+def _write_files(directory: int, secrets: Iterable[ExportedSecret]) -> None:
+    """Write a file for each secret, and the index.
+
+    The index is created first and filled last, so that `secret import` refuses the directory of an
+    export that was killed.
+    """
+
+    def write_values() -> Iterator[ExportedSecret]:
+        for secret in secrets:
+            _write_file(directory, check_name(secret.name), (secret.value,))
+            yield ExportedSecret(secret.name, secret.labels)
+
+    _write_file(directory, INDEX, encode_batches(write_values()))
+
+
+def _write_file(directory: int, name: str, chunks: Iterable[bytes]) -> None:
+    try:
+        with os.fdopen(os.open(name, _FILE_FLAGS, 0o600, dir_fd=directory), "wb") as file:
+            os.fchmod(file.fileno(), 0o600)  # whatever the umask is
+            file.writelines(chunks)
+    except OSError as error:
+        raise StorageFull(
+            f"the values cannot be written ({error.strerror}); nothing was exported; use a larger "
+            "tmpfs or a pipe, or choose fewer secrets with --secret"
+        ) from None

@@ -1,0 +1,94 @@
+"""The format that `backup export` writes and `secret import` reads.
+
+A stream is a sequence of batches, each one line of JSON. The last batch says that it is the last,
+so a stream that was cut off is recognised:
+
+    {"strongroom_export":1,"batch":1,"last":true,"secrets":[{"name":…,"labels":{…},"value":BASE64}]}
+
+A directory has one file for each secret, with the secret's name and exact value. Its file `INDEX`
+has the same batches without values. Source: docs/reference/formats.md#exported-secrets.
+"""
+
+from collections.abc import Iterable, Iterator
+from itertools import count
+from typing import Final, Literal
+
+import msgspec
+
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.undecodable import UNDECODABLE
+
+MAGIC: Final = b'{"strongroom_export":'
+INDEX: Final = ".strongroom-export"
+"""No secret has this name, because names start with a letter or digit."""
+BATCH_SECRETS: Final = 1000
+BATCH_BYTES: Final = 4 * 1024 * 1024
+"""The most bytes of a line."""
+_FRAME_BYTES: Final = 128
+"""More than a line has besides its secrets."""
+
+
+class ExportedSecret(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One secret of a batch."""
+
+    name: str
+    labels: dict[str, str] = msgspec.field(default_factory=dict)
+    value: bytes = b""
+    """Empty in an index."""
+
+    def __repr__(self) -> str:
+        return f"ExportedSecret(name={self.name!r})"
+
+
+class _Batch(msgspec.Struct, frozen=True):
+    strongroom_export: Literal[1]
+    batch: int
+    last: bool
+    secrets: list[ExportedSecret]
+
+
+def encode_batches(secrets: Iterable[ExportedSecret]) -> Iterator[bytes]:
+    """Yield the lines of a stream. The last one comes only after `secrets` has ended."""
+    numbers = count(1)
+    batch: list[ExportedSecret] = []
+    size = _FRAME_BYTES
+    for secret in secrets:
+        added = len(msgspec.json.encode(secret)) + 1
+        if len(batch) == BATCH_SECRETS or size + added > BATCH_BYTES:
+            yield _encode_line(_Batch(1, next(numbers), last=False, secrets=batch))
+            batch, size = [], _FRAME_BYTES
+        batch.append(secret)
+        size += added
+    yield _encode_line(_Batch(1, next(numbers), last=True, secrets=batch))
+
+
+def _encode_line(batch: _Batch) -> bytes:
+    return msgspec.json.encode(batch) + b"\n"
+
+
+def decode_batches(lines: Iterable[bytes]) -> Iterator[tuple[int, ExportedSecret]]:
+    """Yield each secret of a stream with the number of its batch.
+
+    Raises InvalidRequest, at the end at the latest, unless the lines are exactly one whole export.
+    """
+    is_complete = False
+    for number, line in enumerate(filter(bytes.strip, lines), 1):
+        try:
+            batch = msgspec.json.decode(line, type=_Batch)
+        except UNDECODABLE:
+            # msgspec's message may quote a value.
+            raise InvalidRequest(
+                f"batch {number} of the export is cut off or changed, or of a newer release; "
+                "nothing was imported; run `strongroom backup export` again"
+            ) from None
+        if is_complete or batch.batch != number:
+            raise InvalidRequest(
+                f"batch {number} of the export is out of order; nothing was imported; import each "
+                "export whole, and by itself"
+            )
+        is_complete = batch.last
+        yield from ((number, secret) for secret in batch.secrets)
+    if not is_complete:
+        raise InvalidRequest(
+            "the export is incomplete; nothing was imported; run `strongroom backup export` again"
+        )

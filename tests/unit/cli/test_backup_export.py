@@ -1,0 +1,205 @@
+"""`strongroom backup export` writes values only to memory, and `secret import` reads them back."""
+
+import json
+import os
+import pty
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+
+from strongroom.cluster.backup.keys import RecoveryKey
+from strongroom.cluster.cli import backup_export
+from strongroom.cluster.cli.export_format import (
+    BATCH_BYTES,
+    BATCH_SECRETS,
+    INDEX,
+    ExportedSecret,
+    encode_batches,
+)
+from strongroom.cluster.cli.import_formats import read_entries
+from strongroom.cluster.client.context_files import Context
+from strongroom.cluster.client.credentials import VALUE_LIMIT
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.system import Entropy
+from tests.support.clock import ManualClock
+from tests.unit.backup.lab import BackupLab
+from tests.unit.cli.canned import Canned
+from tests.unit.cli.conftest import Run, Transcript
+from tests.unit.manager.founded import founded_cluster
+
+VECTORS = Path(__file__).parents[2] / "vectors"
+KNOWN = json.loads((VECTORS / "backup_v2.json").read_text())
+FILES = (str(VECTORS / "backup_v2_whole.bin"), str(VECTORS / "backup_v2.bin"))
+EXPORT = ("backup", "export", *FILES, "--recovery-key-file", "-")
+KEY = KNOWN["recovery_key"].encode()
+AWKWARD = {
+    "binary": bytes(range(256)),
+    "DB_PASSWORD.txt": b"\xef\xbb\xbfpassword\r\n",
+    "db-password": b"\n",
+    "0": b"\0",
+    "a" * 64: b"-----BEGIN X-----\nYQ==\n-----END X-----\n" * 3,
+    "sops": b"ENC[AES256_GCM,data:x]",
+    "age": b"age-encryption.org/v1\n",
+    **{f"largest-{number}": bytes([number]) * VALUE_LIMIT for number in range(9)},
+}
+Piped = Callable[..., tuple[Transcript, bytes]]
+
+
+@pytest.fixture
+def memory() -> Iterator[Path]:
+    directory = Path(tempfile.mkdtemp(dir="/dev/shm"))
+    yield directory
+    shutil.rmtree(directory)
+
+
+@pytest.fixture
+def disk() -> Iterator[Path]:
+    directory = Path(tempfile.mkdtemp(dir="/var/tmp"))
+    yield directory
+    shutil.rmtree(directory)
+
+
+@pytest.fixture
+def piped(run: Run) -> Piped:
+    """Run a command whose standard output is a pipe, and return what came through it."""
+
+    def run_into_pipe(*words: str, stdin: bytes = KEY) -> tuple[Transcript, bytes]:
+        reader, writer = os.pipe()
+        with os.fdopen(reader, "rb") as received, ThreadPoolExecutor(1) as pool:
+            content = pool.submit(received.read)
+            done = _run_into(run, writer, *words, stdin=stdin)
+            return done, content.result()
+
+    return run_into_pipe
+
+
+def _run_into(run: Run, descriptor: int, *words: str, stdin: bytes = KEY) -> Transcript:
+    with os.fdopen(descriptor, "w") as output, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys, "stdout", output)
+        return run(*words, stdin=stdin)
+
+
+def _accept_secrets(manager: Canned) -> None:
+    manager.on("GET /v1/secrets", lambda _: (200, {"secrets": []}))
+    manager.on("POST /v1/secrets", lambda _: (201, {"version": 1}))
+
+
+def _created(manager: Canned) -> dict[str, tuple[bytes, list[str]]]:
+    """Return the value and the labels of each secret that was created."""
+    posted = [one for one in manager.asked if one.method == "POST"]
+    queries = [(parse_qs(urlsplit(one.path).query), one.body) for one in posted]
+    return {query["name"][0]: (body, query.get("label", [])) for query, body in queries}
+
+
+async def test_every_name_and_value_comes_back_exactly(
+    run: Run, piped: Piped, manager: Canned, context: Context, memory: Path, clock: ManualClock
+) -> None:
+    async with founded_cluster(memory, clock, 1) as founded:
+        lab = BackupLab(founded, memory)
+        for name, value in AWKWARD.items():
+            labels = {"team": "red", "from": "old"}
+            await founded.cases.secrets.create(lab.context(), name, labels, SecretBytes(value))
+        key = (await lab.add_recovery_key()).text().reveal()
+        export = ("backup", "export", str(await lab.create()), "--recovery-key-file", "-")
+    done, stream = piped(*export, stdin=key)
+    assert (done.code, len(stream.splitlines())) == (0, 2)
+    _accept_secrets(manager)
+    imported = run("secret", "import", "-", "--label", "from=export", stdin=stream)
+    assert (imported.code, imported.err) == (0, "")
+    labelled = ["team=red", "from=export"]
+    assert _created(manager) == {name: (value, labelled) for name, value in AWKWARD.items()}
+
+    directory = memory / "exported"
+    assert run(*export, "--output", str(directory), stdin=key).code == 0
+    assert directory.stat().st_mode & 0o777 == 0o700
+    assert {path.stat().st_mode & 0o777 for path in directory.iterdir()} == {0o600}
+    assert {name: (directory / name).read_bytes() for name in AWKWARD} == AWKWARD
+    entries = read_entries(str(directory), None)
+    assert {entry.key: entry.value.reveal() for entry in entries} == AWKWARD
+    assert all(entry.labels == labels for entry in entries)
+
+
+def test_more_secrets_than_one_batch_are_imported_together(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    secrets = [ExportedSecret(f"S_{number}", {}, b"x") for number in range(2 * BATCH_SECRETS + 1)]
+    lines = list(encode_batches(secrets))
+    assert len(lines) == 3
+    assert max(map(len, lines)) <= BATCH_BYTES
+    _accept_secrets(manager)
+    planned = run("secret", "import", "-", "--dry-run", "-q", stdin=b"".join(lines))
+    assert planned.out.split() == [one.name for one in secrets]
+    assert run("secret", "import", "-", "S_0", "S_2000", stdin=b"".join(lines)).code == 0
+    assert set(_created(manager)) == {"S_0", "S_2000"}
+
+    manager.asked.clear()
+    for damaged in (lines[:2], [lines[0], lines[2]], [*lines[:2], lines[2][:-9]], lines * 2):
+        refused = run("secret", "import", "-", stdin=b"".join(damaged))
+        assert (refused.code, "nothing was imported" in refused.err) == (1, True)
+    assert manager.asked == []
+
+
+def test_chosen_value_is_that_of_the_last_increment(piped: Piped) -> None:
+    done, value = piped(*EXPORT, "--secret", "DB", "--raw")
+    assert (done.code, value) == (0, b"second")
+    _, stream = piped(*EXPORT, "--secret", "new")
+    assert [one["name"] for one in json.loads(stream)["secrets"]] == ["new"]
+    assert piped(*EXPORT, "--raw")[0].code == 2
+
+
+def test_failed_export_leaves_nothing(run: Run, piped: Piped, memory: Path) -> None:
+    done, stream = piped(*EXPORT, "--secret", "db", "--secret", "absent")
+    assert (done.code, stream, "has no secret absent" in done.err) == (1, b"", True)
+    cut = memory / "cut"
+    cut.write_bytes(Path(FILES[0]).read_bytes()[:-40])
+    output = ("--output", str(memory / "out"))
+    assert run("backup", "export", str(cut), *EXPORT[-2:], *output, stdin=KEY).code != 0
+    other_key = RecoveryKey.generate(Entropy()).text().reveal()
+    assert "does not open the backup" in run(*EXPORT, *output, stdin=other_key).err
+    assert list(memory.iterdir()) == [cut]
+    assert "not an empty directory" in run(*EXPORT, "--output", str(memory), stdin=KEY).err
+
+
+def test_directory_that_was_changed_is_not_imported(run: Run, memory: Path, disk: Path) -> None:
+    assert run(*EXPORT, "--output", str(memory), stdin=KEY).code == 0
+    (disk / "key").write_text("the operator's own")
+    (memory / "db").unlink()
+    (memory / "db").symlink_to(disk / "key")
+    assert "not a regular file" in run("secret", "import", str(memory)).err
+    (memory / INDEX).write_bytes(b"")
+    assert "incomplete" in run("secret", "import", str(memory)).err
+
+
+@pytest.mark.threat("T-130")
+def test_values_reach_no_terminal_and_no_disk(run: Run, memory: Path, disk: Path) -> None:
+    screen, terminal = pty.openpty()
+    assert "never written to a terminal" in _run_into(run, terminal, *EXPORT).err
+    os.close(screen)
+    file = os.open(disk / "redirected", os.O_WRONLY | os.O_CREAT)
+    assert _run_into(run, file, *EXPORT, "--secret", "db", "--raw").code == 1
+    assert (disk / "redirected").read_bytes() == b""
+    (disk / "redirected").unlink()
+    (memory / "link").symlink_to(disk)
+    for directory in (disk, disk / "new", memory / "link", memory / "link" / "new"):
+        assert "is not on a tmpfs" in run(*EXPORT, "--output", str(directory), stdin=KEY).err
+    assert list(disk.iterdir()) == []
+
+
+@pytest.mark.control("T-130", without="cluster/cli/backup_export.py::_require_pipe")
+def test_value_reaches_a_disk_without_the_check(
+    run: Run, disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backup_export, "_require_pipe", lambda: None)
+    file = os.open(disk / "redirected", os.O_WRONLY | os.O_CREAT)
+    assert _run_into(run, file, *EXPORT, "--secret", "db", "--raw").code == 0
+    assert (disk / "redirected").read_bytes() == b"second"
+
+
+def test_secret_export_names_the_command_that_works(run: Run) -> None:
+    assert "`strongroom backup export FILE" in run("secret", "export").err
