@@ -33,6 +33,7 @@ from strongroom.cluster.store.records import (
     ClusterRecord,
     ConfigRecord,
     DeliveryRecord,
+    DepartureRecord,
     ExposedValueRecord,
     ImageSignatureRecord,
     JoinTokenRecord,
@@ -269,6 +270,7 @@ class View:
         self.signing_keys = Table[SigningKeyRecord](Kind.SIGNING_KEY)
         self.image_signatures = Table[ImageSignatureRecord](Kind.IMAGE_SIGNATURE)
         self.signing_policies = Table[SigningPolicyRecord](Kind.SIGNING_POLICY)
+        self.departures = Table[DepartureRecord](Kind.DEPARTURE)
         self.secret_values = SealedValues(blind_value)
         tables = (table for table in vars(self).values() if isinstance(table, Table))
         self._tables: dict[Kind, Table[Record]] = {table.kind: table for table in tables}

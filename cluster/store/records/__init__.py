@@ -23,6 +23,7 @@ from strongroom.cluster.store.records.audit import (
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     SIGN_ON_ID,
+    WAITING_SIGN_ON_ID,
     AuthorityRecord,
     AuthorityStep,
     BackupStatus,
@@ -55,7 +56,9 @@ from strongroom.cluster.store.records.deliveries import (
 from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
 from strongroom.cluster.store.records.kinds import FORMAT, Kind, Record
 from strongroom.cluster.store.records.members import (
+    NOT_ADMITTED,
     Availability,
+    DepartureRecord,
     EngineState,
     HeldStart,
     JoinTokenRecord,
@@ -121,8 +124,10 @@ __all__ = [
     "CHECKPOINT_ID",
     "CLUSTER_ID",
     "FORMAT",
+    "NOT_ADMITTED",
     "RECORD_TYPES",
     "SIGN_ON_ID",
+    "WAITING_SIGN_ON_ID",
     "AuditCheckpointRecord",
     "AuditEntry",
     "AuditRecord",
@@ -135,6 +140,7 @@ __all__ = [
     "ClusterRecord",
     "ConfigRecord",
     "DeliveryRecord",
+    "DepartureRecord",
     "EndedState",
     "EndedTask",
     "EngineState",

@@ -92,6 +92,11 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """When the last rotation of the root key ended."""
     root_key_since: int = 0
     """A revision from which on the present root key opens the keyring; 0: from the first."""
+    root_key_fresh: bool = False
+    """Whether no key, operator or manager was removed since the last rotation of the root key
+    began. Format 3."""
+    waiting_unlock_keys: tuple[UnlockKeyEntry, ...] = ()
+    """Keys that open nothing until they are admitted after a restore. Format 3."""
 
     @property
     def service_ids(self) -> IdRange:
@@ -138,7 +143,7 @@ class AuthorityRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
         return f"AuthorityRecord(id={self.id!r})"
 
 
-class RecoveryKeyRecord(Record, frozen=True, kw_only=True):
+class RecoveryKeyRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The cluster's half of a recovery key, to which backups are sealed; id is derived from it."""
 
     kind = Kind.RECOVERY_KEY
@@ -148,6 +153,8 @@ class RecoveryKeyRecord(Record, frozen=True, kw_only=True):
     """32 bytes that the offline half has too, so that only the cluster can seal a backup to it."""
     created_at: float
     created_by: str
+    waiting: bool = False
+    """Whether it opens no new backup until it is admitted after a restore. Format 3."""
 
     def __repr__(self) -> str:
         return f"RecoveryKeyRecord(id={self.id!r})"
@@ -176,9 +183,11 @@ class RootKeyShare(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
 
 SIGN_ON_ID = "provider"
+WAITING_SIGN_ON_ID = "waiting"
+"""The id of a provider at which nobody signs on until it is admitted after a restore."""
 
 
-class SignOnRecord(Record, frozen=True, kw_only=True):
+class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The identity provider at which operators sign on; id is `SIGN_ON_ID`."""
 
     kind = Kind.SIGN_ON
@@ -198,6 +207,8 @@ class SignOnRecord(Record, frozen=True, kw_only=True):
     """Whether ID tokens that are bound to no key are accepted, as device codes lead to them."""
     port: int = 0
     """The port on loopback to which browsers return; 0: any."""
+    created_by: str = ""
+    """Who set it. Format 3."""
 
 
 class ManagerState(StrEnum):
@@ -260,3 +271,7 @@ class ManagerRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The unlock keys that open its seal file, id -> name; empty if it has not reported them."""
     root_key_share: RootKeyShare | None = None
     """None without a rotation of the root key."""
+    source_key_id: str = ""
+    """If it unlocks itself: the id of the unlock key that its source gives. Format 3."""
+    created_by: str = ""
+    """Who created its join token. Format 3."""

@@ -33,6 +33,7 @@ from strongroom.cluster.store.records.deliveries import DeliveryRecord, ReceiptR
 from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import (
+    DepartureRecord,
     JoinTokenRecord,
     NameRecord,
     NodeRecord,
@@ -94,6 +95,7 @@ RECORD_TYPES: dict[Kind, type[Record]] = {
         SigningKeyRecord,
         ImageSignatureRecord,
         SigningPolicyRecord,
+        DepartureRecord,
     )
 }
 
@@ -156,12 +158,20 @@ NEW_IN_2: Final = frozenset(
 fields are declared with `omit_defaults=True`, so that defaults are not written either."""
 NEW_IN_3: Final = frozenset(
     {
+        "cluster.root_key_fresh",
+        "cluster.waiting_unlock_keys",
         "config.versions.revoked",
+        "departure",
         "exposed-value",
         "image-signature",
+        "manager.created_by",
+        "manager.source_key_id",
         "node-status.checks_images",
         "node-status.engine",
         "node-status.unacknowledged_since",
+        "node.created_by",
+        "operator.created_by",
+        "recovery-key.waiting",
         "rotation.login",
         "rotation.on_failure",
         "rotation.overlap_s",
@@ -169,9 +179,12 @@ NEW_IN_3: Final = frozenset(
         "secret.queued",
         "secret.revocations",
         "secret.versions.revoked",
+        "sign-on.created_by",
         "signing-key",
         "signing-policy",
         "task-status.volumes.images",
+        "team.waiting_groups",
+        "team.waiting_members",
     }
 )
 """Kinds and fields that format 2 does not have."""

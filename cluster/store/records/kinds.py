@@ -44,6 +44,7 @@ class Kind(StrEnum):
     SIGNING_KEY = "signing-key"
     IMAGE_SIGNATURE = "image-signature"
     SIGNING_POLICY = "signing-policy"
+    DEPARTURE = "departure"
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):

@@ -39,6 +39,8 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     join: PendingJoin | None = None
     renewed_in: str = ""
     """The step of an authority's rotation in which its newest certificate was issued."""
+    created_by: str = ""
+    """Who created its join token. Format 3."""
 
     @property
     def waits(self) -> bool:
@@ -143,6 +145,11 @@ class TakenIdToken(msgspec.Struct, frozen=True):
     """When it is too old anyway."""
 
 
+NOT_ADMITTED = 0.0
+"""The `removed_at` of an operator who was not removed, but waits for admission after a restore.
+Every release takes such an operator for a removed one."""
+
+
 class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """An operator; id is the name."""
 
@@ -163,6 +170,25 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Set if they sign on at the provider; then their certificate is not renewed."""
     taken: tuple[TakenIdToken, ...] = ()
     """The ID tokens that gave them a certificate and are still valid."""
+    created_by: str = ""
+    """Who added them, or set the provider at which they first signed on. Format 3."""
+
+    @property
+    def waits(self) -> bool:
+        """Whether they have to be added or admitted again after a restore."""
+        return self.removed_at == NOT_ADMITTED
+
+
+class DepartureRecord(Record, frozen=True, kw_only=True):
+    """The removal of an operator who left something behind that gives access; id is the name.
+
+    It outlives the operator's record, which is replaced when the name is used again.
+    """
+
+    kind = Kind.DEPARTURE
+    removed_at: float
+    accepted: tuple[str, ...]
+    """Ids of what an admin has decided to retain, as `control.rules.leftovers` forms them."""
 
 
 class TokenRole(StrEnum):
@@ -243,7 +269,7 @@ class Level(IntEnum):
         return self.name.lower()
 
 
-class TeamRecord(Record, frozen=True, kw_only=True):
+class TeamRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """A team; id is its name."""
 
     kind = Kind.TEAM
@@ -254,6 +280,9 @@ class TeamRecord(Record, frozen=True, kw_only=True):
     grants: dict[str, Level]
     """By label, as `KEY=VALUE`."""
     created_at: float
+    waiting_members: dict[str, Level] = msgspec.field(default_factory=dict)
+    """Members who get nothing until they are admitted after a restore. Format 3."""
+    waiting_groups: dict[str, Level] = msgspec.field(default_factory=dict)
 
 
 class ProjectRecord(Record, frozen=True, kw_only=True):

@@ -19,6 +19,8 @@ class SigningKeyRecord(Record, frozen=True, kw_only=True):
     created_at: float
     removed_at: float | None = None
     """A removed key stays while signatures refer to it, so that nobody else submits them."""
+    waiting: bool = False
+    """Whether a restore removed it, so that an admin may admit it again."""
 
 
 class ImageSignatureRecord(Record, frozen=True, kw_only=True):
@@ -36,6 +38,13 @@ class ImageSignatureRecord(Record, frozen=True, kw_only=True):
     signed_at: float
     withdrawn_at: float | None = None
     withdrawn_by: str = ""
+    waiting: bool = False
+    """Whether it approves nothing until it is admitted after a restore."""
+
+    @property
+    def counts(self) -> bool:
+        """Whether it approves its digests."""
+        return self.withdrawn_at is None and not self.waiting
 
 
 class SigningPolicyRecord(Record, frozen=True, kw_only=True):
