@@ -11,7 +11,6 @@ from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from shlex import quote
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from strongroom.cluster.cli.arguments import (
@@ -25,7 +24,6 @@ from strongroom.cluster.cli.arguments import (
 from strongroom.cluster.client.connection import connect, path_of
 from strongroom.cluster.client.output import (
     ExitCode,
-    cell,
     clear_progress,
     print_object,
     print_result,
@@ -155,7 +153,8 @@ def add_commands(parser: Parser) -> None:
     restore.add_argument(
         "--context",
         metavar="NAME",
-        help="name of the context (saved address and credentials) to create",
+        help="name of the context (saved address and credentials) to create (default: "
+        "default, or restored if that exists)",
     )
     add_admin_socket(restore)
     restore.set_defaults(run=_restore)
@@ -520,6 +519,7 @@ def _restore(args: Namespace) -> int:
     from contextlib import nullcontext
 
     from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
+    from strongroom.cluster.cli.restore_report import choose_context_name, print_restore_report
     from strongroom.cluster.client import admin_socket
     from strongroom.cluster.client.context_files import ContextFiles, read_settings
     from strongroom.cluster.client.credentials import (
@@ -529,7 +529,7 @@ def _restore(args: Namespace) -> int:
         read_unlock_key,
         request_text,
     )
-    from strongroom.cluster.client.enrolment import keep, new_name
+    from strongroom.cluster.client.enrolment import keep
 
     recovery = args.recovery_key_file is not None
     if recovery != (args.new_unlock_key_file is not None):
@@ -540,7 +540,7 @@ def _restore(args: Namespace) -> int:
     key_source = args.recovery_key_file or args.unlock_key_file or "-"
     check_standard_input(*args.files, key_source)
     files = ContextFiles(read_settings())
-    name = new_name(files, args.context)
+    name = choose_context_name(files, args.context)
     keys = {}
     if recovery:
         keys["recovery_key"] = read_credential(args.recovery_key_file, "recovery key")
@@ -573,7 +573,8 @@ def _restore(args: Namespace) -> int:
             )
         raise
     clear_progress()
-    _tell_next_steps(args, found, name, is_default=files.is_default(name))
+    as_of = found.get("as_of")
+    print_restore_report(args, found, _time(as_of if isinstance(as_of, float) else 0.0), name)
     return ExitCode.DONE
 
 
@@ -608,42 +609,6 @@ def _show_step(step: str) -> None:
         show_progress(step)
     elif step:
         say(step)
-
-
-def _tell_next_steps(
-    args: Namespace, found: answers.Answer, context: str, *, is_default: bool
-) -> None:
-    """Print whom the backup admitted, and the commands that admit them again."""
-    as_of = found.get("as_of")
-    say(f"the cluster of {_time(as_of if isinstance(as_of, float) else 0.0)} is restored")
-    say(f"you are operator {args.operator} (admin), and the only one; context {context} is ready")
-    if args.new_unlock_key_file is not None:
-        say(f"the new unlock key is in {args.new_unlock_key_file}: move it off this machine")
-    warn(
-        "the commands below may include nodes and operators that were evicted or removed after "
-        "the backup. Do not admit those, and evict compromised nodes again. Admitted nodes "
-        "receive the values in the backup, including passwords that have been revoked since. "
-        "Before you admit nodes, copy any newer values that only the nodes have, and set newer "
-        "signing policies again; see docs/how-to/backup.md#restore"
-    )
-    if not is_default:
-        say(f"  strongroom context use {context}")
-    for operator in answers.rows(found, "operators"):
-        name = quote(cell(operator.get("name")))
-        if name != args.operator:
-            role = f"--role {quote(cell(operator.get('role')))}"
-            labels = _flags("--label", operator)
-            say(f"  strongroom operator add {name} {role}{labels} --output {name}.token")
-    nodes = " ".join(quote(cell(node.get("name"))) for node in answers.rows(found, "nodes"))
-    if nodes:
-        say(f"  strongroom node admit {nodes}")
-
-
-def _flags(flag: str, row: answers.Answer) -> str:
-    """Return the row's labels as flags that a shell takes as they are."""
-    labels = row.get("labels")
-    pairs = labels.items() if isinstance(labels, dict) else ()
-    return "".join(f" {flag} {quote(f'{key}={value}')}" for key, value in pairs)
 
 
 def _lost(args: Namespace) -> int:

@@ -1,0 +1,44 @@
+"""Prints commands that work when they are pasted into a shell, in the order of printing."""
+
+import os
+import shlex
+from collections.abc import Callable, Sequence
+from itertools import count
+
+from strongroom.cluster.client.output import say
+
+
+class PrintedCommands:
+    """The commands of one report."""
+
+    def __init__(self, context: str | None = None) -> None:
+        """`context`: the context that each command must name, because it is not the one in use."""
+        self._flags = ("--context", context) if context else ()
+        self._files: set[str] = set()
+
+    def show(self, words: Sequence[str], comment: str = "") -> None:
+        """Print the command with these words after `strongroom`, below a comment."""
+        if comment:
+            say(f"  # {comment}")
+        say(f"  {self.format(words)}")
+
+    def format(self, words: Sequence[str]) -> str:
+        """Return a command as a line. A last `--output FILE` gets a name that is not taken."""
+        if list(words[-2:-1]) == ["--output"]:
+            words = [*words[:-1], self.reserve_file(words[-1])]
+        return shlex.join(("strongroom", *words, *self._flags))
+
+    def reserve_file(self, wanted: str) -> str:
+        """Return the name of a file that neither exists nor is written by an earlier command."""
+        stem, dot, suffix = wanted.rpartition(".")
+        name = choose_free_name(
+            stem, lambda name: name in self._files or os.path.lexists(name), dot + suffix
+        )
+        self._files.add(name)
+        return name
+
+
+def choose_free_name(stem: str, is_taken: Callable[[str], bool], suffix: str = "") -> str:
+    """Return the first name that is not taken: without a number, or with one from 2."""
+    names = (f"{stem}{f'-{number}' if number > 1 else ''}{suffix}" for number in count(1))
+    return next(name for name in names if not is_taken(name))

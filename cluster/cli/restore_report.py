@@ -1,0 +1,66 @@
+"""What `strongroom backup restore` prints at its end: the commands that give access back.
+
+Each line that begins with `strongroom` works as it is printed, in the order of printing.
+"""
+
+from argparse import Namespace
+
+from strongroom.cluster.cli.printed_commands import PrintedCommands, choose_free_name
+from strongroom.cluster.client.context_files import ContextFiles, read_settings
+from strongroom.cluster.client.enrolment import DEFAULT_NAME, new_name
+from strongroom.cluster.client.output import cell, say, warn
+from strongroom.cluster.protocol import answers
+
+
+def choose_context_name(files: ContextFiles, wanted: str | None) -> str:
+    """Return the name of the new context. Raises AlreadyExists if `wanted` is taken.
+
+    An existing context is never replaced: in a drill it is the one of the real cluster.
+    """
+    if wanted is None and files.exists(DEFAULT_NAME):
+        return choose_free_name("restored", files.exists)
+    return new_name(files, wanted)
+
+
+def print_restore_report(args: Namespace, result: answers.Answer, as_of: str, context: str) -> None:
+    """Print what was restored, and the commands that admit what the backup had admitted."""
+    say(f"the cluster of {as_of} is restored")
+    say(f"you are operator {args.operator} (admin), and the only one; context {context} is ready")
+    if args.new_unlock_key_file is not None:
+        say(f"the new unlock key is in {args.new_unlock_key_file}: move it off this machine")
+    warn(
+        "the commands below may include nodes, operators and keys that were removed after the "
+        "backup. Do not admit those, and evict compromised nodes again; see "
+        "docs/how-to/backup.md#restore"
+    )
+    commands = _select_context(context)
+    for operator in answers.rows(result, "operators"):
+        name, labels = cell(operator.get("name")), answers.nested(operator, "labels")
+        flags = [word for key in labels for word in ("--label", f"{key}={labels[key]}")]
+        if name != args.operator:
+            role = ("--role", cell(operator.get("role")))
+            commands.show(["operator", "add", name, *role, *flags, "--output", f"{name}.token"])
+    _print_node_steps(commands, result)
+
+
+def _select_context(context: str) -> PrintedCommands:
+    """Make sure that the commands that follow go to the restored cluster."""
+    settings = read_settings()
+    if settings.context not in {None, context}:
+        return PrintedCommands(context)  # the variable would override `context use`
+    commands = PrintedCommands()
+    if not ContextFiles(settings).is_default(context):
+        commands.show(["context", "use", context])
+    return commands
+
+
+def _print_node_steps(commands: PrintedCommands, result: answers.Answer) -> None:
+    nodes = [cell(node.get("name")) for node in answers.rows(result, "nodes")]
+    if not nodes:
+        return
+    warn(
+        "admitted nodes receive the values in the backup, including passwords that have been "
+        "revoked since. Before you admit nodes, copy any newer values that only the nodes have, "
+        "and set newer signing policies again"
+    )
+    commands.show(["node", "admit", *nodes])
