@@ -35,6 +35,7 @@ from strongroom.cluster.client.output import (
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, SecretNotFound
+from strongroom.cluster.protocol.ids import FORMER_MANAGER
 
 # Generated values: flags.
 
@@ -200,10 +201,13 @@ def kept_hook(args: Namespace, answer: Answer) -> str:
 
 def warn_if_exposed(answer: Answer) -> None:
     """Warn if the version that became primary has a value that an evicted node had."""
-    if node := answer.get("exposed_by"):
+    if holder := answer.get("exposed_by"):
+        known = f"node {holder} had when it was evicted"
+        if holder == FORMER_MANAGER:
+            known = "the cluster's old keys can decrypt"
         warn(
-            f"secret {answer.get('name')} must still be rotated: this is the same value that node "
-            f"{node} had when it was evicted; give it a new one"
+            f"secret {answer.get('name')} must still be rotated: this is the same value that "
+            f"{known}; give it a new one"
         )
 
 

@@ -157,9 +157,10 @@ class Founder:
         if not MIN_SERVICE_TTL_S <= service_ttl_s <= MAX_SERVICE_TTL_S:
             raise InvalidRequest("a service's certificate is valid for 20 seconds to 7 days")
         now = self.clock.now_s()
-        root = new_root(trust_domain, self.clock, self.entropy)
-        control = new_intermediate(root, "control", trust_domain, self.clock, self.entropy)
-        workload = new_intermediate(root, "workload", trust_domain, self.clock, self.entropy)
+        authorities = new_authority_records(trust_domain, self.clock, self.entropy)
+        root, control, workload = (
+            Authority.from_der(one.certificate, one.private_key) for one in authorities
+        )
         cluster = msgspec.structs.replace(
             self._cluster_record(trust_domain, unlock_key, now, node_ttl_s),
             unlock_keys=(
@@ -204,14 +205,6 @@ class Founder:
             "managers": [self.config.api_address],
             "join_addresses": [self.config.join_address],
         }
-        authorities = (
-            _authority_record("root", root),
-            _authority_record("control", control),
-            msgspec.structs.replace(
-                _authority_record("workload", workload),
-                anchor=trust_anchor(workload, self.entropy).public_bytes(Encoding.DER),
-            ),
-        )
         return Founding(
             keyring=new_keyring(self.entropy),
             contents=contents,
@@ -282,6 +275,21 @@ class Founder:
             cluster_id=cluster.cluster_id,
         )
         return record, contents
+
+
+def new_authority_records(
+    trust_domain: str, clock: Clock, entropy: Entropy
+) -> tuple[AuthorityRecord, ...]:
+    """Return a new root, control and workload authority, in this order."""
+    root = new_root(trust_domain, clock, entropy)
+    control = new_intermediate(root, "control", trust_domain, clock, entropy)
+    workload = new_intermediate(root, "workload", trust_domain, clock, entropy)
+    anchor = trust_anchor(workload, entropy).public_bytes(Encoding.DER)
+    return (
+        _authority_record("root", root),
+        _authority_record("control", control),
+        msgspec.structs.replace(_authority_record("workload", workload), anchor=anchor),
+    )
 
 
 def _authority_record(role: str, authority: Authority) -> AuthorityRecord:

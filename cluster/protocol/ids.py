@@ -25,6 +25,9 @@ Generation = NewType("Generation", int)
 ID_SIZE = 16
 """Random bytes in an id; its text has 26 characters."""
 
+FORMER_MANAGER = "former manager"
+"""Stands in place of a node's name for values from before `backup restore --new-authorities`."""
+
 _ID = re.compile(r"[a-z2-7]{26}")
 _COUNT = re.compile(r"[0-9]{1,20}")
 _UNIQUE = re.compile(r"[a-z2-7]{1,64}")

@@ -14,7 +14,7 @@ secrets whose value the caller may set by hand. Source: docs/how-to/nodes.md#com
 import hmac
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final, TypeAlias
 
@@ -63,6 +63,8 @@ class ExposedValues:
             return secret, steps
         digest = self.store.keyring.value_digest(value)
         equal = _records_with(view, digest)
+        for former in self._former_digests(value):
+            equal += _records_with(view, former)
         own = (one for one in marked if _is_among(self._digest(secret, one), (digest,)))
         recorded = (one.record for one in equal if _may_set_value(view, principal, one.record))
         original = next(own, None) or next(recorded, None)
@@ -73,9 +75,16 @@ class ExposedValues:
         )
         versions = tuple(primary if one is secret.primary else one for one in secret.versions)
         if view.format >= FORMAT_3 and not view.exposed_values.has_damage:
-            steps.append(Create(_record(secret, primary, digest, inherited=True)))
+            steps.append(Create(exposed_value_record(secret, primary, digest, inherited=True)))
             steps += islice(map(Remove, _obsolete(view, equal)), RECORDS_PER_REQUEST)
         return msgspec.structs.replace(secret, versions=versions), steps
+
+    def _former_digests(self, value: SecretBytes) -> Iterator[bytes]:
+        """Yield a value's digests under replaced index keys: destroyed values have no others."""
+        for former in self.store.cluster.former_authorities:
+            if former.index_key:
+                keyring = replace(self.store.keyring, index_key=SecretBytes(former.index_key))
+                yield keyring.value_digest(value)
 
     def missing_records(self, secret: SecretRecord) -> list[Step]:
         """Return the steps that record the digests of versions marked before store format 3."""
@@ -180,7 +189,7 @@ class ExposedValues:
             if view.exposed_values.is_damaged(record_id) or record_id in view.exposed_values:
                 continue
             if (digest := self._digest(secret, version)) is not None:
-                yield Create(_record(secret, version, digest, inherited=False))
+                yield Create(exposed_value_record(secret, version, digest, inherited=False))
 
     def _digest(self, secret: SecretRecord, version: SecretVersion) -> bytes | None:
         """Return the digest of a version's value, or None if it is neither recorded nor stored."""
@@ -210,9 +219,10 @@ def _is_among(digest: bytes | None, others: Iterable[bytes]) -> bool:
     return digest is not None and any(hmac.compare_digest(digest, other) for other in others)
 
 
-def _record(
+def exposed_value_record(
     secret: SecretRecord, version: SecretVersion, digest: bytes, *, inherited: bool
 ) -> ExposedValueRecord:
+    """Return the record of a marked version whose value has this digest."""
     secret_id = SecretId(secret.id)
     return ExposedValueRecord(
         id=value_id(secret_id, version.number),

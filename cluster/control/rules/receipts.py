@@ -12,6 +12,7 @@ from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.protocol.errors import IntegrityError, NodeNotFound, SecretNotFound
 from strongroom.cluster.protocol.ids import (
+    FORMER_MANAGER,
     NodeId,
     SecretId,
     ServiceId,
@@ -134,15 +135,23 @@ def held_versions(view: View, node_id: NodeId) -> dict[SecretId, frozenset[Versi
 
 
 def must_rotate(secret: SecretRecord) -> str:
-    """Return why a secret must be rotated (an evicted node had a version that works), or ""."""
+    """Return why a secret must be rotated (a version that works is exposed), or ""."""
     exposed = [v for v in secret.versions if v.exposed_at is not None and _may_work(secret, v)]
     if not exposed:
         return ""
-    nodes = ", ".join(sorted({version.exposed_by for version in exposed}))
+    why = _describe_exposure({version.exposed_by for version in exposed})
     if any(version.state is VersionState.PRIMARY for version in exposed):
-        return f"must be rotated: node {nodes} was evicted"
+        return f"must be rotated: {why}"
     numbers = ", ".join(str(version.number) for version in exposed)
-    return f"version {numbers} must be retired: node {nodes} was evicted"
+    return f"version {numbers} must be retired: {why}"
+
+
+def _describe_exposure(holders: set[str]) -> str:
+    nodes = ", ".join(sorted(holders - {FORMER_MANAGER}))
+    reasons = [f"node {nodes} was evicted"] if nodes else []
+    if FORMER_MANAGER in holders:
+        reasons.append("the cluster's old keys can decrypt it")
+    return ", and ".join(reasons)
 
 
 def _may_work(secret: SecretRecord, version: SecretVersion) -> bool:

@@ -58,6 +58,29 @@ class RootKeyRotation(msgspec.Struct, frozen=True, kw_only=True):
     """The key epoch that begins with it; 0 in the first step."""
 
 
+class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
+    """The keys that `backup restore --new-authorities` replaced, and where their history ends."""
+
+    replaced_at: float
+    as_of: float
+    """The time of the backup. Incarnation, links and checkpoint are also those of the backup."""
+    incarnation_counter: int
+    incarnation_unique: str
+    last_links: dict[str, int]
+    """The sequence number of the last link, by audit chain."""
+    checkpoint_number: int
+    """Of the last trim; 0: there was none."""
+    checkpoint_digest: bytes
+    control: tuple[bytes, ...]
+    """The certificates of the control authorities, without their keys."""
+    root_key_ids: tuple[str, ...]
+    index_key: bytes
+    """Retained only for the digests of exposed values that were destroyed; otherwise empty."""
+
+    def __repr__(self) -> str:
+        return f"FormerAuthorities(replaced_at={self.replaced_at!r})"
+
+
 class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The only record about the whole cluster; id is `CLUSTER_ID`."""
 
@@ -97,6 +120,7 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     began. Format 3."""
     waiting_unlock_keys: tuple[UnlockKeyEntry, ...] = ()
     """Keys that open nothing until they are admitted after a restore. Format 3."""
+    former_authorities: tuple[FormerAuthorities, ...] = ()
 
     @property
     def service_ids(self) -> IdRange:

@@ -158,6 +158,7 @@ NEW_IN_2: Final = frozenset(
 fields are declared with `omit_defaults=True`, so that defaults are not written either."""
 NEW_IN_3: Final = frozenset(
     {
+        "cluster.former_authorities",
         "cluster.root_key_fresh",
         "cluster.waiting_unlock_keys",
         "config.versions.revoked",
@@ -172,12 +173,15 @@ NEW_IN_3: Final = frozenset(
         "node.created_by",
         "operator.created_by",
         "recovery-key.waiting",
+        "rotation.exposed_at",
         "rotation.login",
         "rotation.on_failure",
         "rotation.overlap_s",
+        "rotation.public_key",
         "secret.other_passwords",
         "secret.queued",
         "secret.revocations",
+        "secret.versions.public_key",
         "secret.versions.revoked",
         "sign-on.created_by",
         "signing-key",

@@ -93,11 +93,13 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     exposed_at: float | None = None
     """When a node that had it was evicted as compromised; a live version must then be rotated."""
     exposed_by: str = ""
-    """Name of that node."""
+    """Name of that node, or `FORMER_MANAGER` for the time when all keys were replaced."""
     request_id: str = ""
     """Id of the request that created it or made it primary again; empty if a manager did so itself,
     or if it is no longer issued."""
     revoked: Revoked | None = None
+    public_key: str = ""
+    """The public half of a private key that a manager generated."""
 
 
 class RotationSchedule(msgspec.Struct, frozen=True):
@@ -249,3 +251,7 @@ class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Overrides the services' policy for its rollout."""
     login: HookCheck | None = None
     """Whether the new version was seen to log in; None: the hook has not succeeded yet."""
+    public_key: str = ""
+    """As in `SecretVersion`, for the new version."""
+    exposed_at: float | None = None
+    """When all keys of the cluster were replaced, if the new value was stored before that."""
