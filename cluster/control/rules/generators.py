@@ -37,8 +37,14 @@ _PARTS: Final = "{a:N} (a-z2-7), {b:N} (A-Za-z0-9-_) and {h:N} (0-9a-f)"
 
 
 def drawn(alphabet: bytes, length: int, entropy: Entropy) -> bytes:
-    """Return random characters. The alphabet has 16, 32 or 64, so that none is more likely."""
-    return bytes(alphabet[byte % len(alphabet)] for byte in entropy.token(length))
+    """Return random characters. The alphabet has 16, 32 or 64, so that none is more likely.
+
+    The first is never `-`, because programs would take the text for an option.
+    """
+    while True:
+        text = bytes(alphabet[byte % len(alphabet)] for byte in entropy.token(length))
+        if not text.startswith(b"-"):
+            return text
 
 
 @dataclass(frozen=True, slots=True)

@@ -177,3 +177,10 @@ def test_other_formats_are_refused_with_the_reason(text: str, reason: str) -> No
 def test_a_format_takes_no_length() -> None:
     with pytest.raises(InvalidRequest, match="leave length out"):
         recipe("{b:32}", 32)
+
+
+@pytest.mark.parametrize("generator", ["password", "{b:16}"])
+def test_password_is_never_taken_for_an_option(seed: int, generator: str) -> None:
+    entropy = SeededEntropy(seed)
+    first = {recipe(generator).make(entropy).reveal()[:1] for _ in range(3_000)}
+    assert (len(first), b"-" in first) == (63, False)
