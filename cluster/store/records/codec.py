@@ -161,6 +161,7 @@ NEW_IN_3: Final = frozenset(
         "cluster.former_authorities",
         "cluster.root_key_fresh",
         "cluster.waiting_unlock_keys",
+        "config.versions.public_key",
         "config.versions.revoked",
         "departure",
         "exposed-value",
