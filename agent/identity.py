@@ -160,19 +160,29 @@ class DataDirectory:
             )
 
     @contextmanager
-    def locked(self) -> Iterator[None]:
+    def locked(self, refusal: str = "") -> Iterator[None]:
         """Lock the directory: two agents would replace each other's certificates.
 
-        Raises AlreadyExists while another process has the lock.
+        Raises AlreadyExists, with `refusal` if it is given, while another process has the lock.
         """
         try:
             descriptor = durable.lock(self.path / "lock")
         except BlockingIOError:
-            raise AlreadyExists(f"another agent uses {self.path}; stop it first") from None
+            message = refusal or f"another agent uses {self.path}; stop it first"
+            raise AlreadyExists(message) from None
         try:
             yield
         finally:
             os.close(descriptor)
+
+    @property
+    def has_identity(self) -> bool:
+        """Whether an identity is stored."""
+        return self._identity.exists()
+
+    def remove_identity(self) -> None:
+        """Delete the stored identity."""
+        durable.remove(self._identity)
 
     def load_identity(self) -> AgentIdentity | None:
         """Return the stored identity, or None before a join. Raises IntegrityError if it is

@@ -8,25 +8,32 @@ in a thread. Source: ADR 0007.
 from base64 import b64encode
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 import msgspec
+from cryptography import x509
 
-from strongroom.agent.identity import AgentIdentity, DataDirectory, check_leaf
+from strongroom.agent.identity import AgentIdentity, DataDirectory, PendingRequest, check_leaf
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import TIMEOUT_S, ProvenCluster, TrustBundle
 from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol.addresses import API_PORT, JOIN_PORT, Address
 from strongroom.cluster.protocol.answers import checked
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.system import Clock
 
+TRUST_ADVICE: Final = (
+    "create a token with `strongroom node trust NAME`, and run `strongroom-agent trust` on the node"
+)
+_PORTS: Final = range(1, 65_536)
 
-class _Reply(msgspec.Struct, frozen=True, kw_only=True):
-    """A manager's answer to a join or a return."""
+
+class Reply(msgspec.Struct, frozen=True, kw_only=True):
+    """A manager's answer to a join, a return or a trust token."""
 
     node_id: str
     trust_domain: str
@@ -34,6 +41,8 @@ class _Reply(msgspec.Struct, frozen=True, kw_only=True):
     bundle: dict[str, Any]  # Any: TrustBundle.from_dict checks it
     managers: tuple[str, ...]
     join_addresses: tuple[str, ...]
+    incarnation: tuple[int, str] | None = None
+    """The store's counter and id; only for a trust token."""
 
 
 def join(
@@ -54,7 +63,7 @@ def join(
     cluster = ProvenCluster.prove(managers, token.root_digest)
     pending = data.pending_request()
     body = {"token": token.format(), "csr": _text(pending.csr), "name": name}
-    reply, received = _read(cluster.ask("/v1/join", msgspec.json.encode(body)))
+    reply, received = read_reply(cluster.ask("/v1/join", msgspec.json.encode(body)))
     received.verify(token.root_digest)
     identity = AgentIdentity(
         name=name,
@@ -65,44 +74,105 @@ def join(
         managers=reply.managers,
         join_addresses=reply.join_addresses,
     )
-    _settle(data, identity)
+    settle(data, identity)
     return identity
 
 
 def renew_expired(identity: AgentIdentity, data: DataDirectory) -> AgentIdentity:
+    """Return and save the identity with a new certificate. Raises as `request_return`."""
+    renewed = request_return(identity, data.pending_request())
+    settle(data, renewed)
+    return renewed
+
+
+def request_return(
+    identity: AgentIdentity, pending: PendingRequest, managers: Sequence[str] = ()
+) -> AgentIdentity:
     """Return the identity with a new certificate, if the old one has expired or is not valid yet.
 
-    The request is signed with the old key. Raises PermissionDenied if the cluster refuses the node,
-    which must then join again.
+    The request is signed with the old key. `managers`: API addresses that override the stored ones.
+    Raises PermissionDenied if the cluster refuses the node.
     """
-    pending = data.pending_request()
     body = {
         "csr": _text(pending.csr),
         "certificate": _text(identity.chain[0]),
         "signature": _text(csr.sign_return_request(identity.key, pending.csr)),
     }
-    cluster = ProvenCluster(identity.join_addresses, identity.id.trust_domain, identity.bundle)
-    reply, bundle = _read(cluster.ask("/v1/return", msgspec.json.encode(body)))
+    addresses = return_addresses(identity, managers)
+    trusted = _with_renewed_authorities(identity.bundle, addresses)
+    cluster = ProvenCluster(addresses, identity.id.trust_domain, trusted)
+    reply, bundle = read_reply(cluster.ask("/v1/return", msgspec.json.encode(body)))
     renewed = identity.with_certificate(pending.key, reply.certificate_chain, bundle)
-    renewed = replace(renewed, managers=reply.managers, join_addresses=reply.join_addresses)
-    _settle(data, renewed)
-    return renewed
+    return replace(renewed, managers=reply.managers, join_addresses=reply.join_addresses)
+
+
+def return_addresses(identity: AgentIdentity, managers: Sequence[str]) -> tuple[str, ...]:
+    """Return the join addresses to try: those on the hosts of `managers`, then the stored ones.
+
+    An unknown manager's join port is taken to be as far from its API port as that of the known
+    managers, or the same as theirs, or the default. TLS verifies whatever responds there.
+    """
+    known = dict(zip(identity.managers, identity.join_addresses, strict=False))
+    ports = [
+        (Address.parse(api, API_PORT).port, Address.parse(join, JOIN_PORT).port)
+        for api, join in known.items()
+    ]
+    found: list[str] = []
+    for manager in managers:
+        if manager in known:
+            found.append(known[manager])
+            continue
+        host, port = Address.parse(manager, API_PORT)
+        guesses = (*(port + join - api for api, join in ports), *(join for _, join in ports))
+        found += [
+            str(Address(host, guess))
+            for guess in (*guesses, JOIN_PORT)
+            if guess != port and guess in _PORTS
+        ]
+    return tuple(dict.fromkeys((*found, *identity.join_addresses)))
+
+
+def _with_renewed_authorities(bundle: TrustBundle, addresses: Sequence[str]) -> TrustBundle:
+    """Return the bundle; if a control authority has expired, with the cluster's renewal of it.
+
+    Only keys that the node trusts already are taken: the root alone proves no new one (ADR 0020).
+    """
+    known = [x509.load_der_x509_certificate(der) for der in bundle.control]
+    if all(Clock().now() < one.not_valid_after_utc for one in known):
+        return bundle
+    offered = ProvenCluster.prove(addresses, bundle.root_digest()).bundle
+    keys = [one.public_key() for one in known]
+    renewed = tuple(
+        der for der in offered.control if x509.load_der_x509_certificate(der).public_key() in keys
+    )
+    if not renewed:
+        raise errors.PermissionDenied(
+            f"this node trusts no authority of the cluster; {TRUST_ADVICE}"
+        )
+    return msgspec.structs.replace(bundle, control=renewed)
 
 
 def _confirm(joined: AgentIdentity, token: JoinToken, data: DataDirectory) -> AgentIdentity:
     """Return the identity of a node that has joined, unless the cluster has removed it."""
     if joined.bundle.root_digest() != token.root_digest:
         raise errors.AlreadyExists(
-            f"this node belongs to {joined.id.trust_domain}; name another data directory"
+            f"this node belongs to {joined.id.trust_domain}; name another data directory, or if "
+            f"that cluster has a new root CA, {TRUST_ADVICE}"
         )
     try:
         if joined.validity[1] <= Clock().now():
             return renew_expired(joined, data)
         _call(joined)
-    except (errors.PermissionDenied, errors.Unauthenticated):
+    except errors.Evicted:
         raise errors.AlreadyExists(
             f"this machine is node {joined.name} ({joined.id.subject}), which was removed from the "
             f"cluster; stop its agent, delete {data.path}, and join again"
+        ) from None
+    except (errors.PermissionDenied, errors.Unauthenticated):
+        raise errors.AlreadyExists(
+            f"this machine is node {joined.name} ({joined.id.subject}), which the cluster refuses; "
+            f"if `strongroom node ls` lists it, {TRUST_ADVICE}; if it was removed from the "
+            f"cluster, stop its agent, delete {data.path}, and join again"
         ) from None
     except (errors.ClusterError, OSError):
         return joined  # no manager refuses it; its agent goes on trying
@@ -127,16 +197,18 @@ def _call(joined: AgentIdentity) -> None:
     checked(answer)
 
 
-def _settle(data: DataDirectory, identity: AgentIdentity) -> None:
+def settle(data: DataDirectory, identity: AgentIdentity) -> None:
+    """Save the identity that the pending request was for."""
     # In this order: a crash in between leaves a request that is sent once more, but never loses the
     # key.
     data.save_identity(identity)
     data.settle_request()
 
 
-def _read(answer: bytes) -> tuple[_Reply, TrustBundle]:
+def read_reply(answer: bytes) -> tuple[Reply, TrustBundle]:
+    """Return a manager's reply and its unverified bundle. Raises MalformedMessage."""
     try:
-        reply = msgspec.json.decode(answer, type=_Reply)
+        reply = msgspec.json.decode(answer, type=Reply)
     except UNDECODABLE:
         raise errors.MalformedMessage(
             "the response cannot be read; check that the address is a manager's join address"

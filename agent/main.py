@@ -37,6 +37,7 @@ from strongroom.agent.session.client import Closed, Connected, Event, Links, Rec
 from strongroom.agent.session.lease import LeaseFile
 from strongroom.agent.session.links import HelloFacts
 from strongroom.agent.session.session import Session
+from strongroom.agent.trust import TrustHandover
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.agent.workload.socket import ControlServer, ServiceSockets
 from strongroom.cluster.pki.node_envelope import NodeKeys
@@ -88,6 +89,7 @@ class Agent:
         self._checks = checks
         self._tell = tell
         self._data = DataDirectory(config.data_dir)
+        self._handover = TrustHandover(self._data)
         self._table = MountTable(config)
         self._boot_id = _BOOT_ID.read_text().strip()
         self._lease_file = LeaseFile(config.run_dir / "lease.json", self._boot_id)
@@ -115,7 +117,7 @@ class Agent:
         self._data.prepare()
         self._config.run_dir.mkdir(mode=0o711, parents=True, exist_ok=True)
         with self._data.locked():
-            identity = self._data.fetch_identity()
+            identity = self._handover.install() or self._data.fetch_identity()
             # Only in this process's memory: values sealed to it cannot be opened after its end.
             self._envelope_keys = NodeKeys.generate(identity.id.subject)
             self._policies = SigningPolicies(
@@ -227,6 +229,7 @@ class Agent:
         self._table.sweep(self._clock.monotonic_s())
         self._plugin.sweep(self._clock.monotonic_s())
         self._links.end_expired()
+        self._follow_trust()
         if self._clock.now() >= self._renew_at and self._session.is_synced:
             await self._renew(now_s)
         await self._follow_node(now_s)
@@ -241,6 +244,20 @@ class Agent:
             self._certificates.replace_early(self._clock.now(), now_s)
             for request in self._certificates.due(now_s):
                 await self._links.send(link, request)
+
+    def _follow_trust(self) -> None:
+        """Take the identity that `strongroom-agent trust` has left. The mounts stay."""
+        try:
+            identity = self._handover.install()
+        except (ClusterError, OSError) as error:
+            log.warning("identity.not_replaced", reason=str(error))
+            return
+        if identity is not None:
+            self._session.on_trusted(self._data.load_highest())
+            self._links.replace_identity(identity)
+            self._renew_at = self._plan_renewal(*identity.validity)
+            self._last_error = ""
+            log.info("identity.replaced", root=identity.bundle.root_digest())
 
     async def _report_containers(self, link: int) -> None:
         if self._session.accepts_on_change_results:

@@ -18,8 +18,6 @@ from strongroom.cluster.protocol.parsing import flag, path_flag
 if TYPE_CHECKING:
     from strongroom.cluster.pki.join_token import JoinToken
 
-_WHAT = "join token"
-
 DEFAULT_DATA_DIRECTORY = Path(get_default_path("/var/lib/strongroom-agent"))
 
 
@@ -60,7 +58,7 @@ def run(arguments: argparse.Namespace) -> int:
 
     harden_process()
     try:
-        token = _read_token(arguments.token_file)
+        token = read_token(arguments.token_file, "join token")
         name = arguments.name or socket.gethostname()
         identity = join(arguments.manager, token, name, DataDirectory(arguments.data_dir))
     except PermissionDenied as error:
@@ -81,16 +79,17 @@ def run(arguments: argparse.Namespace) -> int:
     return print_result(f"{identity.id.subject}\n")
 
 
-def _read_token(file: str | None) -> "JoinToken":
+def read_token(file: str | None, what: str) -> "JoinToken":
+    """Return the token in a file, or on standard input; `what` names it in messages."""
     from strongroom.cluster.pki.join_token import JoinToken
     from strongroom.cluster.protocol.written_files import read_credential_file
 
     if file is None or file == "-":
-        return _read_stdin()
-    return JoinToken.read(read_credential_file(file, _WHAT))
+        return _read_stdin(what)
+    return JoinToken.read(read_credential_file(file, what))
 
 
-def _read_stdin() -> "JoinToken":
+def _read_stdin(what: str) -> "JoinToken":
     """Return the token as soon as its last line has arrived: a pipe may stay open."""
     from strongroom.cluster.pki.join_token import JoinToken
     from strongroom.cluster.protocol.errors import InvalidRequest
@@ -101,13 +100,13 @@ def _read_stdin() -> "JoinToken":
         raise InvalidRequest("standard input is closed; name a file with --token-file")
     typed = sys.stdin.isatty()
     if typed:
-        sys.stderr.write("join token: ")
+        sys.stderr.write(f"{what}: ")
         sys.stderr.flush()
     content = b""
     while True:
         line = sys.stdin.buffer.readline(CREDENTIAL_LIMIT + 1)
         content += line
         if not line or len(content) > CREDENTIAL_LIMIT or (typed and content.strip()):
-            return JoinToken.read(credential(SecretBytes(content), _WHAT))
+            return JoinToken.read(credential(SecretBytes(content), what))
         with suppress(InvalidRequest):
-            return JoinToken.read(credential(SecretBytes(content), _WHAT))
+            return JoinToken.read(credential(SecretBytes(content), what))

@@ -18,6 +18,7 @@ from strongroom.agent.output import FAILED, USAGE, fail
 VERBS = {
     "run": "run the agent",
     "join": "join this node to a cluster",
+    "trust": "get a new key and trust the cluster again, with a token for this node",
     "get": "print one of this service's secrets",
     "ls": "list this service's secrets",
     "exec": "run a program as a service, isolated",

@@ -19,7 +19,7 @@ from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import InvalidStatus, WebSocketException
 
 from strongroom.agent.identity import AgentIdentity, DataDirectory
-from strongroom.agent.joining import renew_expired
+from strongroom.agent.joining import TRUST_ADVICE, request_return, settle
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError, Evicted
@@ -95,12 +95,14 @@ def _of_tls(error: ssl.SSLError, identity: AgentIdentity) -> Failure:
             return Failure(f"{why}; check the clocks of both machines")
         cluster = identity.id.trust_domain
         return Failure(
-            f"this is no manager of {cluster} ({why}); {_advice(identity)}, or join again if the "
-            "cluster's authority was replaced while this node was away",
+            f"this is no manager of {cluster} ({why}); {_advice(identity)}; if the cluster was "
+            f"restored or its authority was replaced, {TRUST_ADVICE}",
             True,
         )
     if error.reason in _NOT_TLS:
         return Failure(f"this is no manager, the answer is not TLS; {_advice(identity)}", True)
+    if error.reason == "TLSV1_ALERT_UNKNOWN_CA":
+        return Failure(f"the manager does not know this node's authority; {TRUST_ADVICE}", True)
     return Failure(f"TLS: {error.reason}")
 
 
@@ -178,7 +180,11 @@ class Links:
         self._told: set[str] = set()
         self._links: dict[int, _Link] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._opening: set[asyncio.Task[None]] = set()
+        """The tasks that have no connection yet."""
         self._count = 0
+        self._last_distrusted = 0
+        """The links up to this one were opened with an identity that was replaced."""
         self._next_early_s = 0.0
         self._tls: tuple[object, ssl.SSLContext] | None = None
         self._turn: list[str] = []
@@ -189,15 +195,31 @@ class Links:
         """Open a link to the next manager after `delay_s`; Connected or Closed(None) follows."""
         task = self._group.create_task(self._run(delay_s))
         self._tasks.add(task)
+        self._opening.add(task)
         task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(self._opening.discard)
+
+    def replace_identity(self, identity: AgentIdentity) -> None:
+        """Use an identity with other trust, and end all that began with the old one."""
+        self.identity, self._last_distrusted = identity, self._count
+        self._told.clear()
+        for link in self._links.values():
+            link.connection.transport.abort()
+        opening, self._opening = self._opening, set()
+        for task in opening:
+            if task.cancel():
+                self.open()
 
     async def next_event(self, within_s: float) -> Event | None:
         """Return the next event, or None after `within_s` seconds without one."""
         try:
             async with asyncio.timeout(within_s):
-                return await self.events.get()
+                event = await self.events.get()
         except TimeoutError:
             return None
+        if isinstance(event, Received) and event.link <= self._last_distrusted:
+            return None
+        return event
 
     async def send(self, link: int, message: wire.FromAgent) -> None:
         """Send over a link. Aborts a link that fails or is too slow; Closed follows."""
@@ -246,6 +268,7 @@ class Links:
             await self.events.put(Closed(None))
             return
         self.failure = ""
+        self._opening -= {asyncio.current_task()}
         self._count += 1
         number = self._count
         self._links[number] = _Link(connection, self.identity.validity[1])
@@ -314,7 +337,13 @@ class Links:
             # future too, and is accepted: do not renew it for every connection.
             self._next_early_s = now_s + EARLY_PAUSE_S
             log.warning("identity.expired" if now >= ends else "identity.not_yet_valid")
-            self.identity = await asyncio.to_thread(renew_expired, self.identity, self._data)
+            pending = self._data.pending_request()
+            # The thread saves nothing: it runs on if `replace_identity` cancels this task.
+            renewed = await asyncio.to_thread(
+                request_return, self.identity, pending, self._managers
+            )
+            settle(self._data, renewed)
+            self.identity = renewed
             log.info("identity.returned")
         return self.identity
 

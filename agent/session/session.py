@@ -170,6 +170,11 @@ class Session:
         """Wipe everything: the cluster answered that this node is removed."""
         return self._evict("evicted") + self._links.closed(None, now_s)
 
+    def on_trusted(self, highest: RevisionPair | None) -> None:
+        """Continue from the stored highest revision, which a trust token may have lowered."""
+        self._holdings.highest = highest
+        self._links.backoff.reset()
+
     def on_message(self, link: int, message: wire.FromManager, now_s: float) -> _Todo:
         """Handle a message; ignore it if its link was already closed."""
         state = self._links.find(link)

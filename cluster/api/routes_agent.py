@@ -11,6 +11,7 @@ from strongroom.cluster.api.peer import caller_of
 from strongroom.cluster.control.callers import principal_of, serial_text
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role
 from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.control.rules.admission import NodeCertificate
 from strongroom.cluster.dispatcher.issue import Issue
 from strongroom.cluster.dispatcher.sessions import AgentSession, SessionParts
 from strongroom.cluster.pki.node_envelope import ISSUE, Recipient
@@ -80,12 +81,10 @@ def routes(edge: Edge, requests: Requests, parts: SessionParts, issue: Issue) ->
                 principal = principal_of(caller, edge.store.view, address)
             except Unauthenticated:
                 if caller is not None:
-                    parts.renewal.note_waiting(
-                        caller.identity.subject,
-                        serial_text(caller.serial),
-                        caller.key_digest,
-                        address,
+                    presented = NodeCertificate(
+                        serial_text(caller.serial), caller.key_digest, caller.not_after_s
                     )
+                    parts.renewal.note_waiting(caller.identity.subject, presented, address)
                 raise
             node_id = _node(requests, principal, Action.SESSION_OPEN, Resource("session"))
             serial = "" if caller is None else serial_text(caller.serial)

@@ -24,6 +24,7 @@ MAX_CONCURRENT: Final = 3
 """Backups at the same time on one manager, one for each caller; each uses the CPU."""
 RESERVED: Final = 1
 """Of them, reserved for admins."""
+CALL_WAIT_S: Final = 20.0
 
 
 class RecoveryKeyDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -87,9 +88,15 @@ def routes(
         return edge.answer(await recovery_keys.remove(await edge.context(request), key_id))
 
     @router.post("/nodes/{name}/admit")
-    async def admit_node(request: Request, name: str) -> Response:
-        """After a restore, admit a node of the backup with the certificate that it presents."""
-        return edge.answer(await enrolment.admit_node(await edge.context(request), name))
+    async def admit_node(
+        request: Request, name: str, wait: Annotated[float, Query(ge=0, le=CALL_WAIT_S)] = 0.0
+    ) -> Response:
+        """After a restore, admit a node of the backup with the certificate that it presents. With
+        `wait`, its agent has so many seconds to call."""
+        context = await edge.context(request)
+        with edge.waiting(context.principal, wait):
+            await enrolment.wait_for_call(context.principal, name, wait)
+        return edge.answer(await enrolment.admit_node(context, name))
 
     @router.get("/lost-versions")
     async def list_lost_versions(request: Request) -> Response:

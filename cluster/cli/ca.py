@@ -142,6 +142,11 @@ def _step(row: answers.Answer) -> str:
 
 def _way_on(row: answers.Answer) -> str:
     """Return how the rotation continues without those that it waits for."""
+    if row.get("waits_for_admission"):
+        return (
+            "nodes of the restored backup await admission; run `strongroom node admit NAME` or "
+            "`node trust NAME`, or remove them with `node rm NAME`"
+        )
     if row.get("step_ends_at") is None:
         return (
             "start their agents, or have the operators run any command; the old authority stays "

@@ -14,6 +14,7 @@ from strongroom.cluster.cli.arguments import (
 )
 from strongroom.cluster.cli.bulk import add_filter, for_each, inspect, matching
 from strongroom.cluster.cli.exposure import add_node_verbs
+from strongroom.cluster.cli.node_admission import add_admission_verbs
 from strongroom.cluster.client.connection import connect, path_of
 from strongroom.cluster.client.output import ExitCode, print_result, print_rows, warn
 from strongroom.cluster.protocol.answers import Answer, number, text
@@ -44,16 +45,13 @@ def add_commands(parser: Parser) -> None:
         ("inspect", _inspect, "show a node"),
         ("drain", _drain, "move a node's tasks to other nodes and place no new ones on it"),
         ("activate", _activate, "allow tasks on a drained node again"),
-        (
-            "admit",
-            _admit,
-            "admit nodes after a restore; their files are reset to the values in the backup",
-        ),
     ):
         verb = verbs.add_parser(name, help=help_text)
         verb.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
         add_connection(verb)
         verb.set_defaults(run=run)
+
+    add_admission_verbs(verbs)
 
     rm = verbs.add_parser(
         "rm",
@@ -105,16 +103,6 @@ def _list(args: Namespace) -> int:
                 f"{node.get('rival_address')}; join one of them again with an empty data directory"
             )
     return ExitCode.DONE
-
-
-def _admit(args: Namespace) -> int:
-    connection = connect(args)
-
-    def admit(name: str) -> None:
-        answer = connection.write("POST", path_of("nodes", name, "admit"))
-        print_result(args, answer, f"node {name} admitted, at {answer.get('address')}", "name")
-
-    return for_each(args.names, admit)
 
 
 def _inspect(args: Namespace) -> int:

@@ -24,6 +24,11 @@ _EXIT_CODES: Final[tuple[tuple[type[ClusterError], ExitCode], ...]] = (
     (TooManyRequests, ExitCode.UNAVAILABLE),
 )
 _LOCAL_TIMEOUT_S: Final = 2.0
+_NOT_TRUSTED: Final = (
+    "check the address and the clocks; if the cluster was restored from a backup, ask an admin for "
+    "a new token and run `strongroom operator enrol --manager HOST:7444 --context NEW_NAME`, or "
+    "sign on again with `strongroom operator login` and a new context"
+)
 
 
 def explain(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> ExitCode:
@@ -47,7 +52,8 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
             return explanation(single, admin_socket)
         case Unavailable(message=message) if message.endswith(LOCKED_ADVICE):
             cause = message.removesuffix(LOCKED_ADVICE)
-            message = f"{cause}{_local_advice(admin_socket) or LOCKED_ADVICE}"
+            advice = _NOT_TRUSTED if "does not verify" in cause else LOCKED_ADVICE
+            message = f"{cause}{_local_advice(admin_socket) or advice}"
             return _with_notes(error, message), ExitCode.UNAVAILABLE
         case ClusterError():
             return _with_notes(error, error.message), exit_code(error)

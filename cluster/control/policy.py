@@ -160,6 +160,10 @@ class Action(StrEnum):
     NODE_REMOVE = "node.remove"
     NODE_ADMIT = "node.admit"
     """To admit a node of the backup after a restore."""
+    NODE_TRUST = "node.trust"
+    """To create a trust token, whose holder can become the node."""
+    NODE_REKEY = "node.rekey"
+    """To spend a trust token."""
     NODE_JOIN = "node.join"
     NODE_RETURN = "node.return"
     NODE_RENEW = "node.renew"
@@ -212,6 +216,7 @@ class Action(StrEnum):
     ROOT_KEY_STEP = "root-key.step"
     AUTHORITY_LIST = "authority.list"
     AUTHORITY_ROTATE = "authority.rotate"
+    AUTHORITY_RENEW = "authority.renew"
     AUTHORITY_STEP = "authority.step"
     UNLOCK_KEY_ADD = "unlock-key.add"
     UNLOCK_KEY_LIST = "unlock-key.list"
@@ -316,6 +321,7 @@ _OPERATOR_WRITES = (
     Action.NODE_UPDATE,
     Action.NODE_REMOVE,
     Action.NODE_ADMIT,
+    Action.NODE_TRUST,
     Action.TOKEN_CREATE,
     Action.TOKEN_REMOVE,
     Action.OPERATOR_ADD,
@@ -431,12 +437,14 @@ _WAY_BACK = (
     Action.QUORUM_RECOVER,
     Action.BACKUP_CREATE,
     Action.BACKUP_RESTORE,
+    Action.AUTHORITY_RENEW,
 )
 _DUTIES = (
     Action.PLACEMENT_CHANGE,
     Action.ROLLOUT_UPDATE,
     Action.ROTATION_STEP,
     Action.AUTHORITY_STEP,
+    Action.AUTHORITY_RENEW,
     Action.ROOT_KEY_STEP,
     Action.SECRET_RETIRE,
     Action.SECRET_WARN,
@@ -451,6 +459,7 @@ _BY_PROOF = (
     # Allowed for every caller: `enrolment` checks the token or the old key.
     Action.NODE_JOIN,
     Action.NODE_RETURN,
+    Action.NODE_REKEY,
     Action.OPERATOR_ENROL,
     Action.OPERATOR_LOGIN,
     Action.MANAGER_JOIN,

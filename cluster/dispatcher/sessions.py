@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import structlog
 
+from strongroom.cluster.control.rules.admission import check_not_replaced
 from strongroom.cluster.dispatcher.assignments import (
     Assigned,
     Assignments,
@@ -36,6 +37,7 @@ from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.dispatcher.rounds import Round, Rounds
 from strongroom.cluster.dispatcher.signing import SigningAssignments
 from strongroom.cluster.dispatcher.template_support import TemplateSupport
+from strongroom.cluster.pki.csr import OldLeaf
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import (
@@ -122,6 +124,10 @@ class AgentSession:
     """The managers' addresses that were sent last."""
     _renewing: frozenset[str] = frozenset()
     """The services whose certificates the agent was asked to renew early, until it does."""
+    _is_from_other_incarnation: bool = False
+    """Whether the services' certificates may be of an authority that this store does not have."""
+    _own_serials: set[str] = field(default_factory=set)
+    """Of the certificate that the agent showed, and of those issued in this session."""
     _renews_in: str = ""
     """The step of a rotation in which the agent was asked to renew the node's certificate."""
     _base: wire.RevisionPair | None = None
@@ -151,6 +157,7 @@ class AgentSession:
 
     def __post_init__(self) -> None:
         self._health = HealthNotes(self.parts.store, self.parts.clock, self.node_id)
+        self._own_serials = {self.serial} if self.serial else set()
 
     def wake(self) -> None:
         """Signal that something about the node changed."""
@@ -211,6 +218,7 @@ class AgentSession:
             highest = _revision(hello.highest)
             self.parts.presence.note_incarnation(self.node_id, highest.incarnation)
             await self.parts.store.catch_up(highest)
+            self._is_from_other_incarnation = highest.incarnation != self.parts.store.incarnation
         self.session_id = self.parts.entropy.id()
         self._recipient = Recipient.choose(hello.envelope_keys, self.node_id, self.session_id)
         self._abilities, self._capacity = AgentAbilities.of(hello), Capacity.of(hello)
@@ -266,7 +274,9 @@ class AgentSession:
 
     async def _read(self) -> None:
         while True:
-            match await self.link.receive():
+            message = await self.link.receive()
+            self._require_own_certificate()
+            match message:
                 case wire.Ack() as ack:
                     with self.parts.store.view.suspensions.skip_if_damaged("acknowledgements"):
                         await self._acked(ack)
@@ -342,10 +352,12 @@ class AgentSession:
         if self._renewals > RENEWALS:
             raise SessionExpired("too many certificate renewals in one session")
         try:
-            certificate = await self.parts.renewal.renew_node(self.node_id, csr)
+            certificate = await self.parts.renewal.renew_node(self.node_id, csr, self._own_serials)
         except ClusterError as error:
             await self.link.send(wire.Refusal(error.code, error.message))
             return
+        if self._own_serials:
+            self._own_serials.add(OldLeaf.parse(certificate.chain[0]).serial)
         await self.link.send(certificate)
 
     async def _sign_service(self, asked: wire.ServiceSigningRequest) -> None:
@@ -372,6 +384,7 @@ class AgentSession:
             await self.parts.store.barrier()
         except Unavailable:
             return
+        self._require_own_certificate()
         if self._is_admitted():
             await self.link.send(wire.Lease(number, self.parts.store.cluster.lease_s))
         else:
@@ -383,6 +396,7 @@ class AgentSession:
         while True:
             await self._wake.wait()
             self._wake.clear()
+            self._require_own_certificate()
             try:
                 await self._deliver()
                 self.parts.store.view.suspensions.resume_deliveries(self.node_id)
@@ -446,12 +460,16 @@ class AgentSession:
             await self.link.send(managers)
 
     async def _ask_renewals(self) -> None:
-        """Ask the agent to renew what the rotation of an authority waits for.
+        """Ask the agent to renew what the rotation of an authority waits for, and after a restore
+        the certificates of all its services.
 
         Agents of an earlier release renew by themselves, later.
         """
         late = self.parts.certificates.to_renew(self.node_id)
         new, self._renewing = late - self._renewing, late
+        if self._is_from_other_incarnation:
+            new |= self.parts.certificates.certified_on(self.node_id)
+            self._is_from_other_incarnation = False
         step = self.parts.renewal.step_to_renew_in(self.node_id)
         node, self._renews_in = step not in {"", self._renews_in}, step
         if (new or node) and self._abilities.renews_early:
@@ -544,6 +562,12 @@ class AgentSession:
     def _require_admitted(self) -> None:
         if not self._is_admitted():
             raise Evicted
+        self._require_own_certificate()
+
+    def _require_own_certificate(self) -> None:
+        node = self.parts.store.view.nodes.get(self.node_id)
+        if node is not None and node.record.revoked_at is None:
+            check_not_replaced(node.record, self._own_serials)
 
     def _is_admitted(self) -> bool:
         node = self.parts.store.view.nodes.get(self.node_id)

@@ -18,6 +18,7 @@ from strongroom.cluster.api import (
     routes_sign_on,
     routes_signing,
     routes_teams,
+    routes_trust,
 )
 from strongroom.cluster.api.application import Router, application
 from strongroom.cluster.api.docker import routes as docker
@@ -76,6 +77,7 @@ class Applications:
             routes_services.log_routes(edge, cases.service_logs),
             *self._administration_routes(edge),
             routes_cluster.authority_routes(edge, cases.authorities),
+            routes_trust.routes(edge, cases.node_trust),
             routes_cluster.unlock_key_routes(edge, UnlockKeys(cases.requests)),
             routes_events.routes(edge, cases.events, event_places),
             routes_audit.checkpoint_routes(edge, self.audit_statements),
@@ -101,6 +103,7 @@ class Applications:
                 lambda: trust_bundle(cases.edge.store.view),
                 self.health,
             ),
+            routes_trust.join_routes(cases.node_trust),
             routes_sign_on.login_routes(cases.sign_on),
         )
 

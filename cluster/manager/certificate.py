@@ -2,7 +2,8 @@
 
 A manager holds the control authority's key, so it can issue its own certificate, even if the old
 one expired while the manager was off, or begins in the future because the clock was ahead. The new
-serial number is committed to the store before the certificate is used.
+serial number is committed to the store before the certificate is used. An intermediate authority
+that expires is renewed first.
 
 If the manager's configured addresses are not those on its record, both are replaced together: the
 record is what agents, operators and other managers get. It also says how the manager is unlocked.
@@ -22,6 +23,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.issuing import trust_bundle
+from strongroom.cluster.control.operations.authority_renewal import renew_authorities
 from strongroom.cluster.control.operations.managers import ManagerAddresses, Managers
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.rules.authorities import CONTROL, step_mark
@@ -91,6 +93,7 @@ class ManagerCertificate:
         """
         self._plan()
         with suppress(ClusterError):  # `run` tries again
+            await self._renew_authorities()
             await self._follow_address()
             await self._follow_unlocking()
         with self.store.view.suspensions.skip_if_damaged("certificate"):
@@ -102,6 +105,7 @@ class ManagerCertificate:
     async def _renew_while_due(self) -> None:
         while self._is_due():
             try:
+                await self._renew_authorities()
                 await self._renew()
             except Unavailable as error:
                 log.warning("certificate.renewal_postponed", code=error.code)
@@ -125,6 +129,7 @@ class ManagerCertificate:
 
     async def look(self) -> None:
         """Renew the certificate if it is due, and reload the TLS contexts if anything changed."""
+        await self._renew_authorities()
         await self._follow_address()
         await self._follow_unlocking()
         if self._is_trusted():
@@ -170,6 +175,9 @@ class ManagerCertificate:
         """Return whether the authority that signed the certificate is still trusted."""
         _, authority = x509.load_pem_x509_certificates(self.contents.tls_certificate_chain)
         return authority.public_bytes(Encoding.DER) in trust_bundle(self.store.view).control
+
+    async def _renew_authorities(self) -> None:
+        await renew_authorities(self.store, self.principal, self.clock, self.entropy)
 
     async def _follow_address(self) -> None:
         """Record this manager's configured addresses if the record has others. Raises ClusterError.

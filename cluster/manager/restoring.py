@@ -25,11 +25,13 @@ from typing import Final
 import msgspec
 import structlog
 
+from strongroom.cluster.backup.authorities import load_signing_authority
 from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.issuing import Issuer, Request, enrolment_reply
+from strongroom.cluster.control.operations.authority_renewal import renew_authorities
 from strongroom.cluster.control.operations.keys import (
     FIRST,
     unlock_key_entry,
@@ -44,7 +46,6 @@ from strongroom.cluster.manager.engine_start import (
 )
 from strongroom.cluster.manager.migration import NewIncarnation
 from strongroom.cluster.manager.new_cluster import DataDirectory, Founder
-from strongroom.cluster.pki.ca import Authority
 from strongroom.cluster.protocol.admin import Restored
 from strongroom.cluster.protocol.errors import Conflict, StorageFull
 from strongroom.cluster.protocol.ids import check_name
@@ -166,7 +167,9 @@ class Restorer:
         yield "checking the file"
         total = await asyncio.to_thread(backup.check)
         cluster, control = await asyncio.to_thread(backup.founding_records)
-        authority = Authority.from_der(control.certificate, control.private_key)
+        authority = await asyncio.to_thread(
+            load_signing_authority, backup, control, self.clock, self.entropy
+        )
         founder = Founder(self.config, self.clock, self.entropy)
         manager, contents = founder.manager(cluster, authority, self.clock.now_s())
         contents = replace(contents, root_key=backup.root_key)
@@ -216,6 +219,7 @@ class Restorer:
         gone = removals(store.view, self.clock.now_s())
         while steps := tuple(islice(gone, BATCH)):
             await store.commit(Write(steps))
+        await renew_authorities(store, LOCAL_ROOT, self.clock, self.entropy)
         issued = Issuer(self.clock, self.entropy).operator(store.view, self.operator, request)
         admin = OperatorRecord(
             id=self.operator,

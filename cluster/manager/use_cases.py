@@ -13,6 +13,7 @@ from strongroom.cluster.control.operations.events import Events
 from strongroom.cluster.control.operations.exposure import Exposure
 from strongroom.cluster.control.operations.keys import Keys, RootKey
 from strongroom.cluster.control.operations.managers import ManagerRemoval, Managers
+from strongroom.cluster.control.operations.node_trust import NodeTrust
 from strongroom.cluster.control.operations.nodes import Evictions, Nodes
 from strongroom.cluster.control.operations.operators import Operators
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
@@ -67,6 +68,7 @@ class UseCases:
     authorities: Authorities
     upgrade: Upgrade
     enrolment: Enrolment
+    node_trust: NodeTrust
     managers: Managers
     manager_removal: ManagerRemoval
     presence: Presence
@@ -126,6 +128,7 @@ class UseCases:
             authorities=Authorities(requests, entropy),
             upgrade=Upgrade(requests),
             enrolment=enrolment,
+            node_trust=NodeTrust(requests, entropy, issuer),
             managers=Managers(requests, entropy, issuer),
             manager_removal=ManagerRemoval(requests),
             presence=presence,

@@ -23,6 +23,8 @@ from strongroom.cluster.system import Clock, Entropy
 
 ROOT_LIFE = timedelta(days=20 * 365)
 INTERMEDIATE_LIFE = timedelta(days=10 * 365)
+INTERMEDIATE_RENEWAL = timedelta(days=365)
+"""So long before its end an intermediate is renewed: every holder gets it with a normal renewal."""
 AUTHORITY_BACKDATE = timedelta(days=10 * 365)
 """A cluster founded while the clock was ahead works as soon as the clock is right."""
 LEAF_BACKDATE = timedelta(minutes=5)
@@ -92,6 +94,37 @@ def new_intermediate(
 ) -> Authority:
     """Return an intermediate that signs leaves of the cluster (control) or services (workload)."""
     return _new_authority(role, trust_domain, root, INTERMEDIATE_LIFE, clock, entropy)
+
+
+def is_due_for_renewal(
+    certificate: x509.Certificate, root: x509.Certificate, now: datetime
+) -> bool:
+    """Return whether an intermediate has expired or will soon, and the root can give it longer."""
+    ends = certificate.not_valid_after_utc
+    return ends - now <= INTERMEDIATE_RENEWAL and max(ends, now) < root.not_valid_after_utc
+
+
+def renew_intermediate(
+    authority: Authority, root: Authority, clock: Clock, entropy: Entropy
+) -> Authority:
+    """Return an intermediate with the same name and key, and a new end.
+
+    Its leaves verify with either certificate, so holders need not change at the same time. The
+    beginning stays, so that a clock that is far ahead does no harm.
+    """
+    old, now = authority.certificate, clock.now().replace(microsecond=0)
+    builder = (
+        x509.CertificateBuilder()
+        .subject_name(old.subject)
+        .issuer_name(root.certificate.subject)
+        .public_key(authority.key.public_key())
+        .serial_number(_serial(entropy))
+        .not_valid_before(old.not_valid_before_utc)
+        .not_valid_after(min(now + INTERMEDIATE_LIFE, root.certificate.not_valid_after_utc))
+    )
+    for extension in old.extensions:
+        builder = builder.add_extension(extension.value, extension.critical)
+    return Authority(builder.sign(root.key, hashes.SHA256()), authority.key)
 
 
 def trust_anchor(authority: Authority, entropy: Entropy) -> x509.Certificate:
@@ -179,7 +212,10 @@ def issue_leaf(
     now = clock.now().replace(microsecond=0)
     issuer_end = authority.certificate.not_valid_after_utc
     if now >= issuer_end:
-        raise Conflict("the certificate authority has expired; renew it before anything is issued")
+        raise Conflict(
+            "the certificate authority has expired; check this machine's clock, and see "
+            "docs/how-to/node-trust.md#an-authority-expires"
+        )
     names, subject = _host_names(hosts), _leaf_name(identity)
     builder = (
         x509.CertificateBuilder()

@@ -240,6 +240,7 @@ TABLE = (
     ),
     Row("POST", "/v1/renew", f"backup {ALL}", "", {"csr": CSR}),
     Row("POST", "/v1/nodes/{name}/admit", "admin", "/v1/nodes/no-such-node/admit"),
+    Row("POST", "/v1/nodes/{name}/trust", "admin", "/v1/nodes/no-such-node/trust", {}),
     Row("GET", "/v1/lost-versions", READERS),
     Row("POST", "/v1/lost-versions/rotate", "admin"),
     Row("GET", "/v1/backup", "backup admin"),

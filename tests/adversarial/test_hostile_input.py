@@ -273,6 +273,7 @@ JSON_ROUTES = (
     ("api", "POST", "/v1/issue"),
     ("join", "POST", "/v1/join"),
     ("join", "POST", "/v1/return"),
+    ("join", "POST", "/v1/trust"),
     ("join", "POST", "/v1/enrol"),
     ("join", "POST", "/v1/join-manager"),
     ("admin", "POST", "/admin/init"),

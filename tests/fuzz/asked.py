@@ -109,7 +109,7 @@ def _join_answer(data: bytes) -> None:
     with contextlib.suppress(ClusterError):
         answers.checked(Response(500, {}, data))
     answers.parse(data)
-    node_joining._read(data)
+    node_joining.read_reply(data)
 
 
 def _failure(data: bytes) -> None:

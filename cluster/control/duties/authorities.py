@@ -22,6 +22,7 @@ from strongroom.cluster.control.rules.authorities import (
     find_rotation,
     members_to_renew,
     next_steps,
+    nodes_awaiting_admission,
     settle_s,
     step_ends_at_s,
     step_mark,
@@ -61,7 +62,7 @@ class AuthorityDuty:
     async def _advance(self, role: str) -> float:
         view, now_s = self._store.view, self._clock.now_s()
         new = find_rotation(view, role)
-        if new is None:
+        if new is None or nodes_awaiting_admission(view):
             return RECHECK_S
         if role == WORKLOAD and tasks_to_renew(view, now_s):
             return max(min(step_ends_at_s(view, new.record) - now_s, RECHECK_S), 0.0)

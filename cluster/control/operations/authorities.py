@@ -22,6 +22,7 @@ from strongroom.cluster.control.rules.authorities import (
     find_rotation,
     first_steps,
     members_to_renew,
+    nodes_awaiting_admission,
     step_ends_at_s,
     tasks_to_renew,
 )
@@ -96,10 +97,13 @@ class Authorities:
             return {"step": None}
         now_s = self._requests.clock.now_s()
         is_workload = record.role == WORKLOAD
+        awaited = [node.name for node in nodes_awaiting_admission(view)]
+        has_end = is_workload and not awaited
         return {
             "step": STEPS.index(record.step) + 1,
             "steps": len(STEPS),
-            "step_ends_at": iso_time(step_ends_at_s(view, record)) if is_workload else None,
+            "step_ends_at": iso_time(step_ends_at_s(view, record)) if has_end else None,
+            "waits_for_admission": [*sorted(awaited)],
             "waiting": _services(view, now_s) if is_workload else _members(view, now_s, alive),
         }
 
@@ -128,8 +132,9 @@ class Authorities:
 
 
 def _services(view: View, now_s: float) -> list[JSON]:
-    """Return the nodes with services that have not renewed."""
+    """Return the nodes with services that have not renewed, and those that await admission."""
     waiting = defaultdict[str, list[str]](list)
+    waiting.update({node.name: [] for node in nodes_awaiting_admission(view)})
     for task in tasks_to_renew(view, now_s):
         node, service = view.nodes.get(task.node_id), view.services.get(task.service_id)
         if node is not None and service is not None:

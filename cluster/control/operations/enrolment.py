@@ -13,10 +13,11 @@ so a manager whose view lags behind a removal issues nothing. Source:
 docs/how-to/certificates.md#how-a-certificate-is-issued.
 """
 
+import asyncio
 import hmac
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
-from datetime import UTC, datetime, timedelta
+from collections.abc import Collection, Iterable, Mapping
+from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 import msgspec
@@ -34,18 +35,26 @@ from strongroom.cluster.control.issuing import (
 )
 from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.nodes import get_node
-from strongroom.cluster.control.operations.tokens import find_token, spend
+from strongroom.cluster.control.operations.tokens import find_token, spend, trusted_node_id
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.admission import (
+    NodeCertificate,
+    admitted_node,
+    check_not_replaced,
+    is_within_grace,
+    trust_advice,
+    with_current_outage,
+)
 from strongroom.cluster.control.rules.authorities import (
     CONTROL,
     WORKLOAD,
+    certified_services,
     services_to_renew,
     step_mark,
 )
 from strongroom.cluster.pki.csr import OldLeaf, verify_return_request
 from strongroom.cluster.pki.join_token import JoinToken
-from strongroom.cluster.pki.renewal import may_return
 from strongroom.cluster.protocol.errors import (
     Conflict,
     Evicted,
@@ -79,8 +88,10 @@ from strongroom.cluster.system import Entropy
 REPLY_KEPT: Final = timedelta(hours=1)
 """For how long a repeated join gets the first reply again."""
 
-_NOT_BACK: Final = "this node cannot return with its old key; join it again with a new token"
-
+_NOT_BACK: Final = f"this node cannot return with its old key; {trust_advice('NAME')}"
+RECONNECT_S: Final = 2.5
+"""A refused agent connects again within this time."""
+_POLL_S: Final = 0.1
 
 RIVALS: Final = 2
 """Certificates that are remembered for a waiting node: a second one shows that there is a copy."""
@@ -91,8 +102,7 @@ two, and one more for each start of its agent; each makes an audit entry.
 
 
 class _Presented(NamedTuple):
-    serial: str
-    key_digest: str
+    certificate: NodeCertificate
     address: str
 
 
@@ -105,52 +115,71 @@ class Enrolment:
         self._issuer = issuer
         self._waiting: defaultdict[str, dict[str, _Presented]] = defaultdict(dict)
         """Certificates that nodes presented while they wait for admission, by node and serial."""
+        self._first_call_s: dict[str, float] = {}
 
-    def note_waiting(self, node_id: str, serial: str, key_digest: str, address: str) -> None:
+    def note_waiting(self, node_id: str, certificate: NodeCertificate, address: str) -> None:
         """Remember the certificate of a refused node, if it waits for admission after a restore.
 
-        `serial`: of a certificate that the control authority signed and whose key the caller has.
+        `certificate`: one that the control authority signed and whose key the caller has.
         """
         stored = self._requests.store.view.nodes.get(node_id)
         if stored is not None and stored.record.waits and len(self._waiting[node_id]) < RIVALS:
-            self._waiting[node_id][serial] = _Presented(serial, key_digest, address)
+            self._first_call_s.setdefault(node_id, self._requests.clock.monotonic_s())
+            self._waiting[node_id][certificate.serial] = _Presented(certificate, address)
+
+    async def wait_for_call(self, principal: Principal, name: str, wait_s: float) -> None:
+        """Wait up to `wait_s` until a node that awaits admission has called, and a second agent
+        with its identity would have too. Raises PermissionDenied, NodeNotFound."""
+        self._requests.check(principal, Action.NODE_ADMIT, Resource(Kind.NODE.value, name[:64]))
+        for _ in range(int(wait_s / _POLL_S)):
+            node = get_node(self._requests.store.view, name).record
+            now_s = self._requests.clock.monotonic_s()
+            if not node.waits or now_s >= self._first_call_s.get(node.id, now_s) + RECONNECT_S:
+                return
+            await asyncio.sleep(_POLL_S)
 
     async def admit_node(self, context: RequestContext, name: str) -> Answer:
         """Admit a node after a restore, with the certificate that it presents.
 
         Only that one is accepted: a backup does not have the newest serial, and a copy of an older
         certificate must not come first. Raises NodeNotFound, and Conflict if the node was admitted
-        before, has not called this manager, or calls with two certificates.
+        before, has not called this manager, or calls with two certificates or one that is too old.
         """
 
         def decide(view: View) -> Decision:
             stored = get_node(view, name)
             node = stored.record
-            found = tuple(self._waiting.get(node.id, {}).values())
-            if not node.waits:
-                raise Conflict(
-                    f"node {node.name} is admitted already; if it was connected to a restored copy "
-                    "of this cluster since, remove the node and join it again"
-                )
-            if not found:
-                raise Conflict(
-                    f"node {node.name} has not called this manager yet; start its agent and try "
-                    "again, or remove the node and join it again"
-                )
-            if len(found) > 1:
-                addresses = " and ".join(one.address for one in found)
-                raise Conflict(
-                    f"two certificates of node {node.name} are in use, from {addresses}, so one "
-                    f"may be stolen; run `strongroom node rm {node.name}` and join it again"
-                )
-            admitted = msgspec.structs.replace(
-                node, serials=(found[0].serial,), public_keys=(found[0].key_digest,)
-            )
-            answer = {"id": node.id, "name": node.name, "address": found[0].address}
-            return Decision([Replace(stored, admitted)], answer)
+            certificate, address = self._find_admissible(view, node)
+            answer = {"id": node.id, "name": node.name, "address": address}
+            return Decision([Replace(stored, admitted_node(node, certificate))], answer)
 
         resource = Resource(Kind.NODE.value, name[:64])
         return await self._requests.run_once(context, Action.NODE_ADMIT, resource, decide)
+
+    def _find_admissible(self, view: View, node: NodeRecord) -> _Presented:
+        found = tuple(self._waiting.get(node.id, {}).values())
+        by_token = trust_advice(node.name)
+        if not node.waits:
+            raise Conflict(
+                f"node {node.name} is admitted already; if it cannot connect, {by_token}"
+            )
+        if not found:
+            raise Conflict(
+                f"node {node.name} has not called this manager yet; check that its agent runs and "
+                "knows this address (`strongroom-agent run --manager HOST:7443`); if an authority "
+                f"was rotated after the backup, {by_token}"
+            )
+        if len(found) > 1:
+            addresses = " and ".join(one.address for one in found)
+            raise Conflict(
+                f"two certificates of node {node.name} are in use, from {addresses}, so one "
+                f"may be stolen; to admit only the real machine, {by_token}"
+            )
+        now = self._requests.clock.now()
+        cluster = with_current_outage(get_cluster(view), now.timestamp())
+        if not is_within_grace(cluster, found[0].certificate.not_after_s, now):
+            raise Conflict(f"the certificate of node {node.name} expired too long ago; {by_token}")
+        return found[0]
 
     async def join_node(
         self, token: JoinToken, csr: bytes, name: str, peer_ip: str
@@ -166,6 +195,10 @@ class Enrolment:
 
         def decide(view: View) -> Decision:
             admitted = find_token(view, token, TokenRole.WORKER)
+            if trusted_node_id(admitted.record):
+                raise PermissionDenied(
+                    "this is a trust token; run `strongroom-agent trust` with it on its node"
+                )
             now = self._requests.clock.now()
             before = _joined_before(view, token.token_id, request, now)
             if before is not None:
@@ -179,10 +212,12 @@ class Enrolment:
         resource = Resource(Kind.NODE.value, name)
         return await self._requests.admit(anonymous(peer_ip), Action.NODE_JOIN, resource, decide)
 
-    async def renew_node(self, node_id: NodeId, csr: bytes) -> Certificate:
+    async def renew_node(
+        self, node_id: NodeId, csr: bytes, own_serials: Collection[str] = ()
+    ) -> Certificate:
         """Return a node's next certificate; its session has authenticated it.
 
-        Raises Evicted for a removed node.
+        `own_serials`: see `check_not_replaced`. Raises Evicted for a removed node, SessionExpired.
         """
         request = Request.of(csr)
         issued: Issued | None = None
@@ -193,6 +228,7 @@ class Enrolment:
             stored = view.nodes.get(node_id)
             if stored is None or stored.record.revoked_at is not None:
                 raise Evicted
+            check_not_replaced(stored.record, own_serials)
             issued, bundle = self._issuer.node(view, node_id, request), trust_bundle(view)
             renewed = _with_certificate(stored.record, issued, request.digest)
             return Decision([Replace(stored, renewed), Require(issued.signer)], {})
@@ -227,9 +263,12 @@ class Enrolment:
         def decide(view: View) -> Decision:
             if not old.signed_by(trust_bundle(view).control):
                 raise PermissionDenied(_NOT_BACK)
-            self.note_waiting(old.identity.subject, old.serial, old.key_digest, peer_ip)
+            presented = NodeCertificate(old.serial, old.key_digest, old.expired_at.timestamp())
+            self.note_waiting(old.identity.subject, presented, peer_ip)
             stored = _returning(view, old)
-            self._check_grace(view, old)
+            now = self._requests.clock.now()
+            if not is_within_grace(get_cluster(view), presented.not_after_s, now):
+                raise PermissionDenied(_NOT_BACK)
             issued = self._issuer.node(view, stored.record.id, request)
             after = _with_certificate(stored.record, issued, request.digest, old.serial)
             reply = {"node_id": after.id, **enrolment_reply(view, issued.chain)}
@@ -237,16 +276,6 @@ class Enrolment:
 
         resource = Resource(Kind.NODE.value, old.identity.subject)
         return await self._requests.admit(anonymous(peer_ip), Action.NODE_RETURN, resource, decide)
-
-    def _check_grace(self, view: View, old: OldLeaf) -> None:
-        cluster = get_cluster(view)
-        outages = [
-            (datetime.fromtimestamp(o.started_at, UTC), datetime.fromtimestamp(o.ended_at, UTC))
-            for o in cluster.outages
-        ]
-        grace = timedelta(seconds=cluster.return_grace_s)
-        if not may_return(old.expired_at, outages, self._requests.clock.now(), grace):
-            raise PermissionDenied(_NOT_BACK)
 
     def _new_node(
         self,
@@ -343,6 +372,10 @@ def _returning(view: View, old: OldLeaf) -> Stored[NodeRecord]:
     stored = view.nodes.get(old.identity.subject)
     if stored is None:
         raise PermissionDenied(_NOT_BACK)
+    if stored.record.waits:
+        raise PermissionDenied(
+            f"the cluster was restored; run `strongroom node admit {stored.record.name}`"
+        )
     known = zip(stored.record.serials, stored.record.public_keys, strict=True)
     if (old.serial, old.key_digest) not in set(known):
         raise PermissionDenied(_NOT_BACK)
@@ -389,6 +422,10 @@ class ServiceCertificates:
     def to_renew(self, node_id: NodeId) -> frozenset[ServiceId]:
         """Return the services on a node that the rotation of the workload authority waits for."""
         return services_to_renew(self._requests.store.view, node_id)
+
+    def certified_on(self, node_id: NodeId) -> frozenset[ServiceId]:
+        """Return the services on a node that have a certificate."""
+        return certified_services(self._requests.store.view, node_id)
 
     async def _record(
         self, principal: Principal, node_id: NodeId, service_id: ServiceId, request: Request

@@ -33,6 +33,9 @@ MAX_TTL: Final = {
 """A manager's token gives access to the root key, so it is valid for a short time."""
 MAX_USES: Final = {TokenRole.WORKER: 10_000, TokenRole.MANAGER: 1, TokenRole.OPERATOR: 1}
 MAX_NETWORKS: Final = 16
+TRUST_PREFIX: Final = "trust/"
+"""A trust token (`node_trust`) is stored as a worker token whose name is this and its node's id. No
+node can have such a name, so managers of earlier releases store the token and let nobody join."""
 
 _NO_DIGEST: Final = bytes(32)
 
@@ -75,7 +78,7 @@ class Tokens:
         if drained and role is not TokenRole.WORKER:
             raise InvalidRequest("only a worker token can admit drained nodes")
         _check_limits(role, ttl, uses)
-        checked = _check_networks(networks)
+        checked = check_networks(networks)
         if name:
             check_name(name)
 
@@ -94,7 +97,10 @@ class Tokens:
             )
             record = msgspec.structs.replace(record, networks=checked, drained=drained)
             return Decision(
-                [Create(record)], _shown(record), status=201, shown_once={"token": token.format()}
+                [Create(record)],
+                describe_token(view, record),
+                status=201,
+                shown_once={"token": token.format()},
             )
 
         resource = Resource(Kind.JOIN_TOKEN.value, role.value)
@@ -116,9 +122,13 @@ class Tokens:
         """Return the tokens that are still valid, without their secrets."""
         self._requests.check(principal, Action.TOKEN_LIST, Resource(Kind.JOIN_TOKEN.value))
         now_s = self._requests.clock.now_s()
-        records = [stored.record for stored in self._requests.store.view.join_tokens.values()]
+        view = self._requests.store.view
+        records = [stored.record for stored in view.join_tokens.values()]
         live = (r for r in records if r.expires_at > now_s and r.uses_left > 0)
-        return [_shown(record) for record in sorted(live, key=lambda r: (r.created_at, r.id))]
+        return [
+            describe_token(view, record)
+            for record in sorted(live, key=lambda r: (r.created_at, r.id))
+        ]
 
 
 def new_token(
@@ -198,7 +208,8 @@ def _check_limits(role: TokenRole, ttl: timedelta, uses: int) -> None:
         raise InvalidRequest(f"a {role.value} token takes 1 to {MAX_USES[role]} uses")
 
 
-def _check_networks(networks: Sequence[str]) -> tuple[str, ...]:
+def check_networks(networks: Sequence[str]) -> tuple[str, ...]:
+    """Return CIDR networks in their normal form. Raises InvalidRequest."""
     if len(networks) > MAX_NETWORKS:
         raise InvalidRequest(f"a token takes at most {MAX_NETWORKS} networks")
     try:
@@ -207,11 +218,19 @@ def _check_networks(networks: Sequence[str]) -> tuple[str, ...]:
         raise InvalidRequest("networks are written like 10.1.0.0/16, without host bits") from None
 
 
-def _shown(record: JoinTokenRecord) -> dict[str, JSON]:
+def trusted_node_id(record: JoinTokenRecord) -> str:
+    """Return the id of the node that a trust token is for; empty for other tokens."""
+    return record.name.removeprefix(TRUST_PREFIX) if record.name.startswith(TRUST_PREFIX) else ""
+
+
+def describe_token(view: View, record: JoinTokenRecord) -> dict[str, JSON]:
+    """Return a token for a response, without its secret."""
+    node_id = trusted_node_id(record)
+    node = view.nodes.get(node_id) if node_id else None
     return {
         "id": record.id,
-        "role": record.role.value,
-        "name": record.name,
+        "role": "trust" if node_id else record.role.value,
+        "name": record.name if node is None else node.record.name,
         "networks": list(record.networks),
         "drained": record.drained,
         "uses_left": record.uses_left,

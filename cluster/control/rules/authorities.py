@@ -9,7 +9,8 @@ There are three steps, and in each of them every holder gets a new certificate a
 A step of the workload authority ends when all services have renewed, or when the last certificate
 from before the step has expired. A step of the control authority waits for every manager that runs,
 every node and every operator, because who misses one can no longer verify a manager. So each holder
-always trusts the authority that signed any other holder's certificate.
+always trusts the authority that signed any other holder's certificate. After a restore, every step
+also waits for the nodes that await admission: the backup does not know what they trust by now.
 
 Each step writes the record of the authority that signs. An issue requires that record to be
 unchanged, so a manager whose view is behind issues nothing. Source:
@@ -108,6 +109,11 @@ def tasks_to_renew(view: View, now_s: float) -> list[TaskRecord]:
     return _lagging(view, view.tasks.values())
 
 
+def nodes_awaiting_admission(view: View) -> list[NodeRecord]:
+    """Return the nodes that every step of a rotation waits for, without a time limit."""
+    return [stored.record for stored in view.nodes.values() if stored.record.waits]
+
+
 def members_to_renew(
     view: View, now_s: float, alive: Collection[str]
 ) -> list[ManagerRecord | NodeRecord | OperatorRecord]:
@@ -123,6 +129,7 @@ def members_to_renew(
     operators = (stored.record for stored in view.operators.values())
     grace_s = view.cluster.values()[0].record.return_grace_s
     return [
+        *nodes_awaiting_admission(view),
         *(
             one
             for one in managers
@@ -164,13 +171,21 @@ def services_to_renew(view: View, node_id: NodeId) -> frozenset[ServiceId]:
     return frozenset(task.service_id for task in _lagging(view, view.tasks_of_node(node_id)))
 
 
+def certified_services(view: View, node_id: NodeId) -> frozenset[ServiceId]:
+    """Return the services on a node that have a certificate."""
+    return frozenset(task.service_id for task in _certified(view, view.tasks_of_node(node_id)))
+
+
 def _lagging(view: View, tasks: Sequence[Stored[TaskRecord]]) -> list[TaskRecord]:
     mark = step_mark(view, WORKLOAD)
+    return _certified(view, [stored for stored in tasks if stored.record.renewed_in != mark])
+
+
+def _certified(view: View, tasks: Sequence[Stored[TaskRecord]]) -> list[TaskRecord]:
     return [
         stored.record
         for stored in tasks
-        if stored.record.renewed_in != mark
-        and stored.record.state is TaskState.RUNNING
+        if stored.record.state is TaskState.RUNNING
         and (service := view.services.get(stored.record.service_id)) is not None
         and service.record.spec.certificate
     ]

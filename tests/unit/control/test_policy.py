@@ -54,6 +54,7 @@ def test_caller_without_certificate_may_only_prove_himself() -> None:
     assert _allowed(Role.ANONYMOUS) == {
         "node.join",
         "node.return",
+        "node.rekey",
         "operator.enrol",
         "operator.login",
         "manager.join",

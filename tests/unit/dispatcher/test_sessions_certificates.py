@@ -98,3 +98,20 @@ async def test_agent_is_asked_once_to_renew_the_nodes_certificate(lab: DispatchL
         assert len((await talk.link.next(wire.Certificate)).control) == 2
         await talk.heard()
         assert sum(isinstance(one, wire.RenewEarly) for one in talk.link.sent) == 1
+
+
+async def test_agent_from_another_incarnation_renews_all_certificates(lab: DispatchLab) -> None:
+    """They may be of an authority that was created after the backup."""
+    node_id = await lab.join("node-of-red")
+    red = await wanting(lab, "red")
+    keys = NodeKeys.generate(node_id).public_keys()
+    own = wire.RevisionPair(*lab.store.incarnation, 1)
+    for highest, asked in ((own, []), (wire.RevisionPair(0, "lost", 9), [(red.id,)])):
+        hello = hello_of(highest=highest, envelope_keys=keys)
+        hello = msgspec.structs.replace(hello, renews_early=True)
+        async with lab.talk(node_id, hello=hello) as talk:
+            await talk.link.next(wire.Snapshot)
+            await renew(talk, red.id)
+            await talk.heard()
+            early = [one for one in talk.link.sent if isinstance(one, wire.RenewEarly)]
+            assert early == [wire.RenewEarly(ids) for ids in asked]

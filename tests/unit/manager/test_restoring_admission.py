@@ -1,5 +1,6 @@
 """After a restore, a node comes back with the one certificate that it presents, once admitted."""
 
+import asyncio
 import base64
 from dataclasses import dataclass
 from datetime import timedelta
@@ -9,8 +10,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from strongroom.cluster.control.callers import principal_of
-from strongroom.cluster.control.operations.enrolment import Enrolment
+from strongroom.cluster.control.operations.enrolment import RECONNECT_S, Enrolment
 from strongroom.cluster.control.policy import Role
+from strongroom.cluster.control.rules.admission import NodeCertificate
 from strongroom.cluster.pki.csr import OldLeaf, make_csr, new_key, sign_return_request
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, Unauthenticated
@@ -37,9 +39,9 @@ class Node:
 
     def call(self, enrolment: Enrolment, serial: str = "", address: str = "192.0.2.1") -> None:
         leaf = self.leaf
-        enrolment.note_waiting(
-            leaf.identity.subject, serial or leaf.serial, leaf.key_digest, address
-        )
+        not_after_s = leaf.expired_at.timestamp()
+        presented = NodeCertificate(serial or leaf.serial, leaf.key_digest, not_after_s)
+        enrolment.note_waiting(leaf.identity.subject, presented, address)
 
 
 async def restored(lab: BackupLab) -> Node:
@@ -112,3 +114,30 @@ async def test_evicted_node_is_not_noted(lab: BackupLab) -> None:
     with pytest.raises(PermissionDenied):
         principal_of(node.caller(), lab.founded.store.view)
     assert not cases.enrolment._waiting
+
+
+async def test_node_beyond_its_grace_is_not_admitted(lab: BackupLab) -> None:
+    node, enrolment = await restored(lab), lab.founded.cases.enrolment
+    lab.founded.clock.advance(timedelta(days=8).total_seconds())
+    (cluster,) = lab.founded.store.view.cluster.values()
+    alive = msgspec.structs.replace(cluster.record, alive_at=lab.founded.clock.now_s())
+    await lab.founded.store.commit(Write((Replace(cluster, alive),)))
+    node.call(enrolment)
+    with pytest.raises(Conflict, match="expired too long ago; run `strongroom node trust n1"):
+        await enrolment.admit_node(lab.context(), "n1")
+    assert record(lab).waits
+    # In an older backup, it expired while no manager could renew it.
+    (stored,) = lab.founded.store.view.cluster.values()
+    await lab.founded.store.commit(Write((Replace(stored, cluster.record),)))
+    await enrolment.admit_node(lab.context(), "n1")
+
+
+async def test_admission_waits_for_the_call_and_for_that_of_a_copy(lab: BackupLab) -> None:
+    node, enrolment = await restored(lab), lab.founded.cases.enrolment
+    waiting = asyncio.create_task(enrolment.wait_for_call(lab.context().principal, "n1", 60.0))
+    await asyncio.sleep(0)
+    node.call(enrolment)
+    done, _ = await asyncio.wait([waiting], timeout=0.25)
+    assert not done
+    lab.founded.clock.advance(RECONNECT_S)
+    await asyncio.wait_for(waiting, 30)

@@ -6,13 +6,16 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
+import msgspec
 import pytest
 
 from strongroom.cluster.control.duties.authorities import AuthorityDuty
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.authorities import Authorities
+from strongroom.cluster.control.operations.enrolment import Enrolment
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.rules import authorities as rules
+from strongroom.cluster.control.rules.admission import NodeCertificate
 from strongroom.cluster.control.rules.authorities import (
     CONTROL,
     authorities_of,
@@ -214,3 +217,29 @@ async def test_who_was_removed_is_not_waited_for(rotation: Rotation) -> None:
     await lab.nodes.remove(lab.context(), "n1")
     await lab.operators.remove(lab.context(), "ada")
     assert rotation.waits_for() == []
+
+
+async def test_each_step_waits_for_a_node_that_awaits_admission(rotation: Rotation) -> None:
+    """Its record says that it has renewed, and expired long ago: the backup may be that old."""
+    lab = rotation.lab
+    await rotation.authorities.rotate(lab.context(), CONTROL)
+    while step := rotation.step():
+        lab.clock.jump(datetime.now(UTC))
+        for renew in (rotation.renew_manager, rotation.renew_operator, rotation.renew_node):
+            await renew()
+        node = lab.view.nodes.get(rotation.node).record
+        await lab.write(msgspec.structs.replace(node, serials=(), public_keys=(), not_after=1.0))
+        for _ in range(2):
+            await rotation.duty.round()
+            lab.clock.advance(SETTLE_S)
+        assert (rotation.step(), rotation.waits_for()) == (step, ["node"])
+        presented = NodeCertificate(node.serials[0], node.public_keys[0], node.not_after)
+        restored = Enrolment(lab.requests, lab.entropy, lab.issuer)
+        restored.note_waiting(node.id, presented, "192.0.2.1")
+        await restored.admit_node(lab.context(), "n1")
+        assert rotation.waits_for() == ["node"], "nobody knows what it trusts"
+        await rotation.renew_node()
+        await rotation.duty.round()
+        lab.clock.advance(SETTLE_S)
+        assert await rotation.duty.round() == 0.0
+        rotation.check_contact()

@@ -4,6 +4,7 @@ import asyncio
 from datetime import timedelta
 from typing import cast
 
+import msgspec
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -229,3 +230,18 @@ async def test_a_manager_whose_view_is_behind_issues_nothing_of_the_step_before(
     assert not issuing.done()
     engine.flowing.set()
     assert len((await issuing).anchors) == 2
+
+
+async def test_step_has_no_end_while_a_node_awaits_admission(rotation: Rotation) -> None:
+    lab = rotation.lab
+    await rotation.start()
+    node = lab.view.nodes.get(rotation.nodes[0]).record
+    await lab.write(msgspec.structs.replace(node, serials=(), public_keys=()))
+    for _ in range(3):
+        lab.clock.advance(TTL_S)
+        await rotation.duty.round()
+    assert rotation.step() == "trust"
+    (row,) = [one for one in await rotation.authorities.list(AUDITOR) if one["step"]]
+    assert (row["waits_for_admission"], row["step_ends_at"]) == (["n0"], None)
+    await lab.nodes.remove(lab.context(), "n0")
+    await rotation.settled_round()

@@ -1,0 +1,105 @@
+"""`strongroom-agent trust`: gives this node a new key by a trust token; its files stay."""
+
+import argparse
+import os
+import select
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from strongroom.agent.cli.join import DEFAULT_DATA_DIRECTORY, read_token
+from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, fail, note, print_result
+from strongroom.cluster.protocol.addresses import join_address
+from strongroom.cluster.protocol.parsing import flag, path_flag
+
+if TYPE_CHECKING:
+    from strongroom.agent.identity import DataDirectory
+
+_POLL_S: Final = 0.1
+_POLLS: Final = 150
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Declare the flags of `trust`."""
+    parser.epilog = (
+        "The token comes from `strongroom node trust NAME`. The node keeps its name, labels and "
+        "files, and from now on trusts only the cluster that created the token. A running agent "
+        "needs no restart."
+    )
+    parser.add_argument(
+        "--token-file",
+        metavar="FILE",
+        help="file with the trust token; - or omitted: standard input",
+    )
+    parser.add_argument(
+        "--manager",
+        action="append",
+        default=[],
+        type=flag(join_address),
+        metavar="HOST:7444",
+        help="a manager's join address; repeatable (default: the addresses that the node knows)",
+    )
+    parser.add_argument(
+        "--data-dir",
+        type=path_flag,
+        default=DEFAULT_DATA_DIRECTORY,
+        metavar="DIR",
+        help="directory with the node's key and certificate (default: %(default)s)",
+    )
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Spend the token, print the node's id, and return the exit code."""
+    from strongroom.agent.hardening import harden_process
+    from strongroom.agent.identity import DataDirectory
+    from strongroom.agent.trust import TrustHandover
+    from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied, Unavailable
+
+    harden_process()
+    data = DataDirectory(arguments.data_dir)
+    try:
+        token = read_token(arguments.token_file, "trust token")
+        _act_as_owner(data.path)
+        identity = TrustHandover(data).request(token, arguments.manager)
+        outcome = _install(data)
+    except PermissionDenied as error:
+        return fail(error.message, NOT_FOUND_OR_NOT_PERMITTED)
+    except Unavailable as error:
+        moved = "" if arguments.manager else "; if the manager has moved, add --manager HOST:7444"
+        return fail(error.message + moved)
+    except ClusterError as error:
+        return fail(error.message)
+    except OSError as error:
+        return fail(f"{error.filename or data.path}: {error.strerror}")
+    if outcome is None:
+        return fail(
+            f"node {identity.name} has a new key, but its running agent did not take it (is it of "
+            "an earlier release?); restart the agent"
+        )
+    note(f"node {identity.name} has a new key; {outcome}")
+    return print_result(f"{identity.id.subject}\n")
+
+
+def _act_as_owner(directory: Path) -> None:
+    """Continue as the agent's user, if that is not root: the agent must own the new files."""
+    if os.geteuid() == 0 and directory.exists() and (found := directory.stat()).st_uid:
+        os.setegid(found.st_gid)
+        os.seteuid(found.st_uid)
+
+
+def _install(data: "DataDirectory") -> str | None:
+    """Install the new identity, or wait until the running agent has; None if it does not."""
+    from strongroom.agent.trust import TrustHandover
+    from strongroom.cluster.protocol.errors import AlreadyExists
+
+    handover = TrustHandover(data)
+    for _ in range(_POLLS):
+        try:
+            with data.locked():
+                handover.install()
+        except AlreadyExists:
+            if not handover.is_pending:
+                return "its running agent uses it now"
+            select.select((), (), (), _POLL_S)  # `time.sleep` fails under libfaketime
+        else:
+            return "start its agent with `strongroom-agent run`"
+    return None

@@ -1,0 +1,136 @@
+"""Replaces a node's key, certificate and trust bundle by a trust token, and keeps its identity.
+
+The token alone proves the cluster, so the root CA and the managers' addresses may be new. The
+command never writes the identity of a running agent, which could overwrite it with a renewal of the
+old one. It leaves the new identity in a subdirectory, and whoever has the data directory's lock
+moves it in place:
+
+    step                                      a crash afterwards leaves
+    1 new key saved in the subdirectory       a request that the same token repeats
+    2 the cluster's incarnation saved there   the same
+    3 new identity saved there                an identity that the next agent installs
+    4 installed, and removed there            the node with its new identity
+
+Blocking. Source: docs/how-to/node-trust.md.
+"""
+
+from base64 import b64encode
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+import msgspec
+
+from strongroom.agent.identity import AgentIdentity, DataDirectory, check_leaf
+from strongroom.agent.joining import read_reply
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.pki.trust_bundle import ProvenCluster
+from strongroom.cluster.protocol.errors import AlreadyExists, MalformedMessage, PermissionDenied
+from strongroom.cluster.protocol.ids import Incarnation
+from strongroom.cluster.protocol.wire import RevisionPair
+
+_SUBDIRECTORY: Final = "trust"
+
+
+class TrustHandover:
+    """The new identity on its way from `strongroom-agent trust` to the agent."""
+
+    def __init__(self, data: DataDirectory) -> None:
+        self._data = data
+        self._next = DataDirectory(data.path / _SUBDIRECTORY)
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether a new identity is not installed yet."""
+        return self._next.has_identity
+
+    def request(self, token: JoinToken, addresses: Sequence[str] = ()) -> AgentIdentity:
+        """Spend the token at one of `addresses` (host:port), by default the stored ones.
+
+        Safe to repeat after a lost response. Raises NotFound before a join, PermissionDenied if the
+        cluster is not the token's or the token is not this node's, and Unavailable.
+        """
+        old = self._data.fetch_identity()
+        self._data.prepare()
+        self._next.prepare()
+        cluster = ProvenCluster.prove(addresses or old.join_addresses, token.root_digest)
+        if cluster.trust_domain != old.id.trust_domain:
+            raise PermissionDenied(
+                f"the token is of {cluster.trust_domain}, but this node belongs to "
+                f"{old.id.trust_domain}; use `strongroom-agent join` with another data directory"
+            )
+        with self._next.locked("another `strongroom-agent trust` is running; wait for it"):
+            identity, incarnation = self._fetch_certificate(cluster, token, old)
+            self._next.save_highest(RevisionPair(*incarnation, 0))
+            self._next.save_identity(identity)
+            self._next.settle_request()
+        return identity
+
+    def _fetch_certificate(
+        self, cluster: ProvenCluster, token: JoinToken, old: AgentIdentity
+    ) -> tuple[AgentIdentity, tuple[int, str]]:
+        pending = self._next.pending_request()
+        body = {
+            "token": token.format(),
+            "csr": b64encode(pending.csr).decode(),
+            "node_id": old.id.subject,
+        }
+        try:
+            reply, bundle = read_reply(cluster.ask("/v1/trust", msgspec.json.encode(body)))
+        except PermissionDenied as error:
+            if type(error) is PermissionDenied:  # the token is good, but not with this key
+                self._next.settle_request()
+            raise
+        bundle.verify(token.root_digest)
+        if bundle.root_digest() != token.root_digest or reply.incarnation is None:
+            raise MalformedMessage("the response is not one to a trust token; check the address")
+        if check_leaf(reply.certificate_chain, pending.key, bundle) != old.id:
+            raise PermissionDenied("the new certificate names another node; check the token")
+        identity = replace(
+            old,
+            key=pending.key,
+            chain=reply.certificate_chain,
+            bundle=bundle,
+            managers=reply.managers,
+            join_addresses=reply.join_addresses,
+        )
+        return identity, reply.incarnation
+
+    def install(self) -> AgentIdentity | None:
+        """Move a new identity in place and return it; None if there is none.
+
+        The caller has the data directory's lock.
+        """
+        if not self.is_pending:
+            return None
+        try:
+            with self._next.locked():
+                return self._install()
+        except AlreadyExists:
+            return None  # the command is still writing
+
+    def _install(self) -> AgentIdentity | None:
+        identity, trusted = self._next.load_identity(), self._next.load_highest()
+        if identity is None or trusted is None:
+            return None
+        highest = self._data.load_highest()
+        if highest is not None:
+            self._data.save_highest(superseded_by(trusted, highest))
+        # The key of an unfinished renewal is as old as the one that is replaced.
+        self._data.settle_request()
+        self._data.save_identity(identity)
+        self._next.settle_request()
+        self._next.remove_identity()
+        return identity
+
+
+def superseded_by(trusted: RevisionPair, highest: RevisionPair) -> RevisionPair:
+    """Return the node's highest revision, lowered if it would reject the trusted cluster.
+
+    A thief's copy of the cluster, or one of a drill, may have shown the node a later incarnation.
+    Its id stays, so the manager still sees that the node's files are from another incarnation.
+    """
+    cluster = Incarnation(trusted.counter, trusted.unique)
+    if cluster.supersedes(Incarnation(highest.counter, highest.unique)):
+        return highest
+    return RevisionPair(0, highest.unique, 0)

@@ -1,0 +1,44 @@
+"""Finds the authority that signs a restored manager's first certificate, before a store is open."""
+
+from contextlib import closing
+
+from cryptography import x509
+
+from strongroom.cluster.backup.reading import OpenBackup
+from strongroom.cluster.control.operations.authority_renewal import renew_if_due
+from strongroom.cluster.pki.ca import Authority
+from strongroom.cluster.protocol.errors import Conflict, IntegrityError
+from strongroom.cluster.store.records import AuthorityRecord, Kind
+from strongroom.cluster.store.records.codec import decode
+from strongroom.cluster.system import Clock, Entropy
+
+
+def load_signing_authority(
+    backup: OpenBackup, control: AuthorityRecord, clock: Clock, entropy: Entropy
+) -> Authority:
+    """Return the backup's control authority, renewed if it has expired. Blocking.
+
+    Raises Conflict if the root has expired too, and IntegrityError.
+    """
+    if _has_expired(control, clock):
+        control = renew_if_due(control, _load_root(backup), clock, entropy)
+    if _has_expired(control, clock):
+        raise Conflict(
+            "the root CA in the backup has expired; check this machine's clock, or restore with "
+            "--new-authorities"
+        )
+    return Authority.from_der(control.certificate, control.private_key)
+
+
+def _has_expired(record: AuthorityRecord, clock: Clock) -> bool:
+    return x509.load_der_x509_certificate(record.certificate).not_valid_after_utc <= clock.now()
+
+
+def _load_root(backup: OpenBackup) -> AuthorityRecord:
+    with closing(backup.entries()) as entries:
+        for sealed in entries:
+            if sealed.kind == Kind.AUTHORITY:
+                record = decode(Kind.AUTHORITY, backup.open_entry(sealed).plaintext)
+                if isinstance(record, AuthorityRecord) and record.role == "root":
+                    return record
+    raise IntegrityError("the backup has no root CA in it; use an earlier one")

@@ -1,0 +1,83 @@
+"""Renews the intermediate authorities under the root, before or after they expire.
+
+A renewed authority keeps its name and key, so this needs none of a rotation's steps and works on
+every store format. Every manager checks when it is unlocked and while it runs; the first one
+writes. Source: docs/how-to/node-trust.md#an-authority-expires.
+"""
+
+import msgspec
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from strongroom.cluster.control.callers import serial_text
+from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
+from strongroom.cluster.control.rules.authorities import CONTROL, WORKLOAD, authorities_of
+from strongroom.cluster.pki.ca import (
+    Authority,
+    is_due_for_renewal,
+    renew_intermediate,
+    trust_anchor,
+)
+from strongroom.cluster.store.records import AuthorityRecord, Kind
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Remove, Step, Write
+from strongroom.cluster.store.view import Stored, View
+from strongroom.cluster.system import Clock, Entropy
+
+
+async def renew_authorities(
+    store: SealedStore, principal: Principal, clock: Clock, entropy: Entropy
+) -> None:
+    """Renew the intermediates that are due. Raises the store's errors, only if one is."""
+
+    def decide(view: View) -> Write | None:
+        steps: list[Step] = []
+        entries = []
+        for old, root in _find_due(view, clock):
+            new = renew_if_due(old.record, root, clock, entropy)
+            # A new id, because managers cache an authority by its id.
+            steps += [Remove(old), Create(new)]
+            resource, detail = Resource(Kind.AUTHORITY.value, new.id), f"was {old.record.id}"
+            entries.append(
+                authorize(principal, Action.AUTHORITY_RENEW, resource, clock.now(), detail)
+            )
+        return Write(tuple(steps), tuple(entries)) if steps else None
+
+    if _find_due(store.view, clock):
+        await store.update(decide)
+
+
+def renew_if_due(
+    record: AuthorityRecord, root: AuthorityRecord, clock: Clock, entropy: Entropy
+) -> AuthorityRecord:
+    """Return an intermediate's record; if it is due, with a new certificate and id."""
+    if not _is_due(record, root, clock):
+        return record
+    renewed = renew_intermediate(
+        Authority.from_der(record.certificate, record.private_key),
+        Authority.from_der(root.certificate, root.private_key),
+        clock,
+        entropy,
+    )
+    return msgspec.structs.replace(
+        record,
+        id=f"{record.role}-{serial_text(renewed.certificate.serial_number)}",
+        certificate=renewed.certificate.public_bytes(Encoding.DER),
+        anchor=record.anchor and trust_anchor(renewed, entropy).public_bytes(Encoding.DER),
+    )
+
+
+def _find_due(view: View, clock: Clock) -> list[tuple[Stored[AuthorityRecord], AuthorityRecord]]:
+    """Return the intermediates that are due, each with the root."""
+    return [
+        (stored, root.record)
+        for root in authorities_of(view, "root")[:1]
+        for role in (CONTROL, WORKLOAD)
+        for stored in authorities_of(view, role)
+        if _is_due(stored.record, root.record, clock)
+    ]
+
+
+def _is_due(record: AuthorityRecord, root: AuthorityRecord, clock: Clock) -> bool:
+    load = x509.load_der_x509_certificate
+    return is_due_for_renewal(load(record.certificate), load(root.certificate), clock.now())

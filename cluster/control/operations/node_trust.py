@@ -1,0 +1,159 @@
+"""Gives an existing node a certificate for a new key when it has lost the cluster's trust.
+
+An admin creates a *trust token* for one node, and root on that node spends it. The token is the
+only proof in both directions: its root digest proves the cluster to the node, and its secret proves
+the node to the cluster. The node's old certificate is not looked at, and is refused afterwards. A
+node that awaits admission after a restore is admitted by this.
+
+Whoever has the token can become the node and receive its secrets. So it works once, for at most a
+day, and a newer token for the node replaces it. Source: docs/how-to/node-trust.md.
+"""
+
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.callers import anonymous
+from strongroom.cluster.control.issuing import Issuer, Request, enrolment_reply, get_cluster
+from strongroom.cluster.control.operations.enrolment import pending_join, same_join
+from strongroom.cluster.control.operations.nodes import get_node
+from strongroom.cluster.control.operations.tokens import (
+    TRUST_PREFIX,
+    check_networks,
+    describe_token,
+    find_token,
+    new_token,
+    spend,
+    trusted_node_id,
+)
+from strongroom.cluster.control.policy import Action, Resource
+from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.admission import NodeCertificate, admitted_node
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, TokenRefused
+from strongroom.cluster.store.records import JoinTokenRecord, Kind, NodeRecord, TokenRole
+from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
+from strongroom.cluster.store.view import Stored, View
+from strongroom.cluster.system import Entropy
+
+MAX_TTL: Final = timedelta(days=1)
+_REFUSED: Final = (
+    "the trust token is not accepted; create a new one with `strongroom node trust NAME`"
+)
+
+
+class NodeTrust:
+    """Creates and spends trust tokens."""
+
+    def __init__(self, requests: Requests, entropy: Entropy, issuer: Issuer) -> None:
+        self._requests = requests
+        self._entropy = entropy
+        self._issuer = issuer
+
+    async def create_token(
+        self, context: RequestContext, name: str, ttl_s: float, networks: Sequence[str] = ()
+    ) -> Answer:
+        """Create the trust token of a node; only this response has its text.
+
+        `networks`: CIDR networks from which it may be used. Raises InvalidRequest, and NodeNotFound
+        also for an evicted node.
+        """
+
+        def decide(view: View) -> Decision:
+            if not 0 < ttl_s <= MAX_TTL.total_seconds():
+                raise InvalidRequest("a trust token is valid for at most 24 hours")
+            node = get_node(view, name)
+            token, record = new_token(
+                view,
+                self._entropy,
+                role=TokenRole.WORKER,
+                now=self._requests.clock.now(),
+                ttl=timedelta(seconds=ttl_s),
+                uses=1,
+                name=TRUST_PREFIX + node.record.id,
+                created_by=context.principal.name,
+            )
+            record = msgspec.structs.replace(record, networks=check_networks(networks))
+            earlier = (one for one in view.join_tokens.values() if one.record.name == record.name)
+            return Decision(
+                # The node is rewritten, so that of two concurrent requests one sees the other.
+                [Create(record), Replace(node, node.record), *map(Remove, earlier)],
+                describe_token(view, record),
+                status=201,
+                shown_once={"token": token.format()},
+                detail=f"token {record.id}",
+            )
+
+        resource = Resource(Kind.NODE.value, name[:64])
+        return await self._requests.run_once(context, Action.NODE_TRUST, resource, decide)
+
+    async def spend_token(
+        self, token: JoinToken, csr: bytes, node_id: str, peer_ip: str
+    ) -> Mapping[str, JSON]:
+        """Return the reply to a node that presents its trust token, with a new certificate.
+
+        `node_id`: the node that the caller claims to be, so that a token on the wrong machine is
+        not spent. A repeated request under the same key gets the same reply. Raises TokenRefused
+        for a token that is unknown, spent, expired or of an evicted node, and PermissionDenied.
+        """
+        request = Request.of(csr)
+
+        def decide(view: View) -> Decision:
+            now = self._requests.clock.now()
+            stored, node = _find_token_and_node(view, token)
+            join = node.record.join
+            if join is not None and same_join(join, token.token_id, request, now):
+                return Decision((), msgspec.json.decode(join.reply, type=dict))
+            spent = spend(stored.record, now.timestamp(), stored.record.name, peer_ip)
+            _check_caller(node.record, node_id, request)
+            issued = self._issuer.node(view, node_id, request)
+            incarnation = get_cluster(view).incarnation
+            reply: dict[str, JSON] = {
+                "node_id": node_id,
+                "incarnation": [incarnation.counter, incarnation.unique],
+                **enrolment_reply(view, issued.chain),
+            }
+            certificate = NodeCertificate(
+                issued.serial, request.digest, issued.not_after_s, issued.renewed_in
+            )
+            trusted = msgspec.structs.replace(
+                admitted_node(node.record, certificate),
+                join=pending_join(spent, request, reply, now),
+            )
+            steps: list[Step] = [
+                Replace(node, trusted),
+                Replace(stored, spent),
+                Require(issued.signer),
+            ]
+            return Decision(steps, reply)
+
+        resource = Resource(Kind.NODE.value, node_id[:64])
+        try:
+            return await self._requests.admit(
+                anonymous(peer_ip), Action.NODE_REKEY, resource, decide
+            )
+        except TokenRefused:
+            raise TokenRefused(_REFUSED) from None
+
+
+def _find_token_and_node(
+    view: View, token: JoinToken
+) -> tuple[Stored[JoinTokenRecord], Stored[NodeRecord]]:
+    """Return a trust token's record, even if it is spent, and its node. Raises TokenRefused."""
+    stored = find_token(view, token, TokenRole.WORKER)
+    node_id = trusted_node_id(stored.record)
+    node = view.nodes.get(node_id) if node_id else None
+    if node is None or node.record.revoked_at is not None:
+        raise TokenRefused
+    return stored, node
+
+
+def _check_caller(node: NodeRecord, claimed_id: str, request: Request) -> None:
+    if claimed_id != node.id:
+        raise PermissionDenied(
+            f"this token is for node {node.name}, not for this machine; it is still valid there"
+        )
+    if request.digest in node.public_keys:
+        raise PermissionDenied("a trust token certifies only a new key; run the command again")

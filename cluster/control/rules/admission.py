@@ -1,0 +1,74 @@
+"""Decides what a node's record is once an operator has vouched for the node. Pure.
+
+`node admit` accepts the certificate that the node presents, and a trust token gives it a new one.
+Afterwards that certificate is the only one that is accepted.
+"""
+
+from collections.abc import Collection
+from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
+
+import msgspec
+
+from strongroom.cluster.pki.renewal import may_return
+from strongroom.cluster.protocol.errors import SessionExpired
+from strongroom.cluster.store.records import ClusterRecord, NodeRecord, Outage
+
+
+class NodeCertificate(NamedTuple):
+    """What a node's record stores of a certificate."""
+
+    serial: str
+    key_digest: str
+    not_after_s: float
+    renewed_in: str = ""
+    """The step of a rotation in which it was issued; empty if that is not known."""
+
+
+def admitted_node(node: NodeRecord, certificate: NodeCertificate) -> NodeRecord:
+    """Return the node with this certificate alone."""
+    return msgspec.structs.replace(
+        node,
+        serials=(certificate.serial,),
+        public_keys=(certificate.key_digest,),
+        not_after=certificate.not_after_s,
+        renewed_in=certificate.renewed_in,
+        join=None,
+    )
+
+
+def check_not_replaced(node: NodeRecord, own_serials: Collection[str]) -> None:
+    """Raise SessionExpired if the node's record has none of a session's certificates any more.
+
+    `own_serials`: of the certificate that opened the session and those issued in it; empty: not
+    checked. After a trust token, the old key's session must get nothing, not even a renewal.
+    """
+    if own_serials and not any(serial in own_serials for serial in node.serials):
+        raise SessionExpired("the node has another certificate now")
+
+
+def trust_advice(name: str) -> str:
+    """Return the next step for a node that cannot return by its certificate."""
+    return (
+        f"run `strongroom node trust {name} --output FILE`, and on the node `strongroom-agent "
+        "trust --token-file FILE`"
+    )
+
+
+def with_current_outage(cluster: ClusterRecord, now_s: float) -> ClusterRecord:
+    """Return the cluster with the time since its last heartbeat as an outage, as the duties record
+    it soon after a restore."""
+    if not cluster.alive_at:
+        return cluster
+    outages = (*cluster.outages, Outage(cluster.alive_at, now_s))
+    return msgspec.structs.replace(cluster, outages=outages)
+
+
+def is_within_grace(cluster: ClusterRecord, not_after_s: float, now: datetime) -> bool:
+    """Return whether a node's certificate is valid, or expired so recently that it may return."""
+    outages = [
+        (datetime.fromtimestamp(one.started_at, UTC), datetime.fromtimestamp(one.ended_at, UTC))
+        for one in cluster.outages
+    ]
+    expired_at = datetime.fromtimestamp(not_after_s, UTC)
+    return may_return(expired_at, outages, now, timedelta(seconds=cluster.return_grace_s))

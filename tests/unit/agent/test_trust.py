@@ -1,0 +1,110 @@
+"""A running agent moves to a cluster with another root CA and address, and its files stay."""
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.identity import DataDirectory
+from strongroom.agent.joining import return_addresses
+from strongroom.agent.trust import TrustHandover
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.protocol.wire import RevisionPair
+from strongroom.cluster.system import Entropy
+from tests.simulation.naive_manager import History, service
+from tests.simulation.running_agent import enrol, running, until
+from tests.simulation.served_manager import ServedManager, served
+from tests.support.authority import ClusterAuthority
+from tests.support.mounts import mounts_taken_away, reachable_directory
+
+
+class TrustingManager(ServedManager):
+    """Names its incarnation, as in the reply to a trust token."""
+
+    incarnation = (1, "first")
+
+    def _http(self, method: str, path: str, body: bytes) -> bytes:
+        reply = msgspec.json.decode(super()._http(method, path, body))
+        more = {"incarnation": self.incarnation} if path == "/v1/trust" else {}
+        return msgspec.json.encode({**reply, **more})
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Iterator[AgentConfig]:
+    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+        yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir)
+
+
+def manager_of(history: History, trust_domain: str = "lab.test") -> TrustingManager:
+    return TrustingManager("m1", history, ClusterAuthority(trust_domain))
+
+
+async def request(data: DataDirectory, manager: ServedManager, root_of: ServedManager):
+    token = JoinToken.new(root_of.authority.bundle().root_digest(), Entropy())
+    return await asyncio.to_thread(TrustHandover(data).request, token, [manager.join_address])
+
+
+@pytest.mark.needs_root
+async def test_running_agent_leaves_the_old_cluster_and_keeps_its_mount(config) -> None:
+    history, data = History(), DataDirectory(config.data_dir)
+    history.commit({"id-red": service("red", ("a", 1), uid=61001)})
+    file = config.mount_root / "red" / "a"
+    async with served(manager_of(history)) as old, served(manager_of(history)) as new:
+        enrol(config, old)
+        async with running(config):
+            await until(lambda: bool(old.core.acks))
+            before, highest = file.stat(), data.load_highest()
+            new.incarnation = (highest.counter, highest.unique)
+            await request(data, new, new)
+            await until(lambda: bool(new.core.acks))
+            assert (file.stat().st_dev, file.stat().st_ino) == (before.st_dev, before.st_ino)
+    stored = data.fetch_identity()
+    assert (stored.bundle, stored.managers) == (new.authority.bundle(), (new.address,))
+    assert [path.name for path in data.path.rglob("*request*")] == []
+
+
+async def test_later_incarnation_of_a_copy_does_not_keep_the_node_away(tmp_path: Path) -> None:
+    data = DataDirectory(tmp_path / "data")
+    data.prepare()
+    async with served(manager_of(History())) as manager:
+        data.save_identity(manager.identity())
+        for seen, kept in (
+            (RevisionPair(1, "first", 9), RevisionPair(1, "first", 9)),
+            (RevisionPair(2**60, "thief", 9), RevisionPair(0, "thief", 0)),
+        ):
+            data.save_highest(seen)
+            identity = await request(data, manager, manager)
+            assert TrustHandover(data).install().chain == identity.chain
+            assert data.load_highest() == kept
+
+
+@pytest.mark.threat("T-131")
+async def test_token_is_not_sent_to_another_cluster(tmp_path: Path) -> None:
+    data = DataDirectory(tmp_path / "data")
+    data.prepare()
+    async with (
+        served(manager_of(History())) as own,
+        served(manager_of(History(), "other.test")) as other,
+    ):
+        data.save_identity(own.identity())
+        with pytest.raises(PermissionDenied, match="root certificate"):
+            await request(data, other, own)
+        with pytest.raises(PermissionDenied, match=r"belongs to lab\.test"):
+            await request(data, other, other)
+    assert other.joins == []
+    assert TrustHandover(data).install() is None
+
+
+def test_expired_node_returns_at_the_manager_that_it_was_given() -> None:
+    identity = replace(
+        manager_of(History()).identity(), managers=("old:8443",), join_addresses=("old:8450",)
+    )
+    assert return_addresses(identity, ()) == ("old:8450",)
+    assert return_addresses(identity, ("old:8443",)) == ("old:8450",)
+    moved = ("[::1]:9450", "[::1]:8450", "[::1]:7444", "old:8450")
+    assert return_addresses(identity, ("[::1]:9443",)) == moved

@@ -1,0 +1,60 @@
+"""Intermediates are renewed under the root with their keys, so old and new holders keep contact."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from cryptography import x509
+
+from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control.issuing import authority_ends, trust_bundle, workload_anchors
+from strongroom.cluster.control.operations.authority_renewal import renew_authorities
+from strongroom.cluster.pki.ca import ROOT_LIFE
+from strongroom.cluster.protocol.errors import Conflict
+from tests.unit.control.duties.test_authorities_control import Rotation
+from tests.unit.control.lab import ControlLab
+
+YEAR = timedelta(days=365)
+
+
+async def renew_at(lab: ControlLab, when: datetime) -> bool:
+    """Return whether an authority is renewed at this time."""
+    lab.clock.jump(when)
+    before = trust_bundle(lab.view)
+    await renew_authorities(lab.store, LOCAL_ROOT, lab.clock, lab.entropy)
+    after = trust_bundle(lab.view)
+    after.verify(before.root_digest())
+    return after != before
+
+
+def founded_at(lab: ControlLab) -> datetime:
+    return dict(authority_ends(lab.view))["root"] - ROOT_LIFE
+
+
+async def test_they_are_renewed_a_year_ahead_or_late_until_the_root_ends(lab: ControlLab) -> None:
+    start = founded_at(lab)
+    assert not await renew_at(lab, start + 8.9 * YEAR)
+    assert await renew_at(lab, start + 9.1 * YEAR)
+    assert not await renew_at(lab, start + 9.2 * YEAR)
+    assert await renew_at(lab, start + 19.5 * YEAR)
+    assert {ends for _, ends in authority_ends(lab.view)} == {start + ROOT_LIFE}
+    for anchor in workload_anchors(lab.view):
+        assert x509.load_der_x509_certificate(anchor).not_valid_after_utc == start + ROOT_LIFE
+    await lab.join("n1")
+    assert not await renew_at(lab, start + 19.9 * YEAR)
+    assert not await renew_at(lab, start + 21 * YEAR)
+    with pytest.raises(Conflict, match="has expired"):
+        await lab.join("n2")
+
+
+async def test_old_and_new_holders_keep_contact_even_if_the_clock_was_ahead(lab) -> None:
+    start, members = founded_at(lab), Rotation(lab)
+    lab.clock.jump(datetime.now(UTC))  # TLS compares the certificates with it
+    await members.initialise()
+    old_manager = members.held["manager"]
+    assert await renew_at(lab, start + 15 * YEAR)
+    lab.clock.jump(datetime.now(UTC))
+    await members.renew_manager()
+    members.check_contact()
+    await members.renew_node()
+    members.check_contact()
+    members.meet(members.held["node"], old_manager)

@@ -1,0 +1,132 @@
+"""A trust token gives one node a new key, once, and ends all use of its old certificate."""
+
+
+import pytest
+
+from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control.operations import node_trust
+from strongroom.cluster.control.operations.node_trust import NodeTrust
+from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.errors import (
+    InvalidRequest,
+    NodeNotFound,
+    PermissionDenied,
+    SessionExpired,
+    TokenRefused,
+    Unauthenticated,
+)
+from strongroom.cluster.protocol.identity import Kind
+from strongroom.cluster.protocol.ids import check_name
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab
+
+
+def trust_of(lab: ControlLab) -> NodeTrust:
+    return NodeTrust(lab.requests, lab.entropy, lab.issuer)
+
+
+async def token_for(lab: ControlLab, name: str, *networks: str) -> JoinToken:
+    answer = await trust_of(lab).create_token(lab.context(), name, 3600.0, networks)
+    return JoinToken.parse(str(answer.body["token"]))
+
+
+async def spend(lab: ControlLab, token: JoinToken, node_id: str, key=None):
+    return await trust_of(lab).spend_token(token, make_csr(key or new_key()), node_id, "192.0.2.1")
+
+
+def serials_of(lab: ControlLab, node_id: str) -> tuple[str, ...]:
+    return lab.view.nodes.get(node_id).record.serials
+
+
+@pytest.mark.threat("T-131")
+async def test_token_works_once_and_the_old_certificate_no_longer(lab: ControlLab) -> None:
+    node_id = await lab.join("n1")
+    await lab.nodes.update(lab.context(), "n1", add_labels={"rack": "a"})
+    (old,), token, key = serials_of(lab, node_id), await token_for(lab, "n1"), new_key()
+    reply = await spend(lab, token, node_id, key)
+    assert await spend(lab, token, node_id, key) == reply, "the response may have been lost"
+    with pytest.raises(TokenRefused, match="strongroom node trust"):
+        await spend(lab, token, node_id)
+    (new,) = serials_of(lab, node_id)
+    assert lab.principal(Kind.NODE, node_id, new)
+    with pytest.raises(Unauthenticated):
+        lab.principal(Kind.NODE, node_id, old)
+    assert lab.nodes.inspect(ADMIN, "n1")["labels"] == {"rack": "a"}
+
+
+@pytest.mark.threat("T-131")
+async def test_only_an_admin_creates_one_and_only_for_a_short_time(lab: ControlLab) -> None:
+    await lab.join("n1")
+    for principal in (DEPLOYER, AUDITOR, LOCAL_ROOT):
+        with pytest.raises(PermissionDenied):
+            await trust_of(lab).create_token(lab.context(principal), "n1", 60.0)
+    for ttl_s in (0.0, 86_401.0, 1e300):
+        with pytest.raises(InvalidRequest, match="24 hours"):
+            await trust_of(lab).create_token(lab.context(), "n1", ttl_s)
+
+
+@pytest.mark.threat("T-131")
+async def test_token_is_for_its_node_and_for_nothing_else(lab: ControlLab) -> None:
+    key = new_key()
+    first, second = await lab.join("n1", key=key), await lab.join("n2")
+    token = await token_for(lab, "n1")
+    (listed,) = lab.tokens.list(ADMIN)
+    assert (listed["role"], listed["name"]) == ("trust", "n1")
+    with pytest.raises(InvalidRequest):  # so a manager of an earlier release lets nobody join
+        check_name(lab.view.join_tokens.get(token.token_id).record.name)
+    for name in ("", "n3"):
+        with pytest.raises(PermissionDenied, match="trust token"):
+            await lab.enrolment.join_node(token, make_csr(new_key()), name, "192.0.2.1")
+    with pytest.raises(PermissionDenied, match="for node n1"):
+        await spend(lab, token, second)
+    with pytest.raises(PermissionDenied, match="only a new key"):
+        await spend(lab, token, first, key)
+    with pytest.raises(TokenRefused):
+        await spend(lab, await lab.token(name="n1"), first)
+    assert (await spend(lab, token, first))["node_id"] == first
+
+
+@pytest.mark.threat("T-131")
+async def test_replaced_expired_and_misplaced_tokens_are_refused(lab: ControlLab) -> None:
+    node_id = await lab.join("n1")
+    replaced, elsewhere = await token_for(lab, "n1"), await token_for(lab, "n1", "10.0.0.0/8")
+    for token in (replaced, elsewhere):
+        with pytest.raises(TokenRefused):
+            await spend(lab, token, node_id)
+    expired = await token_for(lab, "n1")
+    lab.clock.advance(3600.0)
+    with pytest.raises(TokenRefused):
+        await spend(lab, expired, node_id)
+
+
+@pytest.mark.control(
+    "T-131", without="cluster/control/operations/node_trust.py::_find_token_and_node"
+)
+async def test_evicted_node_gets_no_certificate(
+    lab: ControlLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node_id = await lab.join("n1")
+    token = await token_for(lab, "n1")
+    await lab.nodes.remove(lab.context(), "n1")
+    with pytest.raises(NodeNotFound):
+        await token_for(lab, node_id)
+    successor = await lab.join("n1")
+    for claimed in (node_id, successor):
+        with pytest.raises(TokenRefused):
+            await spend(lab, token, claimed)
+    monkeypatch.setattr(
+        node_trust,
+        "_find_token_and_node",
+        lambda view, token: (view.join_tokens.get(token.token_id), view.nodes.get(node_id)),
+    )
+    assert (await spend(lab, token, node_id))["certificate_chain"]
+
+
+@pytest.mark.threat("T-132")
+async def test_session_of_the_old_key_cannot_renew(lab: ControlLab) -> None:
+    node_id = await lab.join("n1")
+    old = serials_of(lab, node_id)
+    await spend(lab, await token_for(lab, "n1"), node_id)
+    with pytest.raises(SessionExpired):
+        await lab.enrolment.renew_node(node_id, make_csr(new_key()), old)
+    assert await lab.enrolment.renew_node(node_id, make_csr(new_key()), serials_of(lab, node_id))
