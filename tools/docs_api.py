@@ -4,7 +4,7 @@ import inspect
 import re
 import textwrap
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from enum import Enum
 from functools import partial
@@ -28,8 +28,11 @@ from strongroom.cluster.api import (
     routes_signing,
     routes_teams,
 )
+from strongroom.cluster.api.bodies import validated_type
+from strongroom.cluster.api.router import operation_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
 from strongroom.cluster.manager import routes_admin
+from strongroom.cluster.protocol.api.declaration import Body, Unset
 from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.store.records import Level
@@ -194,6 +197,9 @@ def _callers(method: str, path: str) -> str:
 
 def _body(route: APIRoute | APIWebSocketRoute) -> type[msgspec.Struct] | None:
     """Return what a route decodes its request's body to."""
+    if operation := operation_of(route):
+        body: type[msgspec.Struct] = validated_type(operation.body)
+        return body if inspect.isclass(body) and issubclass(body, msgspec.Struct) else None
     found = _BODY.search(inspect.getsource(route.endpoint))
     return route.endpoint.__globals__[found[1]] if found else None
 
@@ -209,7 +215,11 @@ def _with_parts(hint: object) -> Iterator[type[msgspec.Struct]]:
 
 
 def _described(body: type[msgspec.Struct]) -> list[str]:
-    fields = ", ".join(map(_field, msgspec.structs.fields(body)))
+    declared = getattr(body, "body_class", None)
+    found = msgspec.structs.fields(body)
+    for field in found if declared else ():
+        field.default = getattr(declared, field.name, msgspec.NODEFAULT)
+    fields = ", ".join(map(_field, found))
     return _wrapped(f"{body.__name__:<18}", fields)
 
 
@@ -231,9 +241,9 @@ def _type(hint: object) -> str:
     if origin in {Union, UnionType}:
         kinds = [_type(one) for one in arguments if one not in {type(None), msgspec.UnsetType}]
         return "|".join(kind or "string" for kind in kinds) if len(kinds) > 1 else kinds[0]
-    if origin is tuple:
+    if origin in {tuple, Sequence}:
         return f"{_type(arguments[0])}[]"
-    if origin is dict:
+    if origin in {dict, Mapping}:
         return "{}"
     if inspect.isclass(hint) and issubclass(hint, Enum):
         return "|".join(member.value for member in hint)
@@ -242,7 +252,18 @@ def _type(hint: object) -> str:
 
 def _default(field: msgspec.structs.FieldInfo) -> str:
     match field.default:
-        case msgspec.NODEFAULT | msgspec.UNSET | None | "" | () | 0 | msgspec.Struct():
+        case (
+            msgspec.NODEFAULT
+            | msgspec.UNSET
+            | None
+            | ""
+            | ()
+            | 0
+            | msgspec.Struct()
+            | Body()
+            | Unset()
+            | dict()
+        ):
             return ""
         case Enum() as member:
             return str(member.value)

@@ -10,16 +10,13 @@ plain query parameters, and returns a response. FastAPI still describes these ro
 /openapi.json, and serves all other routes and every request that may be invalid, so that all
 validation errors come from it. Either way the same route is chosen, and its errors get the same
 answers (`error_map`). Source: docs/development/performance.md.
-
-FastAPI takes each function apart when its route is made, a sixth of a manager's start. Routes of a
-`Router` leave that until FastAPI serves or describes them, which most never need.
 """
 
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from enum import Enum, StrEnum
+from enum import StrEnum
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, TypeAlias, get_args, get_origin
 from urllib.parse import parse_qsl
@@ -28,11 +25,12 @@ from fastapi import APIRouter, FastAPI, Request
 from fastapi.params import Query
 from fastapi.routing import APIRoute
 from starlette.responses import Response
-from starlette.routing import BaseRoute, compile_path, get_name
+from starlette.routing import BaseRoute
 from starlette.types import Receive, Scope, Send
 
 from strongroom.cluster.api import error_map
 from strongroom.cluster.api.error_map import response_to
+from strongroom.cluster.api.router import Router as Router  # noqa: PLC0414
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 Endpoint: TypeAlias = Callable[..., Awaitable[Response]]
@@ -47,34 +45,6 @@ unauthenticated client could make us parse them all."""
 _MANY_PARAMETERS: Final = InvalidRequest(
     f"the query has more than {QUERY_PARAMETERS} parameters; send fewer"
 )
-
-
-class Route(APIRoute):
-    """A route that is complete only when something beyond its path and methods is read."""
-
-    def __init__(self, path: str, endpoint: Callable[..., Any], **options: Any) -> None:  # noqa: ANN401  # FastAPI's
-        self.path, self.endpoint, self.methods = path, endpoint, set(options["methods"])
-        self.name = get_name(endpoint)
-        self.include_in_schema = options["include_in_schema"]
-        self.path_regex, self.path_format, self.param_convertors = compile_path(path)
-        self._options = options
-
-    def __getattr__(self, name: str) -> Any:  # noqa: ANN401  # any of FastAPI's attributes
-        """Complete the route and return an attribute that was missing."""
-        options = self.__dict__.pop("_options", None)
-        if options is None:
-            raise AttributeError(name)
-        super().__init__(self.path, self.endpoint, **options)
-        return getattr(self, name)
-
-
-class Router(APIRouter):
-    """A router whose routes are completed when they are needed."""
-
-    def __init__(
-        self, prefix: str = "", tags: list[str | Enum] | None = None, *, in_schema: bool = True
-    ) -> None:
-        super().__init__(prefix=prefix, tags=tags, include_in_schema=in_schema, route_class=Route)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,17 +10,16 @@ limits and certificates do not apply there.
 
 import asyncio
 import hashlib
-import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
-import msgspec
 from fastapi import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from strongroom.cluster.api.bodies import decode_body
 from strongroom.cluster.api.error_map import (
     REVISION_HEADER,
     add_revision_header,
@@ -32,7 +31,7 @@ from strongroom.cluster.api.request_log import RENEW, REQUEST_ID, REQUEST_ID_HEA
 from strongroom.cluster.control.callers import LOCAL_ROOT, principal_of
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.requests import JSON, Answer, RequestContext
+from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.control.rules.authorities import must_renew
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
 from strongroom.cluster.protocol.ids import Revision, is_id
@@ -40,14 +39,16 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import View, ViewChange
 from strongroom.cluster.system import Entropy
 
+T = TypeVar("T")
+
 
 async def long_poll(
     view: View,
-    look: Callable[[], Mapping[str, JSON]],
-    is_over: Callable[[Mapping[str, JSON]], bool],
+    look: Callable[[], T],
+    is_over: Callable[[T], bool],
     wait_s: float,
-    rest_s: Callable[[Mapping[str, JSON]], float] = lambda _found: 0.0,
-) -> Mapping[str, JSON]:
+    rest_s: Callable[[T], float] = lambda _found: 0.0,
+) -> T:
     """Return the result of `look` once `is_over` accepts it, or after `wait_s` seconds; 0: at once.
 
     Calls `look` after each change of the view, `rest_s` seconds later so that changes in quick
@@ -74,20 +75,10 @@ async def long_poll(
         unsubscribe()
 
 
-_WHERE = re.compile(r" - at `\$([A-Za-z0-9_.\[\]]{0,80})`$")
-"""Matches only the end of msgspec's text: the part before may quote the body."""
-_EXPECTED: Final = re.compile(r"Expected (`[a-z| ]+`(?: (?:of length )?[<>=]+ [0-9.]+)?)")
-"""The part of msgspec's messages that names a type and its limit, but no value."""
-_MISSING: Final = re.compile(r"Object missing required field (`\w+`)")
-_UNKNOWN: Final = "Object contains unknown field "
-"""What follows is from the body, and may be a value in the wrong place."""
-
 WAITING: Final = 256
 """Long polls at the same time: half of all requests, so that others are answered."""
 RESERVED_WAITING: Final = 64
 """Of them, reserved for admins."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,9 +147,11 @@ class Edge:
         if text is not None:
             await self.store.catch_up(Revision.parse(text))
 
-    def answer(self, content: Answer | Mapping[str, object], status: int = 200) -> Response:
-        """Return a result with the revision at which it is true; an `Answer` has its own status."""
-        if isinstance(content, Answer):
+    def answer(
+        self, content: Result[Mapping[str, object]] | Mapping[str, object], status: int = 200
+    ) -> Response:
+        """Return a result with the revision at which it is true; a `Result` has its own status."""
+        if isinstance(content, Result):
             return self.answer(content.body, content.status)
         revision = content.get("revision")
         shown = revision if isinstance(revision, str) else self.revision()
@@ -171,25 +164,7 @@ async def decoded(request: Request, shape: type[T], described: str = "") -> T:
 
     `described`: where people find the body's fields, if not in the API's reference.
     """
-    try:
-        return msgspec.json.decode(await request.body(), type=shape)
-    except msgspec.ValidationError as error:
-        described = described or f"{shape.__name__} under `Bodies` in docs/reference/api.md"
-        raise InvalidRequest(f"the body {_wrong(str(error))}; see {described}") from None
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
-        raise InvalidRequest("the body is not JSON") from None
-
-
-def _wrong(text: str) -> str:
-    """Return what msgspec's message says, without a value that it quotes."""
-    where = _WHERE.search(text)
-    at = f" at {where.group(1)}" if where and where.group(1) else ""
-    if missing := _MISSING.match(text):
-        return f"lacks the field {missing.group(1)}{at}"
-    if text.startswith(_UNKNOWN):
-        return f"has an unknown field{at}"
-    expected = _EXPECTED.match(text)
-    return f"is not valid{at}{f', which takes {expected.group(1)}' if expected else ''}"
+    return decode_body(await request.body(), shape, described)
 
 
 def labels_of(pairs: Sequence[str]) -> dict[str, str]:

@@ -7,7 +7,7 @@ here, so that managers of 0.1.0 need to know nothing of it.
 import argparse
 from argparse import Namespace
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import Final, TypedDict
 
 from strongroom.cluster.cli.arguments import Parser, label_change, warn_of_absent
 from strongroom.cluster.client.connection import Connection, connect, path_of
@@ -22,6 +22,7 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     TooManyRequests,
@@ -107,6 +108,27 @@ def for_each(names: Sequence[str], act: Callable[[str], object]) -> int:
                 complain(message if f"'{name}'" in message else f"{name}: {message}", code)
             )
     return codes[0] if codes else ExitCode.DONE
+
+
+class _Named(TypedDict):
+    name: str
+
+
+def inspect_each(
+    args: Namespace, names: Sequence[str], request_for: Callable[[str], ApiRequest[_Named]]
+) -> int:
+    """Print the object of each name. Several objects are one list in JSON."""
+    connection = connect(args)
+    found: list[_Named] = []
+    code = for_each(names, lambda name: found.append(connection.send(request_for(name))))
+    if args.format == "json" and len(names) > 1:
+        print_json(found)
+        return code
+    for number, content in enumerate(found):
+        if number and not args.quiet:
+            say("")
+        print_object(args, content, name=content.get("name"))
+    return code
 
 
 def inspect(

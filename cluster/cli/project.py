@@ -5,16 +5,23 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, count, label, verbs_of
 from strongroom.cluster.cli.bulk import for_each
-from strongroom.cluster.client.connection import connect, path_of
-from strongroom.cluster.client.output import ExitCode, print_result, print_rows
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows
+from strongroom.cluster.protocol.api import projects as api
+from strongroom.cluster.protocol.api.declaration import UNSET
 
 _LIMITS: Final = {
     "secrets": "secrets and configs",
     "bytes": "bytes of the stored versions of secrets and configs",
     "services": "services",
 }
-_COLUMNS = (("NAME", "name"), ("LABEL", "label"), *((what.upper(), what) for what in _LIMITS))
+_COLUMNS: Columns[api.Project] = (
+    ("NAME", lambda project: project["name"]),
+    ("LABEL", lambda project: project["label"]),
+    ("SECRETS", lambda project: _usage(project["secrets"], project["max_secrets"])),
+    ("BYTES", lambda project: _usage(project["bytes"], project["max_bytes"])),
+    ("SERVICES", lambda project: _usage(project["services"], project["max_services"])),
+)
 
 
 def add_commands(parser: Parser) -> None:
@@ -45,6 +52,7 @@ def add_commands(parser: Parser) -> None:
             verb.add_argument(
                 f"--max-{what}",
                 type=_limit,
+                default=UNSET,
                 metavar="N",
                 help=f"maximum number of {words}; `none` for no limit",
             )
@@ -57,46 +65,42 @@ def add_commands(parser: Parser) -> None:
         verb.set_defaults(run=run)
 
 
-def _limit(text: str) -> int | str:
-    """Return a whole number, or `none` for no limit."""
+def _limit(text: str) -> int | None:
+    """Return a whole number, or None for `none`: no limit."""
     try:
-        return text if text == "none" else count(text)
+        return None if text == "none" else count(text)
     except ArgumentTypeError:
         raise ArgumentTypeError("takes a whole number, or none for no limit") from None
 
 
-def _limits(args: Namespace) -> dict[str, object]:
-    """Return the limits that were given, as the API has them."""
-    given = {f"max_{what}": getattr(args, f"max_{what}") for what in _LIMITS}
-    return {key: None if n == "none" else n for key, n in given.items() if n is not None}
-
-
 def _create(args: Namespace) -> int:
-    draft = {"name": args.name, "label": dict([args.label]), **_limits(args)}
-    answer = connect(args).write("POST", "/v1/projects", draft)
-    print_result(args, answer, f"project {args.name} created", "name")
+    draft = api.ProjectDraft(
+        name=args.name,
+        label=dict([args.label]),
+        max_secrets=args.max_secrets,
+        max_bytes=args.max_bytes,
+        max_services=args.max_services,
+    )
+    project = connect(args).send(api.create_project(body=draft))
+    print_result(args, project, f"project {args.name} created", name=project.get("name"))
     return ExitCode.DONE
 
 
 def _list(args: Namespace) -> int:
-    projects = answers.rows(connect(args).get("/v1/projects"), "projects")
-    if args.format != "json":
-        projects = [{**one, **_used(one)} for one in projects]
-    print_rows(args, projects, _COLUMNS)
+    print_rows(args, connect(args).send(api.list_projects())["projects"], _COLUMNS)
     return ExitCode.DONE
 
 
-def _used(project: answers.Answer) -> dict[str, object]:
-    limits = {what: project.get(f"max_{what}") for what in _LIMITS}
-    return {
-        what: str(project.get(what)) if limit is None else f"{project.get(what)} of {limit}"
-        for what, limit in limits.items()
-    }
+def _usage(used: int, limit: int | None) -> str:
+    return str(used) if limit is None else f"{used} of {limit}"
 
 
 def _update(args: Namespace) -> int:
-    answer = connect(args).write("PATCH", path_of("projects", args.name), _limits(args))
-    print_result(args, answer, f"project {args.name} updated", "name")
+    limits = api.ProjectLimits(
+        max_secrets=args.max_secrets, max_bytes=args.max_bytes, max_services=args.max_services
+    )
+    project = connect(args).send(api.update_project(args.name, body=limits))
+    print_result(args, project, f"project {args.name} updated", name=project.get("name"))
     return ExitCode.DONE
 
 
@@ -104,7 +108,7 @@ def _remove(args: Namespace) -> int:
     connection = connect(args)
 
     def remove(name: str) -> None:
-        answer = connection.write("DELETE", path_of("projects", name))
-        print_result(args, answer, f"project {name} removed", "name")
+        removed = connection.send(api.remove_project(name))
+        print_result(args, removed, f"project {name} removed", name=removed.get("name"))
 
     return for_each(args.names, remove)

@@ -4,13 +4,18 @@ from argparse import ArgumentTypeError, Namespace
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
-from strongroom.cluster.cli.bulk import for_each, inspect
-from strongroom.cluster.client.connection import connect, path_of
-from strongroom.cluster.client.output import ExitCode, print_result, print_rows, warn
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.cli.bulk import for_each, inspect_each
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, warn
+from strongroom.cluster.protocol.api import teams as api
 
 LEVELS: Final = ("none", "view", "use", "control")
-_COLUMNS = (("NAME", "name"), ("MEMBERS", "members"), ("GROUPS", "groups"), ("GRANTS", "grants"))
+_COLUMNS: Columns[api.Team] = (
+    ("NAME", lambda team: team["name"]),
+    ("MEMBERS", lambda team: _as_flags(team["members"], implied="control")),
+    ("GROUPS", lambda team: _as_flags(team["groups"], implied="control")),
+    ("GRANTS", lambda team: _as_flags(team["grants"])),
+)
 
 
 def add_commands(parser: Parser) -> None:
@@ -95,57 +100,48 @@ def _grant(text: str) -> tuple[str, str]:
     return label, level
 
 
-def _change(args: Namespace) -> dict[str, object]:
-    return {"members": dict(args.member), "groups": dict(args.group), "grants": dict(args.grant)}
-
-
 def _create(args: Namespace) -> int:
-    answer = connect(args).write("POST", "/v1/teams", {"name": args.name, **_change(args)})
-    print_result(args, answer, f"team {args.name} created", "name")
+    draft = api.TeamDraft(
+        name=args.name, members=dict(args.member), groups=dict(args.group), grants=dict(args.grant)
+    )
+    team = connect(args).send(api.create_team(body=draft))
+    print_result(args, team, f"team {args.name} created", name=team.get("name"))
     return ExitCode.DONE
 
 
 def _update(args: Namespace) -> int:
-    args.member += [(name, "none") for name in args.no_member]
-    args.group += [(name, "none") for name in args.no_group]
-    args.grant += [(label, "none") for label in args.no_grant]
-    change = {**_change(args), "keep_services": args.keep_services}
-    answer = connect(args).write("PATCH", path_of("teams", args.name), change)
-    print_result(args, answer, f"team {args.name} updated", "name")
+    update = api.TeamUpdate(
+        members=dict(args.member) | dict.fromkeys(args.no_member, "none"),
+        groups=dict(args.group) | dict.fromkeys(args.no_group, "none"),
+        grants=dict(args.grant) | dict.fromkeys(args.no_grant, "none"),
+        keep_services=args.keep_services,
+    )
+    team = connect(args).send(api.update_team(args.name, body=update))
+    print_result(args, team, f"team {args.name} updated", name=team.get("name"))
     return ExitCode.DONE
 
 
 def _list(args: Namespace) -> int:
-    teams = answers.rows(connect(args).get("/v1/teams"), "teams")
-    if args.format != "json":
-        teams = [{**team, **_texts(team)} for team in teams]
-    print_rows(args, teams, _COLUMNS)
+    print_rows(args, connect(args).send(api.list_teams())["teams"], _COLUMNS)
     return ExitCode.DONE
 
 
-def _texts(team: answers.Answer) -> dict[str, object]:
-    """Return members, groups and grants as the flags have them."""
-    texts: dict[str, object] = {}
-    for field in ("members", "groups", "grants"):
-        levels = team.get(field)
-        pairs = levels.items() if isinstance(levels, dict) else ()
-        plain = "" if field == "grants" else "control"
-        texts[field] = [key if level == plain else f"{key}:{level}" for key, level in pairs]
-    return texts
+def _as_flags(levels: dict[str, str], implied: str = "") -> list[str]:
+    """Return members, groups or grants as the flags take them, without the `implied` level."""
+    return [key if level == implied else f"{key}:{level}" for key, level in levels.items()]
 
 
 def _inspect(args: Namespace) -> int:
-    return inspect(args, connect(args), args.names, lambda name: path_of("teams", name))
+    return inspect_each(args, args.names, api.inspect_team)
 
 
 def _remove(args: Namespace) -> int:
     connection = connect(args)
-    query = [("keep_services", "true")] if args.keep_services else []
 
     def remove(name: str) -> None:
-        answer = connection.write("DELETE", path_of("teams", name), query=query)
-        print_result(args, answer, f"team {name} removed", "name")
-        if count := answer.get("signing_policies"):
+        removed = connection.send(api.remove_team(name, keep_services=args.keep_services))
+        print_result(args, removed, f"team {name} removed", name=removed.get("name"))
+        if count := removed.get("signing_policies"):
             warn(
                 f"signing policies that still require team {name}: {count}; they admit no new "
                 "image until you create the team again or change them: see "

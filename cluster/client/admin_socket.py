@@ -2,11 +2,13 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, TypeVar
 
 from strongroom.cluster.protocol.answers import Answer, error_of, parse, parse_line
+from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
-from strongroom.cluster.protocol.https_client import LineStream, request, stream_lines
+from strongroom.cluster.protocol.https_client import LineStream, stream_lines
+from strongroom.cluster.protocol.https_client import request as send_request
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 CALL_TIMEOUT_S: Final = 60.0
@@ -14,6 +16,15 @@ CALL_TIMEOUT_S: Final = 60.0
 STEP_TIMEOUT_S: Final = 600.0
 """The longest time between two lines of progress: a joining manager copies the whole store."""
 _JSON: Final = {"content-type": "application/json"}
+
+R = TypeVar("R")
+
+
+def send(socket_path: str, request: ApiRequest[R], timeout_s: float = CALL_TIMEOUT_S) -> R:
+    """Return the local manager's response."""
+    body, headers = request.encode_body(), request.headers
+    content = call(socket_path, request.method, request.target, body, headers, timeout_s)
+    return request.typed_response(content)
 
 
 def call(
@@ -26,7 +37,7 @@ def call(
 ) -> Answer:
     """Return the local manager's answer."""
     with _socket_advice(socket_path):
-        response = request(
+        response = send_request(
             [f"unix:{socket_path}"],
             method,
             path,

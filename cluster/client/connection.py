@@ -12,13 +12,14 @@ from argparse import Namespace
 from base64 import b64decode
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, TypeVar
 from urllib.parse import quote
 
 from strongroom.cluster.client.context_files import Context, ContextFiles, Seen, read_settings
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.answers import Answer, error_of, parse, rows, text
+from strongroom.cluster.protocol.api.declaration import ApiRequest, Page, query_text
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     InvalidName,
@@ -28,7 +29,8 @@ from strongroom.cluster.protocol.errors import (
     Unauthenticated,
     Unavailable,
 )
-from strongroom.cluster.protocol.https_client import LineStream, Response, request, stream_lines
+from strongroom.cluster.protocol.https_client import LineStream, Response, stream_lines
+from strongroom.cluster.protocol.https_client import request as send_request
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Clock, Entropy
@@ -52,6 +54,8 @@ OLDEST_REVISION: Final = f"0.{'a' * 26}.0"
 """A revision older than those of every store."""
 
 Query = Sequence[tuple[str, str]]
+R = TypeVar("R")
+P = TypeVar("P", bound=Page)
 
 
 class Connection:
@@ -70,6 +74,59 @@ class Connection:
         self.verbose = False
         self._seen = files.seen(context.name)
         self._check_and_renew()
+
+    def send(
+        self,
+        request: ApiRequest[R],
+        *,
+        timeout_s: float = ANSWER_TIMEOUT_S,
+        request_id: str | None = None,
+    ) -> R:
+        """Return the response of the first manager that can respond.
+
+        A change takes effect at most once. `request_id`: None for a random one. Raises
+        OutcomeUnknown if no manager could tell whether a change took effect.
+        """
+        headers = request.headers
+        if request_id is not None:
+            headers[REQUEST_ID_HEADER] = request_id
+        body = request.encode_body()
+        content = self._call(request.method, request.path, request.query, body, headers, timeout_s)
+        return request.typed_response(content)
+
+    def send_to(
+        self,
+        endpoints: Sequence[str],
+        request: ApiRequest[R],
+        *,
+        timeout_s: float = ANSWER_TIMEOUT_S,
+    ) -> R:
+        """Return the response of the first reachable manager of `endpoints`, without retries."""
+        headers = {REQUEST_ID_HEADER: self._entropy.id(), **request.headers}
+        content = self._exchange(
+            endpoints, request.method, request.target, request.encode_body(), headers, timeout_s
+        )
+        return request.typed_response(content)
+
+    def pages(self, request: ApiRequest[P]) -> Iterator[P]:
+        """Yield all pages of a list.
+
+        Each page starts after the last name of the page before. So an object that exists all the
+        time is listed once, even if others are added or removed meanwhile.
+        """
+        after = ""
+        while True:
+            query = [*request.query, ("limit", PAGE), *([("after", after)] if after else ())]
+            content = self._call(request.method, request.path, query, None, {}, ANSWER_TIMEOUT_S)
+            page = request.typed_response(content)
+            yield page
+            position: Page = page
+            following = position.get("next")
+            if following is None:  # the last page, or a manager of 0.1.0, without pages
+                return
+            if following <= after:
+                raise MalformedMessage("the manager's list repeats a page; try another manager")
+            after = following
 
     def get(self, path: str, query: Query = (), *, timeout_s: float = ANSWER_TIMEOUT_S) -> Answer:
         """Return the answer of the first manager that can answer."""
@@ -95,7 +152,7 @@ class Connection:
 
     def get_of(self, endpoint: str, path: str, query: Query = ()) -> Answer:
         """Return the answer of the manager at `endpoint`, without retries."""
-        target = path + _query_text(query)
+        target = path + query_text(query)
         headers = {REQUEST_ID_HEADER: self._entropy.id()}
         return self._exchange((endpoint,), "GET", target, None, headers, ANSWER_TIMEOUT_S)
 
@@ -103,7 +160,7 @@ class Connection:
         self, endpoints: Sequence[str], path: str, query: Query, timeout_s: float
     ) -> Answer:
         """Return the result of a test that the first manager of `endpoints` makes."""
-        target = path + _query_text(query)
+        target = path + query_text(query)
         headers = {REQUEST_ID_HEADER: self._entropy.id()}
         return self._exchange(endpoints, "POST", target, None, headers, timeout_s)
 
@@ -164,7 +221,7 @@ class Connection:
         with stream_lines(
             (*self.endpoints[at:], *self.endpoints[:at]),
             "GET",
-            path + _query_text(query),
+            path + query_text(query),
             headers=headers,
             context=self._tls(),
             trust_domain=self.context.trust_domain,
@@ -194,7 +251,7 @@ class Connection:
         headers: dict[str, str],
         timeout_s: float,
     ) -> Answer:
-        target = path + _query_text(query)
+        target = path + query_text(query)
         headers = {REQUEST_ID_HEADER: self._entropy.id(), **headers}
         started = self.clock.monotonic_s()
         endpoints, turn, unsettled = self.endpoints, 0, False
@@ -243,7 +300,7 @@ class Connection:
     ) -> Answer:
         if self._seen.revision:
             headers = {REVISION_HEADER: self._seen.revision, **headers}
-        response = request(
+        response = send_request(
             endpoints,
             method,
             target,
@@ -351,13 +408,6 @@ def path_of(*parts: str) -> str:
 def _is_text(word: str) -> bool:
     """Return whether a word of the command line is valid text: its bytes may not be UTF-8."""
     return not any("\ud800" <= char <= "\udfff" for char in word)
-
-
-def _query_text(query: Query) -> str:
-    if not all(_is_text(value) for _, value in query):
-        raise InvalidRequest("an argument is not UTF-8; check the terminal's encoding")
-    pairs = [f"{quote(key, safe='')}={quote(value, safe='')}" for key, value in query]
-    return "?" + "&".join(pairs) if pairs else ""
 
 
 def _encoded(content: object) -> SecretBytes:

@@ -8,8 +8,9 @@ import io
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
+from typing import TypeAlias, TypeVar
 
 from strongroom.cluster.protocol.printable import printable
 
@@ -30,6 +31,9 @@ class ExitCode(IntEnum):
 
 Column = tuple[str, str]
 """A heading, and the key of the field below it."""
+Row = TypeVar("Row", bound=Mapping[str, object])
+Columns: TypeAlias = Sequence[tuple[str, Callable[[Row], object]]]
+"""For each column its heading, and the function that reads its field from a row."""
 
 
 def open_streams(*, needs_output: bool) -> None:
@@ -103,39 +107,48 @@ def print_json(content: object) -> None:
 
 def print_rows(
     args: Namespace,
-    rows: Sequence[Mapping[str, object]],
-    columns: Sequence[Column],
-    key: str = "name",
+    rows: Sequence[Row],
+    columns: Sequence[tuple[str, Callable[[Row], object] | str]],
+    key: Callable[[Row], object] | str | None = None,
 ) -> None:
-    """Print a list in the requested format; `-q` prints the field `key` of each row."""
+    """Print a list in the requested format; `-q` prints `key` of each row, or its first column."""
     if args.quiet:
+        key = key or ("name" if isinstance(columns[0][1], str) else columns[0][1])
         for row in rows:
-            say(cell(row.get(key)))
+            say(cell(_read(row, key)))
     elif args.format == "json":
         print_json(rows)
     else:
         print_table(
             [heading for heading, _ in columns],
-            [[cell(row.get(source)) for _, source in columns] for row in rows],
+            [[cell(_read(row, field)) for _, field in columns] for row in rows],
         )
 
 
-def print_object(args: Namespace, content: Mapping[str, object], key: str = "name") -> None:
-    """Print one object: as JSON, or each field on a line and its lists as tables."""
+def _read(row: Row, field: Callable[[Row], object] | str) -> object:
+    return row.get(field) if isinstance(field, str) else field(row)
+
+
+def print_object(
+    args: Namespace, content: Mapping[str, object], key: str = "name", *, name: object = ...
+) -> None:
+    """Print one object: as JSON, `name` with `-q`, or each field on a line and lists as tables."""
     if args.quiet:
-        say(cell(content.get(key)))
+        say(cell(content.get(key) if name is ... else name))
     elif args.format == "json":
         print_json(content)
     else:
         _print_fields(content)
 
 
-def print_result(args: Namespace, content: Mapping[str, object], line: str, key: str) -> None:
-    """Print the result of a change: `line`, the field `key` with `-q`, or the answer as JSON."""
+def print_result(
+    args: Namespace, content: Mapping[str, object], line: str, key: str = "", *, name: object = None
+) -> None:
+    """Print the result of a change: `line`, `name` with `-q`, or the response as JSON."""
     if args.format == "json":
         print_json(content)
     else:
-        say(cell(content.get(key)) if args.quiet else line)
+        say(cell(content.get(key) if key else name) if args.quiet else line)
 
 
 def print_table(headings: Sequence[str], rows: Sequence[Sequence[str]], indent: str = "") -> None:

@@ -20,10 +20,11 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Final, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 import msgspec
 import structlog
+import typing_extensions
 
 from strongroom.cluster.control.callers import grants_of, teams_of
 from strongroom.cluster.control.policy import (
@@ -82,6 +83,10 @@ R = TypeVar("R", bound=Record)
 _Key = tuple[str, str, str, str]
 JSON: TypeAlias = "bool | int | float | str | Sequence[JSON] | Mapping[str, JSON] | None"
 """The content of an answer; it never holds a secret value."""
+Response_co = typing_extensions.TypeVar(
+    "Response_co", bound=Mapping[str, object], covariant=True, default=Mapping[str, JSON]
+)
+"""A response as `cluster.protocol.api` declares it."""
 
 REQUEST_TTL: Final = timedelta(minutes=10)
 """How long an answer is kept; a client without an answer repeats the request for a minute."""
@@ -285,11 +290,11 @@ class RequestContext:
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class Decision(Generic[Response_co]):
     """The steps to commit and the answer."""
 
     steps: Sequence[Step]
-    answer: Mapping[str, JSON]
+    answer: Response_co
     status: int = 200
     shown_once: Mapping[str, JSON] = field(default_factory=dict)
     """Added to the first answer only and never stored: a token's text. A repeat gets null."""
@@ -301,14 +306,15 @@ class Decision:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
-    """The answer to a request."""
+class Result(Generic[Response_co]):
+    """The status and the body of the response to a request."""
 
     status: int
-    body: dict[str, JSON] = field(repr=False)
+    body: Response_co = field(repr=False)
 
 
-Decide: TypeAlias = Callable[[View], Decision]
+Answer = Result
+Decide: TypeAlias = Callable[[View], Decision[Response_co]]
 Resources: TypeAlias = Callable[[View], Sequence[Resource]]
 """Returns the resources of an action from the view; the audit names the first."""
 
@@ -363,7 +369,7 @@ class Requests:
             raise
         return found[0]
 
-    def answered(self, context: RequestContext) -> Answer | None:
+    def answered(self, context: RequestContext) -> Result[Any] | None:
         """Return the answer to an earlier attempt of a request, if this manager's view has one.
 
         Saves expensive work before `run_once`, which checks by itself. Raises RequestIdReused.
@@ -371,17 +377,17 @@ class Requests:
         stored = self.store.view.requests.get(context.request_id)
         if stored is None:
             return None
-        answer = _replay(context, stored.record)
-        answer.body["revision"] = str(self.store.revision(stored.mod_revision))
-        return answer
+        result = _replay(context, stored.record)
+        result.body["revision"] = str(self.store.revision(stored.mod_revision))
+        return result
 
     async def run_once(
         self,
         context: RequestContext,
         action: Action,
         resource: Resource | Resources,
-        decide: Decide,
-    ) -> Answer:
+        decide: Decide[Response_co],
+    ) -> Result[Response_co]:
         """Carry out a request once and return its answer with the revision of its transaction.
 
         `decide` is a pure function of the view and may be called several times. Raises
@@ -396,29 +402,28 @@ class Requests:
         except PermissionDenied:
             self.note_refusal(context.principal, action, resources(self.store.view)[0])
             raise
-        return attempt.answer(revision)
+        return cast("Result[Response_co]", attempt.answer(revision))
 
     async def admit(
         self,
         principal: Principal,
         action: Action,
         resource: Resource,
-        decide: Decide,
+        decide: Decide[Response_co],
         *,
         explained: bool = False,
-    ) -> Mapping[str, JSON]:
+    ) -> Response_co:
         """Carry out a request without an id: its key or token identifies a retry.
 
         A decision without steps writes nothing. `explained`: the audit has the reason of a refusal.
         Raises the errors of `decide` and the store.
         """
-        answer: Mapping[str, JSON] = {}
+        responses: list[Response_co] = []
 
         def write(view: View) -> Write | None:
-            nonlocal answer
             entry = authorize(principal, action, resource, self.clock.now())
             decision = decide(view)
-            answer = decision.answer
+            responses.append(decision.answer)
             return Write(tuple(decision.steps), (entry,)) if decision.steps else None
 
         try:
@@ -426,7 +431,7 @@ class Requests:
         except PermissionDenied as error:
             self.note_refusal(principal, action, resource, reason_of(error) if explained else "")
             raise
-        return answer
+        return responses[-1]
 
 
 def reason_of(error: PermissionDenied) -> str:
@@ -443,14 +448,14 @@ class _Attempt:
         context: RequestContext,
         action: Action,
         resources: Resources,
-        decide: Decide,
+        decide: Decide[Mapping[str, object]],
     ) -> None:
         self._requests = requests
         self._context = context
         self._action = action
         self._resources = resources
         self._decide = decide
-        self._answer: Answer | None = None
+        self._answer: Result[dict[str, object]] | None = None
         self._replayed_at: int | None = None
 
     def write(self, view: View) -> Write | None:
@@ -469,7 +474,7 @@ class _Attempt:
         decision = self._decide(view)
         check_labels_of_others(view, principal, decision.steps)
         charged = charge(view, principal, decision.steps)
-        self._answer = Answer(decision.status, {**decision.answer, **decision.shown_once})
+        self._answer = Result(decision.status, {**decision.answer, **decision.shown_once})
         expires_at = (now + REQUEST_TTL).timestamp()
         record = self._record(decision, expires_at)
         touched = {_target(step) for step in decision.steps}
@@ -479,7 +484,7 @@ class _Attempt:
         )
         return Write(steps=(*decision.steps, *charged, *still, Create(record)), audit=(entry,))
 
-    def answer(self, revision: int) -> Answer:
+    def answer(self, revision: int) -> Result[dict[str, object]]:
         """Return the answer after the commit at `revision`, or the one of an earlier attempt."""
         if self._answer is None:
             raise InvariantViolation("a request was committed without a decision")
@@ -487,7 +492,7 @@ class _Attempt:
         self._answer.body["revision"] = str(self._requests.store.revision(number))
         return self._answer
 
-    def _record(self, decision: Decision, expires_at: float) -> RequestRecord:
+    def _record(self, decision: Decision[Mapping[str, object]], expires_at: float) -> RequestRecord:
         hidden = dict.fromkeys(decision.shown_once)
         return RequestRecord(
             id=self._context.request_id,
@@ -499,10 +504,10 @@ class _Attempt:
         )
 
 
-def _replay(context: RequestContext, record: RequestRecord) -> Answer:
+def _replay(context: RequestContext, record: RequestRecord) -> Result[dict[str, object]]:
     if (record.caller, record.digest) != (context.principal.name, context.digest):
         raise RequestIdReused
-    return Answer(record.status, msgspec.json.decode(record.answer, type=dict))
+    return Result(record.status, msgspec.json.decode(record.answer, type=dict))
 
 
 def _require_operator_unchanged(principal: Principal, view: View) -> list[Require]:

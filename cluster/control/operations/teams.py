@@ -17,15 +17,16 @@ import msgspec
 from strongroom.cluster.control.callers import MOST_TEAMS, TEAM_ROLES, teams_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
 from strongroom.cluster.control.requests import (
-    JSON,
-    Answer,
     Decision,
     RequestContext,
     Requests,
+    Result,
     sees_project,
 )
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.holders import check_team_change
+from strongroom.cluster.protocol.api.projects import Project, ProjectName
+from strongroom.cluster.protocol.api.teams import RemovedTeam, Team, TeamDetails
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.labels import check_labels
@@ -42,12 +43,11 @@ MAX_GROUP: Final = 256
 """Characters in the name of a provider's group."""
 
 Levels = Mapping[str, Level]
-LIMITS: Final = ("secrets", "bytes", "services")
 MOST: Final = 2**53
 """JSON numbers are exact up to here."""
 
 Limits = Mapping[str, int | None]
-"""By name of `LIMITS`; None: no limit."""
+"""By `secrets`, `bytes` or `services`; None: no limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,26 +66,26 @@ class Teams:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def create(self, context: RequestContext, name: str, change: TeamChange) -> Answer:
+    async def create(self, context: RequestContext, name: str, change: TeamChange) -> Result[Team]:
         """Create a team. Raises AlreadyExists, and the errors of `update`."""
         check_name(name)
         _check(change)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[Team]:
             require_format(view, FORMAT_2, "a team")
             if any(name.lower() == known.lower() for known in view.teams):
                 raise AlreadyExists(f"there is already a team named {name!r} (case is ignored)")
             now_s = self._requests.clock.now_s()
             empty = TeamRecord(id=name, members={}, groups={}, grants={}, created_at=now_s)
             team = _changed(view, empty, change)
-            return Decision([Create(team)], _shown(team), status=201)
+            return Decision([Create(team)], _team_response(team), status=201)
 
         resource = Resource(Kind.TEAM.value, name)
         return await self._requests.run_once(context, Action.TEAM_CREATE, resource, decide)
 
     async def update(
         self, context: RequestContext, name: str, change: TeamChange, *, keep_services: bool = False
-    ) -> Answer:
+    ) -> Result[Team]:
         """Change a team's members, groups and grants.
 
         `keep_services`: services keep secrets that nobody who controls them may use any more.
@@ -93,42 +93,42 @@ class Teams:
         """
         _check(change)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[Team]:
             stored = _get(view, name)
             team = _changed(view, stored.record, change)
             if not keep_services:
                 check_team_change(view, stored.record, team)
-            return Decision([Replace(stored, team)], _shown(team))
+            return Decision([Replace(stored, team)], _team_response(team))
 
         resource = Resource(Kind.TEAM.value, name[:64])
         return await self._requests.run_once(context, Action.TEAM_UPDATE, resource, decide)
 
     async def remove(
         self, context: RequestContext, name: str, *, keep_services: bool = False
-    ) -> Answer:
+    ) -> Result[RemovedTeam]:
         """Remove a team, with `keep_services` as in `update`. Raises NotFound, Conflict."""
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[RemovedTeam]:
             stored = _get(view, name)
             if not keep_services:
                 nothing = msgspec.structs.replace(stored.record, members={}, groups={}, grants={})
                 check_team_change(view, stored.record, nothing)
-            answer: dict[str, JSON] = {"name": name}
+            removed: RemovedTeam = {"name": name}
             if count := sum(name in one.record.teams for one in view.signing_policies.intact()):
-                answer["signing_policies"] = count
-            return Decision([Remove(stored)], answer)
+                removed["signing_policies"] = count
+            return Decision([Remove(stored)], removed)
 
         resource = Resource(Kind.TEAM.value, name[:64])
         return await self._requests.run_once(context, Action.TEAM_REMOVE, resource, decide)
 
-    def list(self, principal: Principal) -> list[dict[str, JSON]]:
+    def list(self, principal: Principal) -> list[Team]:
         """Return all teams, or those that a deployer or member is in, by name."""
         self._requests.check(principal, Action.TEAM_LIST, Resource(Kind.TEAM.value))
         view = self._requests.store.view
         teams = view.teams.values() if sees_all(principal) else _own(view, principal)
-        return [_shown(one.record) for one in sorted(teams, key=lambda one: one.record.id)]
+        return [_team_response(one.record) for one in sorted(teams, key=lambda one: one.record.id)]
 
-    def inspect(self, principal: Principal, name: str) -> dict[str, JSON]:
+    def inspect(self, principal: Principal, name: str) -> TeamDetails:
         """Return a team, and `people`: the operators who are in it now, also through a group."""
         view = self._requests.store.view
         own = principal.identity is not None and name in {
@@ -144,7 +144,7 @@ class Teams:
             if stored.record.removed_at is None
             and any(one.record.id == name for one in teams_of(view, stored.record))
         ]
-        return {**_shown(team), "people": sorted(people)}
+        return {**_team_response(team), "people": sorted(people)}
 
 
 def _own(view: View, principal: Principal) -> tuple[Stored[TeamRecord], ...]:
@@ -220,8 +220,8 @@ def without_member(view: View, name: str) -> list[Replace]:
     return [Replace(stored, left(stored.record)) for stored in found]
 
 
-def _shown(team: TeamRecord) -> dict[str, JSON]:
-    def texts(levels: Levels) -> dict[str, JSON]:
+def _team_response(team: TeamRecord) -> Team:
+    def texts(levels: Levels) -> dict[str, str]:
         return {key: str(level) for key, level in levels.items()}
 
     return {
@@ -241,7 +241,7 @@ class Projects:
 
     async def create(
         self, context: RequestContext, name: str, label: Mapping[str, str], limits: Limits
-    ) -> Answer:
+    ) -> Result[ProjectName]:
         """Create a project for one label. Raises AlreadyExists if another has its name or label."""
         check_name(name)
         _check_limits(limits)
@@ -249,7 +249,7 @@ class Projects:
             raise InvalidRequest("a project is for exactly one label KEY=VALUE")
         ((key, value),) = check_labels(label).items()
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[ProjectName]:
             require_format(view, FORMAT_2, "a project")
             if any(name.lower() == known.lower() for known in view.projects):
                 raise AlreadyExists(f"there is already a project named {name!r} (case is ignored)")
@@ -265,34 +265,34 @@ class Projects:
         resource = Resource(Kind.PROJECT.value, name)
         return await self._requests.run_once(context, Action.PROJECT_CREATE, resource, decide)
 
-    async def update(self, context: RequestContext, name: str, limits: Limits) -> Answer:
+    async def update(self, context: RequestContext, name: str, limits: Limits) -> Result[Project]:
         """Change limits. One below the present use removes nothing, and refuses more."""
         _check_limits(limits)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[Project]:
             stored = _get_project(view, name)
             after = _limited(stored.record, limits)
-            return Decision([Replace(stored, after)], _shown_project(view, after))
+            return Decision([Replace(stored, after)], _project_response(view, after))
 
         resource = Resource(Kind.PROJECT.value, name[:64])
         return await self._requests.run_once(context, Action.PROJECT_UPDATE, resource, decide)
 
-    async def remove(self, context: RequestContext, name: str) -> Answer:
+    async def remove(self, context: RequestContext, name: str) -> Result[ProjectName]:
         """Remove a project, and so its limits; what carries its label stays."""
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[ProjectName]:
             return Decision([Remove(_get_project(view, name))], {"name": name})
 
         resource = Resource(Kind.PROJECT.value, name[:64])
         return await self._requests.run_once(context, Action.PROJECT_REMOVE, resource, decide)
 
-    def list(self, principal: Principal) -> list[dict[str, JSON]]:
+    def list(self, principal: Principal) -> list[Project]:
         """Return the projects whose label is in the caller's reach, with their use, by name."""
         self._requests.check(principal, Action.PROJECT_LIST, Resource(Kind.PROJECT.value))
         view = self._requests.store.view
         projects = (stored.record for stored in view.projects.values())
         return [
-            _shown_project(view, project)
+            _project_response(view, project)
             for project in sorted(projects, key=lambda project: project.id)
             if sees_project(principal, project)
         ]
@@ -314,12 +314,14 @@ def _limited(project: ProjectRecord, limits: Limits) -> ProjectRecord:
     return msgspec.structs.replace(project, **{f"max_{what}": n for what, n in limits.items()})
 
 
-def _shown_project(view: View, project: ProjectRecord) -> dict[str, JSON]:
+def _project_response(view: View, project: ProjectRecord) -> Project:
     use = view.project_use.of(project)
     return {
         "name": project.id,
         "label": project.label,
-        **use._asdict(),
+        "secrets": use.secrets,
+        "bytes": use.bytes,
+        "services": use.services,
         "max_secrets": project.max_secrets,
         "max_bytes": project.max_bytes,
         "max_services": project.max_services,

@@ -1,0 +1,101 @@
+"""Decodes JSON request bodies into their declared `Body` classes.
+
+msgspec validates, with a struct that is derived from the class. Its messages may quote the body,
+which may hold a value in the wrong field, so errors here name only the field and the expected type.
+"""
+
+import operator
+import re
+from functools import cache, reduce
+from types import UnionType
+from typing import Annotated, Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from strongroom.cluster.protocol.api.declaration import Body, Unset
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+T = TypeVar("T")
+
+_WHERE: Final = re.compile(r" - at `\$([A-Za-z0-9_.\[\]]{0,80})`$")
+"""Matches only the end of msgspec's text: the part before may quote the body."""
+_EXPECTED: Final = re.compile(r"Expected (`[a-z| ]+`(?: (?:of length )?[<>=]+ [0-9.]+)?)")
+"""The part of msgspec's messages that names a type and its limit, but no value."""
+_MISSING: Final = re.compile(r"Object missing required field (`\w+`)")
+_UNKNOWN: Final = "Object contains unknown field "
+"""What follows is from the body, and may be a value in the wrong place."""
+
+
+def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
+    """Return a JSON body as `declared`, a `Body` or a msgspec struct, or raise InvalidRequest.
+
+    `reference`: where people find the body's fields, if not in the API's reference.
+    """
+    try:
+        decoded = msgspec.json.decode(content, type=validated_type(declared))
+    except msgspec.ValidationError as error:
+        reference = reference or f"{declared.__name__} under `Bodies` in docs/reference/api.md"
+        raise InvalidRequest(f"the body {_describe_error(str(error))}; see {reference}") from None
+    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+        raise InvalidRequest("the body is not JSON") from None
+    body: T = _to_bodies(decoded)
+    return body
+
+
+def convert_body(content: object, declared: type[T]) -> T:
+    """Return parsed JSON as `declared`, or raise InvalidRequest."""
+    return decode_body(msgspec.json.encode(content), declared)
+
+
+def validated_type(hint: Any) -> Any:  # noqa: ANN401  # any annotation
+    """Return an annotation for msgspec: with structs for bodies, and its own limits for ours."""
+    origin, arguments = get_origin(hint), get_args(hint)
+    if origin is None:
+        return _struct_of(hint) if Body in getattr(hint, "__mro__", ()) else hint
+    if origin is Annotated:
+        return Annotated[validated_type(arguments[0]), msgspec.Meta(**arguments[1].limits)]
+    if origin in {Union, UnionType}:
+        return reduce(operator.or_, (validated_type(one) for one in arguments if one is not Unset))
+    return origin[tuple(map(validated_type, arguments))]
+
+
+@cache
+def _struct_of(body: type) -> type[msgspec.Struct]:
+    """Return a struct with the fields of `body`; those that were not sent are UNSET."""
+    fields = [
+        (name, validated_type(hint), msgspec.UNSET if hasattr(body, name) else msgspec.NODEFAULT)
+        for name, hint in get_type_hints(body, include_extras=True).items()
+    ]
+    return msgspec.defstruct(
+        body.__name__,
+        fields,
+        namespace={"body_class": body},
+        rename=lambda name: name.rstrip("_"),
+        kw_only=True,
+        forbid_unknown_fields=True,
+    )
+
+
+def _to_bodies(value: Any) -> Any:  # noqa: ANN401  # any decoded value
+    """Return `value` with each struct of `_struct_of` replaced by its body."""
+    if hasattr(value, "body_class"):
+        fields = msgspec.structs.asdict(value).items()
+        sent = {name: _to_bodies(item) for name, item in fields if item is not msgspec.UNSET}
+        return value.body_class(**sent)
+    if isinstance(value, list | tuple):
+        return type(value)(map(_to_bodies, value))
+    if isinstance(value, dict):
+        return {key: _to_bodies(item) for key, item in value.items()}
+    return value
+
+
+def _describe_error(text: str) -> str:
+    """Return what msgspec's message says, without a value that it quotes."""
+    where = _WHERE.search(text)
+    at = f" at {where.group(1)}" if where and where.group(1) else ""
+    if missing := _MISSING.match(text):
+        return f"lacks the field {missing.group(1)}{at}"
+    if text.startswith(_UNKNOWN):
+        return f"has an unknown field{at}"
+    expected = _EXPECTED.match(text)
+    return f"is not valid{at}{f', which takes {expected.group(1)}' if expected else ''}"

@@ -1,0 +1,250 @@
+"""Ties each declared operation (`cluster.protocol.api`) to the function that handles it.
+
+A handler has the signature of its operation, after one first parameter that says who is calling.
+mypy compares the two, so a handler cannot take or return another type than the declared one.
+
+For each request FastAPI validates the path and the query. Then the caller is authenticated, the
+body is decoded, the handler runs, and its result is encoded.
+"""
+
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from enum import Enum
+from typing import (
+    Annotated,
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    ParamSpec,
+    TypeAlias,
+    TypeVar,
+    get_args,
+    get_origin,
+)
+
+import msgspec
+import structlog
+from fastapi import APIRouter, Query, Request
+from fastapi.routing import APIRoute
+from starlette.responses import Response, StreamingResponse
+from starlette.routing import compile_path, get_name
+from starlette.types import Receive, Scope, Send
+
+from strongroom.cluster.api.bodies import decode_body
+from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.api.error_map import json_response
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.requests import RequestContext, Result
+from strongroom.cluster.protocol.api.declaration import Operation
+from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, InvariantViolation
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+log = structlog.get_logger(__name__)
+
+P = ParamSpec("P")
+R = TypeVar("R", bound=Mapping[str, object])
+Line_co = TypeVar("Line_co", covariant=True)
+Caller = TypeVar("Caller")
+Returned = TypeVar("Returned")
+
+Register: TypeAlias = Callable[[Callable[Concatenate[Caller, P], Awaitable[Returned]]], None]
+"""A decorator for a handler that takes `Caller` and the parameters `P`."""
+
+LINES_TYPE: Final = "application/x-ndjson"
+
+
+class Route(APIRoute):
+    """A route that is completed when something beyond its path and methods is first read.
+
+    FastAPI analyses a function when its route is created, which would be a sixth of a manager's
+    start. Most routes are never called.
+    """
+
+    def __init__(self, path: str, endpoint: Callable[..., Any], **options: Any) -> None:  # noqa: ANN401  # FastAPI's
+        self.path, self.endpoint, self.methods = path, endpoint, set(options["methods"])
+        self.name = get_name(endpoint)
+        self.include_in_schema = options["include_in_schema"]
+        self.path_regex, self.path_format, self.param_convertors = compile_path(path)
+        self._options = options
+
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401  # any of FastAPI's attributes
+        """Complete the route and return an attribute that was missing."""
+        options = self.__dict__.pop("_options", None)
+        if options is None:
+            raise AttributeError(name)
+        super().__init__(self.path, self.endpoint, **options)
+        return getattr(self, name)
+
+
+class Stream(StreamingResponse):
+    """A streamed response that calls `on_end` when it ends, even if it never started."""
+
+    def __init__(
+        self,
+        content: AsyncIterator[bytes],
+        media_type: str,
+        on_end: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        super().__init__(content, media_type=media_type)
+        self._on_end = on_end
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Send the content."""
+        try:
+            await super().__call__(scope, receive, send)
+        finally:
+            if self._on_end is not None:
+                await self._on_end()
+
+
+class Lines(Stream, Generic[Line_co]):
+    """A response of JSON lines. An error becomes the last line, because the status is sent."""
+
+    def __init__(
+        self,
+        lines: AsyncIterator[Line_co],
+        error_event: str = "",
+        on_end: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """`error_event`: the event under which such an error is logged, if it is."""
+        super().__init__(_encode_lines(lines, error_event), LINES_TYPE, on_end)
+
+
+async def _encode_lines(lines: AsyncIterator[object], error_event: str) -> AsyncIterator[bytes]:
+    try:
+        async for line in lines:
+            yield msgspec.json.encode(line) + b"\n"
+    except ClusterError as error:
+        if error_event:
+            log.warning(error_event, code=error.code)
+        yield msgspec.json.encode({"error": {"code": error.code, "message": error.message}}) + b"\n"
+
+
+class Router(APIRouter):
+    """The routes of some operations. Without an `edge`, it cannot authenticate callers."""
+
+    def __init__(
+        self,
+        edge: Edge | None = None,
+        *,
+        prefix: str = "",
+        tags: list[str | Enum] | None = None,
+        in_schema: bool = True,
+    ) -> None:
+        super().__init__(prefix=prefix, tags=tags, include_in_schema=in_schema, route_class=Route)
+        self._edge = edge
+
+    def read(self, operation: Operation[P, R]) -> Register[Principal, P, R | Result[R]]:
+        """Register a handler that gets the authenticated caller."""
+        return self._register(operation, self._principal, self._edge)
+
+    def write(self, operation: Operation[P, R]) -> Register[RequestContext, P, R | Result[R]]:
+        """Register a handler that gets the authenticated caller and the request's id."""
+        return self._register(operation, self._context, self._edge)
+
+    def public(self, operation: Operation[P, R]) -> Register[Request, P, R | Result[R]]:
+        """Register a handler that gets the request itself; nobody is authenticated."""
+        return self._register(operation, _pass_request, None)
+
+    def stream(
+        self, operation: Operation[P, Iterator[Line_co]]
+    ) -> Register[Request, P, Lines[Line_co]]:
+        """Register a handler that returns JSON lines; it authenticates the caller itself."""
+        return self._register(operation, _pass_request, None)
+
+    def file(self, operation: Operation[P, bytes]) -> Register[Request, P, Response]:
+        """Register a handler that returns a file; it authenticates the caller itself."""
+        return self._register(operation, _pass_request, None)
+
+    def _principal(self, request: Request) -> Awaitable[Principal]:
+        return self._require_edge().principal(request)
+
+    def _context(self, request: Request) -> Awaitable[RequestContext]:
+        return self._require_edge().context(request)
+
+    def _require_edge(self) -> Edge:
+        if self._edge is None:
+            raise InvariantViolation("a router without an edge cannot authenticate callers")
+        return self._edge
+
+    def _register(
+        self,
+        operation: Operation[..., object],
+        identify: Callable[[Request], Awaitable[object]],
+        edge: Edge | None,
+    ) -> Callable[[Callable[..., Awaitable[Any]]], None]:
+        def register(handler: Callable[..., Awaitable[Any]]) -> None:
+            _check_parameters(operation, handler)
+
+            async def endpoint(request: Request, **arguments: object) -> Response:
+                caller = await identify(request)
+                if operation.body is not None:
+                    arguments["body"] = await _read_body(request, operation.body)
+                result = await handler(caller, **arguments)
+                if isinstance(result, Response):
+                    return result
+                if not isinstance(result, Result):
+                    result = Result(operation.status, result)
+                if edge is None:
+                    return json_response(result.body, result.status)
+                return edge.answer(result.body, result.status)
+
+            endpoint.__name__, endpoint.__doc__ = operation.name, operation.function.__doc__
+            vars(endpoint).update(__signature__=_fastapi_signature(operation), operation=operation)
+            path = operation.path.removeprefix(self.prefix)
+            self.add_api_route(
+                path, endpoint, methods=[operation.method], status_code=operation.status
+            )
+
+        return register
+
+
+def operation_of(route: object) -> Operation[..., object] | None:
+    """Return the operation that a route serves, or None if it has no declaration."""
+    return getattr(getattr(route, "endpoint", None), "operation", None)
+
+
+async def _pass_request(request: Request) -> Request:
+    return request
+
+
+def _check_parameters(operation: Operation[..., object], handler: Callable[..., object]) -> None:
+    """Raise TypeError for differences that mypy accepts: names in the path, and defaults."""
+    code = handler.__code__
+    path_parameters = code.co_varnames[1 : code.co_argcount]
+    defaults = handler.__kwdefaults__ or {}
+    if (path_parameters, defaults) != (operation.path_parameters, operation.defaults):
+        raise TypeError(f"the parameters of {operation.name} differ from its declaration")
+
+
+def _fastapi_signature(operation: Operation[..., object]) -> inspect.Signature:
+    """Return the signature by which FastAPI validates the path and the query."""
+    keyword, required = inspect.Parameter.KEYWORD_ONLY, inspect.Parameter.empty
+    parameters = [inspect.Parameter("request", keyword, annotation=Request)]
+    for name, hint in operation.types.items():
+        annotation = hint if name in operation.path_parameters else _query_annotation(hint)
+        default = operation.defaults.get(name, required)
+        parameters.append(inspect.Parameter(name, keyword, default=default, annotation=annotation))
+    return inspect.Signature(parameters, return_annotation=Response)
+
+
+def _query_annotation(hint: Any) -> object:  # noqa: ANN401  # any annotation
+    if get_origin(hint) is Annotated:
+        kind, bounds = get_args(hint)
+        return Annotated[kind, Query(**bounds.limits)]
+    return hint if isinstance(hint, type) else Annotated[hint, Query()]
+
+
+async def _read_body(request: Request, declared: type) -> object:
+    """Return the body as the declared type, or raise InvalidRequest."""
+    if declared is SecretBytes:
+        # The envelope of a form is no part of the value.
+        if request.headers.get("content-type", "").lower().startswith("multipart/form-data"):
+            raise InvalidRequest(
+                "the body is a form; send the value itself, with curl by --data-binary @FILE "
+                "instead of -F"
+            )
+        return SecretBytes(await request.body())
+    content = await request.body()
+    return content if declared is bytes else decode_body(content, declared)

@@ -1,0 +1,246 @@
+"""The building blocks of a declaration: request bodies, responses and operations.
+
+An operation is a function without code. Its signature is the contract::
+
+    @operation("PATCH", "/v1/teams/{name}")
+    def update_team(name: str, *, body: TeamUpdate, keep_services: bool = False) -> Team:
+        '''Change a team.'''
+
+- Positional parameters are those of the path. Keyword parameters are the query, except `body`.
+- `body` is a `Body` for JSON, `SecretBytes` for a value, or `bytes` for a file.
+- The result is a `TypedDict` for JSON, `Iterator[TypedDict]` for JSON lines, or `bytes` for a file.
+
+A client calls the function to get an `ApiRequest`, and sends that. The manager registers a handler
+with the same signature (`cluster.api.router`). So mypy checks both sides against one declaration.
+
+Every command imports this module, so it uses only modules that load quickly: msgspec and
+dataclasses would make each command a third slower.
+"""
+
+import json
+from binascii import b2a_base64
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from enum import Enum
+from typing import (
+    Any,
+    Final,
+    Generic,
+    Literal,
+    NotRequired,
+    ParamSpec,
+    TypedDict,
+    TypeVar,
+    cast,
+    dataclass_transform,
+    get_args,
+)
+from urllib.parse import quote
+
+from strongroom.cluster.protocol.answers import parse_line
+from strongroom.cluster.protocol.api.checked import checked_response
+from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+P = ParamSpec("P")
+R_co = TypeVar("R_co", covariant=True)
+Line = TypeVar("Line")
+
+Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
+Listener = Literal["api", "join", "metrics", "admin"]
+
+JSON_TYPE: Final = "application/json"
+BYTES_TYPE: Final = "application/octet-stream"
+_NOT_UTF8: Final = "an argument is not UTF-8; check the terminal's encoding"
+
+
+class Unset(Enum):
+    """The default of a body's field for which absent and null mean different things."""
+
+    UNSET = "unset"
+
+
+UNSET: Final = Unset.UNSET
+
+
+class Bounds:
+    """The limits of a field or query parameter: `Annotated[int, Bounds(ge=1)]`."""
+
+    def __init__(self, **limits: float | str) -> None:
+        """`limits`: any of `ge`, `gt`, `le`, `max_length` and `pattern`."""
+        self.limits: Mapping[str, Any] = limits
+
+
+@dataclass_transform(kw_only_default=True, frozen_default=True)
+class Body:  # noqa: PLW1641  # compared by its fields, some of which have no hash
+    """A JSON request body. Subclasses declare fields and defaults, as a dataclass does.
+
+    Only the fields that were passed are sent, because a manager refuses fields that it does not
+    know. A trailing underscore, as in `global_`, is not part of the name in JSON.
+    """
+
+    def __init__(self, **fields: object) -> None:
+        vars(self).update(fields)
+
+    def __eq__(self, other: object) -> bool:
+        if type(other) is not type(self):
+            return NotImplemented
+        names = vars(self).keys() | vars(other).keys()
+        return all(getattr(self, name, UNSET) == getattr(other, name, UNSET) for name in names)
+
+    def __repr__(self) -> str:
+        # A body may hold a token or a key.
+        return f"{type(self).__name__}(<redacted>)"
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fields that were passed, with bytes in base64."""
+        fields = vars(self).items()
+        return {name.rstrip("_"): _to_json(value) for name, value in fields if value is not UNSET}
+
+
+def _to_json(value: object) -> object:
+    match value:
+        case Body():
+            return value.to_json()
+        case bytes():
+            return b2a_base64(value, newline=False).decode()
+        case list() | tuple():
+            return [_to_json(item) for item in value]
+        case Mapping():
+            return {key: _to_json(item) for key, item in value.items()}
+        case _:
+            return value
+
+
+class Written(TypedDict):
+    """The base of responses to writes, which name the revision of their transaction."""
+
+    revision: NotRequired[str]
+
+
+class Page(TypedDict):
+    """The base of lists with pages. With `limit`, `next` is the `after` of the following page."""
+
+    next: NotRequired[str | None]
+
+
+class ApiRequest(Generic[R_co]):
+    """A request that is ready to be sent, and the type of its response."""
+
+    def __init__(
+        self,
+        declared: "Operation[..., R_co]",
+        path: str,
+        query: list[tuple[str, str]],
+        body: Body | SecretBytes | bytes | None,
+    ) -> None:
+        self.operation = declared
+        self.method = declared.method
+        self.path = path
+        self.query = query
+        self._body = body
+
+    @property
+    def target(self) -> str:
+        """The path and the query. Raises InvalidRequest for an argument that is not UTF-8."""
+        return self.path + query_text(self.query)
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers that describe the body."""
+        if self._body is None:
+            return {}
+        return {"content-type": JSON_TYPE if isinstance(self._body, Body) else BYTES_TYPE}
+
+    def encode_body(self) -> SecretBytes | None:
+        """Return the body. Raises InvalidRequest for an argument that is not UTF-8."""
+        if not isinstance(self._body, Body):
+            return SecretBytes(self._body) if isinstance(self._body, bytes) else self._body
+        try:
+            # With ensure_ascii, a byte that is not UTF-8 would become text that no manager accepts.
+            return SecretBytes(json.dumps(self._body.to_json(), ensure_ascii=False).encode())
+        except UnicodeEncodeError:
+            raise InvalidRequest(_NOT_UTF8) from None
+
+    def typed_response(self, content: Mapping[str, object]) -> R_co:
+        """Return a parsed response as the declared type; its fields are checked when read."""
+        return cast("R_co", checked_response(content, self.operation.response))
+
+    def parse_line(self: "ApiRequest[Iterator[Line]]", line: bytes, what: str) -> Line:
+        """Return a line of a stream, or raise the error in it; `what` names the lines in errors."""
+        declared = get_args(self.operation.response)[0]
+        return cast("Line", checked_response(parse_line(line, what), declared))
+
+
+class Operation(Generic[P, R_co]):
+    """A declared operation. Calling it returns the request."""
+
+    def __init__(
+        self,
+        function: Callable[P, R_co],
+        method: Method,
+        path: str,
+        status: int,
+        listener: Listener,
+    ) -> None:
+        self.function = function
+        self.name = function.__name__
+        self.method = method
+        self.path = path
+        self.status = status
+        self.listener = listener
+        code = function.__code__
+        self.path_parameters = code.co_varnames[: code.co_argcount]
+        self.defaults: Mapping[str, object] = function.__kwdefaults__ or {}
+        self.types: dict[str, Any] = dict(function.__annotations__)
+        """Of the parameters of path and query."""
+        self.response: Any = self.types.pop("return")
+        self.body: Any = self.types.pop("body", None)
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> ApiRequest[R_co]:
+        """Return the request; arguments that are None or the default are left out of its query.
+
+        Raises InvalidName for a path parameter that cannot be a name.
+        """
+        self.function(*args, **kwargs)  # has no code, but raises TypeError for wrong arguments
+        arguments: dict[str, Any] = dict(zip(self.path_parameters, args, strict=False), **kwargs)
+        segments = {name: _path_segment(arguments.pop(name)) for name in self.path_parameters}
+        body = arguments.pop("body", None)
+        query = [
+            (name, _query_value(item))
+            for name, value in arguments.items()
+            if value is not None and value != self.defaults.get(name)
+            for item in (value if isinstance(value, list | tuple) else [value])
+        ]
+        return ApiRequest(self, self.path.format_map(segments), query, body)
+
+
+def operation(
+    method: Method, path: str, *, status: int = 200, listener: Listener = "api"
+) -> Callable[[Callable[P, R_co]], Operation[P, R_co]]:
+    """Declare an operation; `status` is that of a successful response."""
+    return lambda function: Operation(function, method, path, status, listener)
+
+
+def query_text(query: Sequence[tuple[str, str]]) -> str:
+    """Return a query with its question mark, or "". Raises InvalidRequest if it is not UTF-8."""
+    if not all(_is_text(value) for _, value in query):
+        raise InvalidRequest(_NOT_UTF8)
+    pairs = [f"{quote(key, safe='')}={quote(value, safe='')}" for key, value in query]
+    return "?" + "&".join(pairs) if pairs else ""
+
+
+def _query_value(value: object) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _path_segment(value: object) -> str:
+    """Return a name quoted, so that no name can select another route."""
+    name = str(value)
+    if not name or "/" in name or not _is_text(name):
+        raise InvalidName
+    return quote(name, safe="")
+
+
+def _is_text(word: str) -> bool:
+    """Return whether a word of the command line is valid text: its bytes may not be UTF-8."""
+    return not any("\ud800" <= char <= "\udfff" for char in word)

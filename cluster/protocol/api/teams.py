@@ -1,0 +1,78 @@
+"""Teams: what groups of operators may do."""
+
+from collections.abc import Mapping
+from typing import Literal, NotRequired, TypedDict
+
+from strongroom.cluster.protocol.api.declaration import Body, Written, operation
+
+LevelName = Literal["none", "view", "use", "control"]
+
+
+class TeamUpdate(Body):
+    """Levels to set; `none` removes a member, group or grant. Grants are by `KEY=VALUE`."""
+
+    members: Mapping[str, LevelName] = {}
+    groups: Mapping[str, LevelName] = {}
+    grants: Mapping[str, LevelName] = {}
+    keep_services: bool = False
+
+
+class TeamDraft(TeamUpdate):
+    """A new team."""
+
+    name: str
+
+
+class Team(Written):
+    """A team, with the level of each member, sign-on group and label."""
+
+    name: str
+    members: dict[str, str]
+    groups: dict[str, str]
+    grants: dict[str, str]
+    created_at: str | None
+
+
+class TeamDetails(Team):
+    """A team, and the operators who are in it by name or through a group."""
+
+    people: list[str]
+
+
+class TeamList(TypedDict):
+    """Teams, by name."""
+
+    teams: list[Team]
+
+
+class RemovedTeam(Written):
+    """A removed team, and the number of signing policies that still require it."""
+
+    name: str
+    signing_policies: NotRequired[int]
+
+
+@operation("POST", "/v1/teams", status=201)
+def create_team(*, body: TeamDraft) -> Team:
+    """Create a team."""
+
+
+@operation("GET", "/v1/teams")
+def list_teams() -> TeamList:
+    """List the teams; a deployer or member sees those they are in."""
+
+
+@operation("GET", "/v1/teams/{name}")
+def inspect_team(name: str) -> TeamDetails:
+    """Show a team, and the operators who are in it by name or through a group."""
+
+
+@operation("PATCH", "/v1/teams/{name}")
+def update_team(name: str, *, body: TeamUpdate) -> Team:
+    """Change who is in a team and what it grants. Refused while a service would keep what its team
+    may no longer use, unless `keep_services` is set."""
+
+
+@operation("DELETE", "/v1/teams/{name}")
+def remove_team(name: str, *, keep_services: bool = False) -> RemovedTeam:
+    """Remove a team; refused for the same reason as an update."""
