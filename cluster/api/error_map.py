@@ -66,14 +66,6 @@ def install(app: FastAPI) -> None:
     app.add_exception_handler(Exception, _unexpected)
 
 
-async def response_to(request: Request, error: Exception) -> tuple[Response, bool]:
-    """Return the response to an error, and whether the error was an expected one."""
-    for kind, answer in _HANDLERS.items():
-        if isinstance(error, kind):
-            return await answer(request, error), True
-    return await _unexpected(request, error), False
-
-
 async def _cluster_error(request: Request, error: Exception) -> Response:
     if not isinstance(error, ClusterError):
         raise error
