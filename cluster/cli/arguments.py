@@ -13,10 +13,6 @@ from typing import Any, Final, NoReturn, cast
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import ExitCode, complain, warn
 
-# Argparse would look on the disk for a translation of each of its words. Ours are all English.
-vars(argparse)["_"] = lambda text: text
-
-
 DEFAULT_TIMEOUT_S = 30.0
 
 _LONGEST_LAID_OUT_LINE = 100
