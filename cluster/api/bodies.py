@@ -8,7 +8,17 @@ import operator
 import re
 from functools import cache, reduce
 from types import UnionType
-from typing import Annotated, Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    ClassVar,
+    Final,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgspec
 
@@ -47,6 +57,12 @@ def convert_body(content: object, declared: type[T]) -> T:
     return decode_body(msgspec.json.encode(content), declared)
 
 
+def body_fields(body: type) -> dict[str, Any]:
+    """Return the types of a body's fields, inherited ones included."""
+    hints = get_type_hints(body, include_extras=True).items()
+    return {name: hint for name, hint in hints if get_origin(hint) is not ClassVar}
+
+
 def validated_type(hint: Any) -> Any:  # noqa: ANN401  # any annotation
     """Return an annotation for msgspec: with structs for bodies, and its own limits for ours."""
     origin, arguments = get_origin(hint), get_args(hint)
@@ -60,11 +76,11 @@ def validated_type(hint: Any) -> Any:  # noqa: ANN401  # any annotation
 
 
 @cache
-def _struct_of(body: type) -> type[msgspec.Struct]:
+def _struct_of(body: Any) -> type[msgspec.Struct]:  # noqa: ANN401  # a subclass of Body
     """Return a struct with the fields of `body`; those that were not sent are UNSET."""
     fields = [
         (name, validated_type(hint), msgspec.UNSET if hasattr(body, name) else msgspec.NODEFAULT)
-        for name, hint in get_type_hints(body, include_extras=True).items()
+        for name, hint in body_fields(body).items()
     ]
     return msgspec.defstruct(
         body.__name__,
@@ -72,7 +88,7 @@ def _struct_of(body: type) -> type[msgspec.Struct]:
         namespace={"body_class": body},
         rename=lambda name: name.rstrip("_"),
         kw_only=True,
-        forbid_unknown_fields=True,
+        forbid_unknown_fields=not body.ignores_unknown_fields,
     )
 
 

@@ -14,7 +14,6 @@ from typing import (
     Annotated,
     Any,
     Concatenate,
-    Final,
     Generic,
     ParamSpec,
     TypeAlias,
@@ -36,7 +35,7 @@ from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.error_map import json_response
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext, Result
-from strongroom.cluster.protocol.api.declaration import Operation
+from strongroom.cluster.protocol.api.declaration import LINES_TYPE, Operation
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, InvariantViolation
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -50,8 +49,6 @@ Returned = TypeVar("Returned")
 
 Register: TypeAlias = Callable[[Callable[Concatenate[Caller, P], Awaitable[Returned]]], None]
 """A decorator for a handler that takes `Caller` and the parameters `P`."""
-
-LINES_TYPE: Final = "application/x-ndjson"
 
 
 class Route(APIRoute):

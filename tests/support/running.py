@@ -33,6 +33,7 @@ from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import request, stream_lines
 from strongroom.cluster.protocol.ids import format_id
+from tests.support.api_schema import validate_response
 from tests.support.etcd_cluster import need_etcd
 from tests.support.frozen import freeze_process
 from tests.support.ports import free_ports
@@ -407,6 +408,8 @@ class RunningCluster:
         )  # fmt: skip
         if credential is None:
             self.revision = reply.headers.get("strongroom-revision", self.revision)
+        if "PYTEST_CURRENT_TEST" in os.environ:  # benchmarks do without
+            validate_response(method, path, reply.status, reply.body)
         return as_answer(reply.status, reply.body, reply.headers)
 
     def ok(self, method: str, path: str, body: Body = None) -> dict[str, Any]:

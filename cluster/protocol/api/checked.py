@@ -8,9 +8,21 @@ manager sent, unknown fields included, and each field is checked when it is read
 from collections.abc import Mapping
 from functools import cache
 from types import UnionType
-from typing import Annotated, Any, Literal, NotRequired, Union, get_args, get_origin, is_typeddict
+from typing import (
+    Annotated,
+    Any,
+    Literal,
+    NotRequired,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    is_typeddict,
+)
 
 from strongroom.cluster.protocol.errors import MalformedMessage
+
+T = TypeVar("T")
 
 
 class _CheckedObject(dict[str, object]):
@@ -37,6 +49,13 @@ class _CheckedObject(dict[str, object]):
 def checked_response(content: Mapping[str, object], declared: object) -> object:
     """Return `content` as a dict that checks each field against `declared` when it is read."""
     return _check_value(content, _alternatives(declared), "")
+
+
+def present(value: T | None, key: str) -> T:
+    """Return the field `key`, which cannot be null for this request, or raise MalformedMessage."""
+    if value is None:
+        raise _invalid_field(key)
+    return value
 
 
 def _check_value(value: object, declared: tuple[Any, ...], key: str) -> object:

@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum
 from typing import (
     Any,
+    ClassVar,
     Final,
     Generic,
     Literal,
@@ -50,6 +51,7 @@ Listener = Literal["api", "join", "metrics", "admin"]
 
 JSON_TYPE: Final = "application/json"
 BYTES_TYPE: Final = "application/octet-stream"
+LINES_TYPE: Final = "application/x-ndjson"
 _NOT_UTF8: Final = "an argument is not UTF-8; check the terminal's encoding"
 
 
@@ -77,6 +79,8 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
     Only the fields that were passed are sent, because a manager refuses fields that it does not
     know. A trailing underscore, as in `global_`, is not part of the name in JSON.
     """
+
+    ignores_unknown_fields: ClassVar[bool] = False
 
     def __init__(self, **fields: object) -> None:
         vars(self).update(fields)
@@ -121,6 +125,27 @@ class Page(TypedDict):
     """The base of lists with pages. With `limit`, `next` is the `after` of the following page."""
 
     next: NotRequired[str | None]
+
+
+class Error(TypedDict):
+    """The response to a request that failed. A `retryable` one may succeed when it is repeated."""
+
+    code: str
+    message: str
+    retryable: bool
+
+
+class StreamError(TypedDict):
+    """An error that occurred after the status of a stream was sent."""
+
+    code: str
+    message: str
+
+
+class ErrorLine(TypedDict):
+    """The last line of a stream that failed."""
+
+    error: StreamError
 
 
 class ApiRequest(Generic[R_co]):
@@ -181,6 +206,8 @@ class Operation(Generic[P, R_co]):
         path: str,
         status: int,
         listener: Listener,
+        other_statuses: Mapping[int, str],
+        media_type: str,
     ) -> None:
         self.function = function
         self.name = function.__name__
@@ -188,6 +215,8 @@ class Operation(Generic[P, R_co]):
         self.path = path
         self.status = status
         self.listener = listener
+        self.other_statuses = other_statuses
+        self.media_type = media_type
         code = function.__code__
         self.path_parameters = code.co_varnames[: code.co_argcount]
         self.defaults: Mapping[str, object] = function.__kwdefaults__ or {}
@@ -215,10 +244,22 @@ class Operation(Generic[P, R_co]):
 
 
 def operation(
-    method: Method, path: str, *, status: int = 200, listener: Listener = "api"
+    method: Method,
+    path: str,
+    *,
+    status: int = 200,
+    listener: Listener = "api",
+    other_statuses: Mapping[int, str] | None = None,
+    media_type: str = "",
 ) -> Callable[[Callable[P, R_co]], Operation[P, R_co]]:
-    """Declare an operation; `status` is that of a successful response."""
-    return lambda function: Operation(function, method, path, status, listener)
+    """Declare an operation.
+
+    `status`: that of a successful response. `other_statuses`: further ones with the same type of
+    body, and what they mean. `media_type`: of a file or a stream, if it is not the usual one.
+    """
+    return lambda function: Operation(
+        function, method, path, status, listener, other_statuses or {}, media_type
+    )
 
 
 def query_text(query: Sequence[tuple[str, str]]) -> str:

@@ -25,6 +25,7 @@ from strongroom.cluster.api.application import application
 from strongroom.cluster.api.limits import Limits, Rate, RateLimiter
 from strongroom.cluster.api.refused import LimitedLog
 from strongroom.cluster.api.request_log import RequestLog
+from strongroom.cluster.api.router import operation_of
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.manager.admission import NoAdmission
@@ -33,6 +34,7 @@ from strongroom.cluster.metrics import Metrics
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.store.records import NodeRecord, OperatorRecord, OperatorRole
 from strongroom.cluster.store.sealed_store import SealedStore
+from tests.support.api_schema import validate_response
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import TRUST_DOMAIN, ControlLab
 
@@ -114,7 +116,10 @@ async def ask(
     }
     asked = Asked([body] if isinstance(body, bytes) else list(body))
     await app(scope, asked.receive, asked.send)
-    return asked.answer()
+    answer = asked.answer()
+    if operation_of(scope.get("route")) is not None and method != "HEAD":
+        validate_response(method, target, answer.status, answer.content)
+    return answer
 
 
 class NoStatus:

@@ -1,0 +1,88 @@
+"""Validates the responses that tests get against the OpenAPI description.
+
+It is stricter than a client may be: a field that is not declared is an error too.
+"""
+
+import json
+import re
+from collections.abc import Iterator
+from functools import cache
+from typing import Any
+
+from strongroom.cluster.api.openapi import openapi_document
+
+SEEN: set[str] = set()
+"""The operations of which this process has validated a successful response."""
+
+_TYPES = {
+    "string": (str,), "integer": (int,), "number": (int, float), "boolean": (bool,),
+    "null": (type(None),), "array": (list,), "object": (dict,),
+}  # fmt: skip
+_DOCKER_VERSION = re.compile(r"^/v1\.\d+(?=/)")
+_LONGEST = 1_000_000
+"""Bytes of the longest response that is validated; tests of limits get longer ones."""
+
+
+def validate_response(method: str, target: str, status: int, content: bytes) -> None:
+    """Raise AssertionError if a response contradicts the declaration of its operation."""
+    operation = _find_operation(method.lower(), _DOCKER_VERSION.sub("", target.partition("?")[0]))
+    if operation is None or len(content) > _LONGEST or 300 <= status < 400:
+        return
+    name, responses = operation["operationId"], operation["responses"]
+    assert status >= 400 or str(status) in responses, f"{name}: undeclared status {status}"
+    declared = responses.get(str(status), responses["default"]).get("content", {})
+    assert declared or not content, f"{name}: no body is declared"
+    for schema in (media["schema"] for media in declared.values()):
+        if schema.get("format") == "binary" or (status >= 400 and not content):
+            continue
+        lines = (
+            content.splitlines() if "on each line" in schema.get("description", "") else [content]
+        )
+        errors = [error for line in lines for error in schema_errors(json.loads(line), schema, "")]
+        assert not errors, f"{name}: the response differs from its declaration: {errors[:5]}"
+    if status < 300:
+        SEEN.add(name)
+
+
+def schema_errors(value: Any, schema: dict[str, Any], at: str) -> Iterator[str]:
+    """Yield each difference between a JSON value and a schema; `at` is the value's place."""
+    if "$ref" in schema:
+        schema = openapi_document()["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
+    if "anyOf" in schema:
+        errors = [list(schema_errors(value, option, at)) for option in schema["anyOf"]]
+        if all(errors):
+            yield " / ".join(found[0] for found in errors)
+    elif "type" in schema and type(value) not in _TYPES[schema["type"]]:
+        yield f"{at} is {type(value).__name__}, not {schema['type']}"
+    elif "enum" in schema and value not in schema["enum"]:
+        yield f"{at} is {value!r}, which is not declared"
+    elif "items" in schema:
+        for item in value:
+            yield from schema_errors(item, schema["items"], f"{at}[]")
+    elif schema.get("type") == "object":
+        yield from _field_errors(value, schema, at)
+
+
+def _field_errors(value: dict[str, Any], schema: dict[str, Any], at: str) -> Iterator[str]:
+    yield from (f"{at}.{key} is missing" for key in schema.get("required", ()) if key not in value)
+    for key, item in value.items():
+        field = schema.get("properties", {}).get(key, schema.get("additionalProperties"))
+        if isinstance(field, dict):
+            yield from schema_errors(item, field, f"{at}.{key}")
+        else:
+            yield f"{at}.{key} is not declared"
+
+
+def _find_operation(method: str, path: str) -> dict[str, Any] | None:
+    return next((found for pattern, found in _operations(method) if pattern.fullmatch(path)), None)
+
+
+@cache
+def _operations(method: str) -> list[tuple[re.Pattern[str], dict[str, Any]]]:
+    """Return the operations of a method by their path; a literal path precedes a parameter."""
+    paths = sorted(openapi_document()["paths"].items())
+    return [
+        (re.compile(re.sub(r"{\w+}", "[^/]+", path)), methods[method])
+        for path, methods in paths
+        if method in methods
+    ]
