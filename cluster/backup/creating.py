@@ -21,6 +21,7 @@ from strongroom.cluster.control.operations.keys import half_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.root_key import expose_root_key
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -95,9 +96,9 @@ class _Snapshot:
         )
 
     def recovery_keys(self) -> Iterator[RecoveryKeyRecord]:
-        """Yield the recovery keys."""
+        """Yield the recovery keys that are in force."""
         for stored in self.records:
-            if isinstance(stored.record, RecoveryKeyRecord):
+            if isinstance(stored.record, RecoveryKeyRecord) and not stored.record.waiting:
                 yield stored.record
 
     def changed_since(self, revision: int) -> int:
@@ -276,10 +277,11 @@ class RecoveryKeys:
         return await self._requests.run_once(context, Action.RECOVERY_KEY_CREATE, resource, decide)
 
     def list(self, principal: Principal) -> list[dict[str, JSON]]:
-        """Return every recovery key, oldest first."""
+        """Return every recovery key that is in force, oldest first."""
         self._requests.check(principal, Action.RECOVERY_KEY_LIST, Resource(Kind.RECOVERY_KEY.value))
         records = [stored.record for stored in self._requests.store.view.recovery_keys.values()]
-        return [_shown(record) for record in sorted(records, key=lambda record: record.created_at)]
+        records.sort(key=lambda record: record.created_at)
+        return [_shown(record) for record in records if not record.waiting]
 
     async def remove(self, context: RequestContext, key_id: str) -> Answer:
         """Remove a key: it does not open later backups. Raises NotFound."""
@@ -288,7 +290,7 @@ class RecoveryKeys:
             stored = view.recovery_keys.get(key_id)
             if stored is None:
                 raise NotFound("there is no such recovery key; see `strongroom backup key ls`")
-            return Decision([Remove(stored)], {"id": key_id})
+            return Decision([Remove(stored), *expose_root_key(view)], {"id": key_id})
 
         resource = Resource(Kind.RECOVERY_KEY.value, key_id[:64])
         return await self._requests.run_once(context, Action.RECOVERY_KEY_REMOVE, resource, decide)

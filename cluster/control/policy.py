@@ -180,6 +180,12 @@ class Action(StrEnum):
     """To get a certificate for an ID token."""
     OPERATOR_ADMIT = "operator.admit"
     """To let a removed operator sign on again."""
+    OPERATOR_ACCEPT = "operator.accept"
+    """To retain what a removed operator made."""
+    RIGHT_LIST = "waiting-right.list"
+    RIGHT_ADMIT = "waiting-right.admit"
+    """To put a right in force that a restore or a recovery has suspended."""
+    RIGHT_DISCARD = "waiting-right.discard"
     SIGN_ON_READ = "sign-on.read"
     SIGN_ON_SET = "sign-on.set"
     SIGN_ON_REMOVE = "sign-on.remove"
@@ -273,6 +279,7 @@ _READS = (
     Action.NODE_EXPOSURE,
     Action.TOKEN_LIST,
     Action.OPERATOR_LIST,
+    Action.RIGHT_LIST,
     Action.SIGN_ON_READ,
     Action.TEAM_LIST,
     Action.TEAM_INSPECT,
@@ -327,6 +334,9 @@ _OPERATOR_WRITES = (
     Action.OPERATOR_ADD,
     Action.OPERATOR_REMOVE,
     Action.OPERATOR_ADMIT,
+    Action.OPERATOR_ACCEPT,
+    Action.RIGHT_ADMIT,
+    Action.RIGHT_DISCARD,
     Action.SIGN_ON_SET,
     Action.SIGN_ON_REMOVE,
     Action.TEAM_CREATE,

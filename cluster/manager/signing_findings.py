@@ -28,7 +28,9 @@ def signers_who_left(view: View, principal: Principal) -> Iterator[str]:
     counts = Counter[str]()
     left: dict[str, set[str]] = {}
     for signature in (stored.record for stored in view.image_signatures.intact()):
-        teams = teams_left(view, signature) if signature.withdrawn_at is None else []
+        departure = view.departures.get_intact(signature.signer)
+        is_accepted = departure and f"signatures/{signature.signer}" in departure.record.accepted
+        teams = teams_left(view, signature) if signature.counts and not is_accepted else []
         if shown := [team for team in teams if visible is None or team in visible]:
             counts[signature.signer] += 1
             left.setdefault(signature.signer, set()).update(shown)

@@ -75,8 +75,12 @@ def teams_designated_since_restore(view: View, policy: SigningPolicyRecord) -> s
 
 
 def team_signatures(team: str, signatures: Iterable[ImageSignatureRecord]) -> TeamSignatures:
-    """Return the digests in the signatures that were accepted for a team."""
-    newest_first = sorted(signatures, key=lambda one: one.withdrawn_at or 0.0, reverse=True)
+    """Return the digests in the signatures that were accepted for a team.
+
+    Those that wait for admission are in neither list: running containers then retain their files.
+    """
+    decided = (one for one in signatures if one.counts or one.withdrawn_at is not None)
+    newest_first = sorted(decided, key=lambda one: one.withdrawn_at or 0.0, reverse=True)
     signed = {digest for one in newest_first if one.withdrawn_at is None for digest in one.digests}
     others = dict.fromkeys(d for one in newest_first for d in one.digests if d not in signed)
     withdrawn = list(others)[:MAX_WITHDRAWN_DIGESTS]

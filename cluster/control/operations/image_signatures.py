@@ -192,7 +192,9 @@ class ImageSignatures:
             whose = "" if principal.role is Role.ADMIN else " of yours"
             raise NotFound(f"no such signature{whose} counts; see `strongroom image ls`")
         digests = {digest for one in chosen.values() for digest in one.digests}
-        others = [s for s in counting if s.id not in chosen and not digests.isdisjoint(s.digests)]
+        others = [
+            s for s in counting if s.counts and s.id not in chosen and digests & set(s.digests)
+        ]
         teams = visible_teams(view, principal, with_designated=True)
         return {
             "signatures": _shown(view, principal, list(chosen.values()), teams),
@@ -213,9 +215,7 @@ class ImageSignatures:
         if not digests:
             raise InvalidRequest("name at least one digest of the image")
         view = self._requests.store.view
-        found = [
-            s for s in _all_signatures(view) if s.withdrawn_at is None and selection.matches(s)
-        ]
+        found = [s for s in _all_signatures(view) if s.counts and selection.matches(s)]
         signed = {team for signature in found for team in signature.teams}
         verdict: JSON = None
         if service_name:
@@ -262,7 +262,7 @@ def _acceptance(
 ) -> Decision:
     """Return the decision that stores a signature; one that counts already may gain teams."""
     counted: tuple[str, ...] = ()
-    if before is not None and before.record.withdrawn_at is None:
+    if before is not None and before.record.counts:
         counted = before.record.teams
         teams = tuple(sorted({*counted, *after.teams}))
         after = msgspec.structs.replace(before.record, teams=teams)

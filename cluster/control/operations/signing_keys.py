@@ -48,11 +48,7 @@ class SigningKeys:
                 )
             if before is not None and before.record.removed_at is None:
                 return Decision((), _shown(before.record), detail=key.fingerprint)
-            if len(keys_of(view, name)) >= MAX_KEYS:
-                raise Conflict(
-                    f"you have {MAX_KEYS} signing keys, the most for one operator; remove one with "
-                    "`strongroom operator signing-key rm`"
-                )
+            check_room_for_signing_key(view, name)
             record = SigningKeyRecord(
                 id=key_id,
                 operator=name,
@@ -106,12 +102,24 @@ class SigningKeys:
         ]
 
 
-def keys_of(view: View, operator: str) -> list[Stored[SigningKeyRecord]]:
-    """Return the intact registered keys of an operator."""
+def check_room_for_signing_key(view: View, operator: str) -> None:
+    """Raise Conflict if an operator may have no further key."""
+    if len(keys_of(view, operator)) >= MAX_KEYS:
+        raise Conflict(
+            f"{operator} has {MAX_KEYS} signing keys, the most for one operator; remove one with "
+            "`strongroom operator signing-key rm`"
+        )
+
+
+def keys_of(
+    view: View, operator: str, *, with_waiting: bool = False
+) -> list[Stored[SigningKeyRecord]]:
+    """Return the intact registered keys of an operator; `with_waiting`: also suspended ones."""
     return [
         stored
         for stored in view.signing_keys.intact()
-        if stored.record.operator == operator and stored.record.removed_at is None
+        if stored.record.operator == operator
+        and (stored.record.removed_at is None or (with_waiting and stored.record.waiting))
     ]
 
 
@@ -119,7 +127,7 @@ def key_removal(view: View, stored: Stored[SigningKeyRecord], now_s: float) -> S
     """Return the step that removes a key; its owner stays on record while its signatures do."""
     if _is_unused(view, stored.record):
         return Remove(stored)
-    return Replace(stored, msgspec.structs.replace(stored.record, removed_at=now_s))
+    return Replace(stored, msgspec.structs.replace(stored.record, removed_at=now_s, waiting=False))
 
 
 def _unused_keys(view: View, operator: str, except_id: str) -> list[Remove]:
@@ -129,6 +137,7 @@ def _unused_keys(view: View, operator: str, except_id: str) -> list[Remove]:
         for stored in view.signing_keys.intact()
         if stored.record.operator == operator
         and stored.record.removed_at is not None
+        and not stored.record.waiting
         and stored.record.id != except_id
     )
     return [Remove(stored) for stored in removed if _is_unused(view, stored.record)][:MAX_KEYS]

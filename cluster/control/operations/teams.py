@@ -77,7 +77,7 @@ class Teams:
                 raise AlreadyExists(f"there is already a team named {name!r} (case is ignored)")
             now_s = self._requests.clock.now_s()
             empty = TeamRecord(id=name, members={}, groups={}, grants={}, created_at=now_s)
-            team = _changed(view, empty, change)
+            team = changed_team(view, empty, change)
             return Decision([Create(team)], _team_response(team), status=201)
 
         resource = Resource(Kind.TEAM.value, name)
@@ -95,7 +95,7 @@ class Teams:
 
         def decide(view: View) -> Decision[Team]:
             stored = _get(view, name)
-            team = _changed(view, stored.record, change)
+            team = changed_team(view, stored.record, change)
             if not keep_services:
                 check_team_change(view, stored.record, team)
             return Decision([Replace(stored, team)], _team_response(team))
@@ -172,7 +172,8 @@ def _check(change: TeamChange) -> None:
         check_labels(dict([label_of(text)]))
 
 
-def _changed(view: View, team: TeamRecord, change: TeamChange) -> TeamRecord:
+def changed_team(view: View, team: TeamRecord, change: TeamChange) -> TeamRecord:
+    """Return a team after a change, which also decides the waiting memberships that it names."""
     for name, level in change.members.items():
         if level:
             _check_member(view, team, name)
@@ -181,6 +182,8 @@ def _changed(view: View, team: TeamRecord, change: TeamChange) -> TeamRecord:
         members=_merged(team.members, change.members),
         groups=_merged(team.groups, change.groups),
         grants=_merged(team.grants, change.grants),
+        waiting_members=_without(team.waiting_members, change.members),
+        waiting_groups=_without(team.waiting_groups, change.groups),
     )
     if len(after.members) > MOST_MEMBERS or len(after.groups) > MOST_MEMBERS:
         raise InvalidRequest(f"a team takes at most {MOST_MEMBERS:,} members and as many groups")
@@ -209,15 +212,19 @@ def _merged(before: Levels, change: Levels) -> dict[str, Level]:
     return {key: level for key, level in sorted(merged.items()) if level}
 
 
+def _without(levels: Levels, names: Levels) -> dict[str, Level]:
+    return {name: level for name, level in levels.items() if name not in names}
+
+
 def without_member(view: View, name: str) -> list[Replace]:
     """Return the steps that take a removed operator out of all teams: their name may be given
     again."""
-
-    def left(team: TeamRecord) -> TeamRecord:
-        return msgspec.structs.replace(team, members=_merged(team.members, {name: Level.NONE}))
-
-    found = (one for one in view.teams_with(name, ()) if name in one.record.members)
-    return [Replace(stored, left(stored.record)) for stored in found]
+    change = TeamChange(members={name: Level.NONE})
+    return [
+        Replace(stored, changed_team(view, stored.record, change))
+        for stored in view.teams.values()
+        if name in stored.record.members or name in stored.record.waiting_members
+    ]
 
 
 def _team_response(team: TeamRecord) -> Team:

@@ -131,6 +131,7 @@ def signature_shown(
         "signed_at": iso_time(signature.signed_at),
         "withdrawn_at": iso_time(signature.withdrawn_at),
         "withdrawn_by": signature.withdrawn_by,
+        "waits_for_admission": signature.waiting and signature.withdrawn_at is None,
     }
 
 

@@ -79,6 +79,7 @@ def test_auditor_changes_nothing_but_his_certificate() -> None:
         "node.exposure",
         "token.list",
         "operator.list",
+        "waiting-right.list",
         "sign-on.read",
         "team.list",
         "team.inspect",
