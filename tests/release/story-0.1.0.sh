@@ -49,12 +49,12 @@ strongroom config label app.toml --add tier=1
 printf x | strongroom config create short-lived
 strongroom config rm short-lived
 
-# services
+# services; nine clusters stay up, and a health check each second would take a tenth of a core in each
 strongroom service create web --secret db-password --config app.toml --uid 23100 --gid 23100 \
     --label app=web
 strongroom service create api --secret source=api-token,target=token,mode=0400 --secret made \
     --uid 23101 --gid 23101 --constraint node.labels.zone!=moon --global --certificate --logs \
-    --on-change-command /bin/true --health-cmd /bin/true --update-parallelism 1 \
+    --on-change-command /bin/true --health-cmd /bin/true --health-interval 10s --update-parallelism 1 \
     --update-monitor 100ms --format json
 strongroom service create nowhere --secret made --uid 23102 --gid 23102 \
     --constraint node.labels.zone==moon --timeout 100ms
