@@ -49,12 +49,12 @@ class Row:
 
 def rows(text: str) -> list[Row]:
     """Return the rows in the order of the document."""
-    return [
-        Row(
-            match[1], tuple(Place(path, symbol or None) for path, symbol in _PATH.findall(match[2]))
-        )
-        for match in _ROW.finditer(text)
-    ]
+    return [Row(match[1], list_places(match[2])) for match in _ROW.finditer(text)]
+
+
+def list_places(text: str) -> tuple[Place, ...]:
+    """Return the files and names that a text mentions in backquotes."""
+    return tuple(Place(path, symbol or None) for path, symbol in _PATH.findall(text))
 
 
 def marks(tests: Path) -> dict[str, set[str]]:

@@ -1,6 +1,5 @@
 """A trust token gives one node a new key, once, and ends all use of its old certificate."""
 
-
 import pytest
 
 from strongroom.cluster.control.callers import LOCAL_ROOT

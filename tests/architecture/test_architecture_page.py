@@ -1,0 +1,23 @@
+"""docs/explanation/architecture.md matches the tree: its layers, and the code that it names."""
+
+import re
+import tomllib
+from pathlib import Path
+
+from tests.architecture.threat_rows import list_places
+
+PAGE = "docs/explanation/architecture.md"
+
+
+def test_layers_on_the_page_are_those_of_the_contracts(root: Path) -> None:
+    blocks = re.findall(r"^```text\n(.*?)^```", (root / PAGE).read_text(), re.MULTILINE | re.DOTALL)
+    drawn = [[line.partition("  ")[0] for line in block.splitlines()] for block in blocks]
+    contracts = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
+    assert drawn == [one["layers"] for one in contracts["contracts"] if one.get("exhaustive")]
+
+
+def test_code_that_guides_name_exists(root: Path) -> None:
+    text = "".join((root / page).read_text() for page in (PAGE, "SECURITY.md", "CONTRIBUTING.md"))
+    places = [one for one in list_places(text) if one.path.startswith(("agent/", "cluster/"))]
+    assert places
+    assert [one for one in places if not one.exists(root)] == []
