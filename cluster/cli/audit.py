@@ -41,7 +41,12 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.client.summaries import with_names
 from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, NotFound
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    InvalidRequest,
+    NotFound,
+    PermissionDenied,
+)
 from strongroom.cluster.protocol.parsing import duration_s, looks_like_date, moment
 from strongroom.cluster.protocol.written_files import decoded
 
@@ -310,13 +315,13 @@ def _columns(entry: answers.Answer) -> list[str]:
 
 
 def _verify(args: Namespace) -> int:
-    file = None if args.checkpoint is None else _verified_checkpoint(args)
+    file = None if args.checkpoint is None else _load(args.checkpoint)
     if args.offline:
         return _show_checkpoint(args, file)
     if file is None:
         verdict = connect(args).get(_VERIFICATION, timeout_s=TIMEOUT_S)
     else:
-        verdict = connect(args).verify_file(_VERIFICATION, file, timeout_s=TIMEOUT_S)
+        verdict = _compare_checkpoint(args, file)
     whole = verdict.get("whole") is True
     if args.format == "json":
         print_json(verdict)
@@ -389,7 +394,7 @@ def _archives(args: Namespace) -> int:
 
 
 # Signed checkpoints. This machine verifies the signature, and trusts only the context's
-# authorities for it.
+# authorities for it; see `_compare_checkpoint` for the exception.
 
 TIMEOUT_S: Final = 300.0
 """The manager verifies every link since the last checkpoint, at most 100,000."""
@@ -429,18 +434,28 @@ def _add_checkpoint_flags(verify: Parser) -> None:
     )
 
 
-def _verified_checkpoint(args: Namespace) -> bytes:
-    """Return the content of the `--checkpoint` file after checking that a manager of the context's
-    cluster signed it. Raises the errors of `verify_statement`."""
-    file = _load(args.checkpoint)
-    _prove(ContextFiles(read_settings()).chosen(args.context), file)
-    return file
+def _compare_checkpoint(args: Namespace, file: bytes) -> answers.Answer:
+    """Return the manager's verdict on a checkpoint. Raises the errors of `verify_statement`.
+
+    A context lacks the authorities from before `backup restore --new-authorities`, so only the
+    manager can check a signature of that time.
+    """
+    connection = connect(args)
+    try:
+        _prove(connection.context, file)
+    except PermissionDenied:
+        verdict = connection.verify_file(_VERIFICATION, file, timeout_s=TIMEOUT_S)
+        if answers.nested(verdict, "compared").get("former_authority") is not True:
+            raise
+        return verdict
+    return connection.verify_file(_VERIFICATION, file, timeout_s=TIMEOUT_S)
 
 
 def _show_checkpoint(args: Namespace, file: bytes | None) -> int:
     """Print the content of a verified checkpoint, for `--offline`."""
     if file is None:
         raise InvalidRequest("--offline checks a signed checkpoint; name one with --checkpoint")
+    _prove(ContextFiles(read_settings()).chosen(args.context), file)
     payload = answers.parse(b64decode(answers.text(answers.parse(file), "payload")))
     if args.format == "json":
         print_json(payload)
@@ -462,6 +477,8 @@ def _compared(verdict: answers.Answer) -> str:
         f"with {cell(found.get('chains'))} chains, signed by manager "
         f"{cell(found.get('manager_id'))} at {cell(found.get('at'))}"
     )
+    if found.get("former_authority") is True:
+        words += " under a replaced authority"
     forgotten = found.get("forgotten")
     count = len(forgotten) if isinstance(forgotten, list) else 0
     return f"{words}; {count} of them ended and were deleted since" if count else words

@@ -135,7 +135,15 @@ def add_commands(parser: Parser) -> None:
     restore.add_argument(
         "--new-unlock-key-file",
         metavar="FILE",
-        help="with a recovery key: write the new unlock key of the cluster to this new file (0600)",
+        help="with a recovery key or --new-authorities: write the new unlock key of the cluster to "
+        "this new file (0600)",
+    )
+    restore.add_argument(
+        "--new-authorities",
+        action="store_true",
+        help="after a theft, or for an expiring root CA: replace the root CA and every key, and "
+        "mark every secret for rotation; each node then needs `strongroom-agent trust`; see "
+        "docs/how-to/theft.md",
     )
     restore.add_argument(
         "--engine",
@@ -532,10 +540,12 @@ def _restore(args: Namespace) -> int:
     from strongroom.cluster.client.enrolment import keep
 
     recovery = args.recovery_key_file is not None
-    if recovery != (args.new_unlock_key_file is not None):
+    has_new_key = recovery or args.new_authorities
+    if has_new_key != (args.new_unlock_key_file is not None):
+        flag = "--new-authorities" if args.new_authorities else "--recovery-key-file"
         raise InvalidRequest(
-            "--recovery-key-file and --new-unlock-key-file must be used together: the restored "
-            "cluster then gets a new unlock key"
+            f"{flag} and --new-unlock-key-file must be used together: the restored cluster then "
+            "gets a new unlock key"
         )
     key_source = args.recovery_key_file or args.unlock_key_file or "-"
     check_standard_input(*args.files, key_source)
@@ -545,8 +555,9 @@ def _restore(args: Namespace) -> int:
     if recovery:
         keys["recovery_key"] = read_credential(args.recovery_key_file, "recovery key")
     else:
-        keys["unlock_key"] = read_unlock_key(args.unlock_key_file)
-    with ReservedFile(args.new_unlock_key_file) if recovery else nullcontext() as reserved:
+        field = "old_unlock_key" if has_new_key else "unlock_key"
+        keys[field] = read_unlock_key(args.unlock_key_file)
+    with ReservedFile(args.new_unlock_key_file) if has_new_key else nullcontext() as reserved:
         with backup_files(args.files) as paths:
             _send(args.admin_socket, paths)
         if reserved is not None:
@@ -556,6 +567,8 @@ def _restore(args: Namespace) -> int:
             reserved.write(keys["unlock_key"])
     key_pem = files.pending_key(name)
     fields = {"engine": args.engine, "operator": args.operator, "csr": request_text(key_pem)}
+    if args.new_authorities:
+        fields["new_authorities"] = True
     found: answers.Answer = {}
     try:
         for line in _restoring(args.admin_socket, json_body(fields, **keys)):
@@ -565,7 +578,7 @@ def _restore(args: Namespace) -> int:
             else:
                 _show_step(str(line.get("step", "")))
     except ClusterError:
-        if recovery:
+        if has_new_key:
             warn(
                 f"if `strongroom status --admin-socket {args.admin_socket}` still shows the state "
                 f"empty, the key in {args.new_unlock_key_file} is not in use: delete the file "

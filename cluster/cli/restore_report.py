@@ -3,6 +3,7 @@
 Each line that begins with `strongroom` works as it is printed, in the order of printing.
 """
 
+import shlex
 from argparse import Namespace
 
 from strongroom.cluster.cli.printed_commands import PrintedCommands, choose_free_name
@@ -40,7 +41,10 @@ def print_restore_report(args: Namespace, result: answers.Answer, as_of: str, co
         if name != args.operator:
             role = ("--role", cell(operator.get("role")))
             commands.show(["operator", "add", name, *role, *flags, "--output", f"{name}.token"])
-    _print_node_steps(commands, result)
+    if args.new_authorities:
+        _print_trust_steps(commands, result)
+    else:
+        _print_node_steps(commands, result)
 
 
 def _select_context(context: str) -> PrintedCommands:
@@ -64,3 +68,22 @@ def _print_node_steps(commands: PrintedCommands, result: answers.Answer) -> None
         "and set newer signing policies again"
     )
     commands.show(["node", "admit", *nodes])
+
+
+def _print_trust_steps(commands: PrintedCommands, result: answers.Answer) -> None:
+    """Print how the nodes come over to new authorities, and what else remains to be done."""
+    addresses = answers.nested(result, "reply").get("join_addresses")
+    address = cell(addresses[0]) if isinstance(addresses, list) and addresses else "HOST:7444"
+    for name in (cell(node.get("name")) for node in answers.rows(result, "nodes")):
+        file = commands.reserve_file(f"{name}.trust.token")
+        on_node = shlex.join(("strongroom-agent", "trust", "--token-file", file))
+        comment = f"then, as root on node {name}: {on_node} --manager {address}"
+        commands.show(["node", "trust", name, f"--output={file}"], comment)
+    comment = "no old unlock key or recovery key opens new backups"
+    commands.show(["backup", "key", "create", "--output", "recovery.key"], comment)
+    warn(
+        "the root CA and all keys are new, but the old keys still decrypt the old values: change "
+        "the credentials of your hooks, and rotate every secret (`strongroom secret ls` lists "
+        "them). Each node trusts the old keys until `strongroom-agent trust` has run on it; see "
+        "docs/how-to/theft.md"
+    )

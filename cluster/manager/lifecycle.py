@@ -46,6 +46,7 @@ from strongroom.cluster.manager.joining import (
     start_learner,
 )
 from strongroom.cluster.manager.migration import check_migrated_to, settle_import
+from strongroom.cluster.manager.new_authorities import RekeyedBackup
 from strongroom.cluster.manager.new_cluster import DataDirectory, create_store
 from strongroom.cluster.manager.quorum_recovery import RecoveryDirectory
 from strongroom.cluster.manager.restoring import ReceivedBackup, RestoredStore, Restorer
@@ -199,7 +200,9 @@ class Lifecycle:
     async def restore(self, request: RestoreRequest) -> AsyncIterator[Step | Restored]:
         """Restore the backup that was received; yield the steps, and the result before the last."""
         unlock_key = UnlockKey.parse(SecretBytes(request.unlock_key.encode()))
-        key = opening_key(SecretBytes(request.recovery_key.encode())) or unlock_key
+        old_text = request.old_unlock_key or request.unlock_key
+        old_key = UnlockKey.parse(SecretBytes(old_text.encode()))
+        key = opening_key(SecretBytes(request.recovery_key.encode())) or old_key
         async with self._changing:
             self._require_empty()
             restorer = Restorer(
@@ -209,6 +212,11 @@ class Lifecycle:
             try:
                 await self.check_engine(request.engine)
                 backup = await asyncio.to_thread(self._received.open, key)
+                if request.new_authorities:
+                    yield Step("verifying the backup and replacing its keys")
+                    backup = await asyncio.to_thread(
+                        RekeyedBackup.create, backup, unlock_key, self.clock, self.entropy
+                    )
                 kind: EngineKind = "etcd" if request.engine == "etcd" else "sqlite"
                 # Closed before the lock is released, if the client disconnects.
                 async with contextlib.aclosing(restorer.run(backup, kind)) as steps:

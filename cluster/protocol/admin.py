@@ -61,6 +61,10 @@ class RestoreRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     operator: str
     csr: bytes
     recovery_key: str = ""
+    new_authorities: bool = False
+    """Whether every key is replaced; `unlock_key` must then be a new one."""
+    old_unlock_key: str = ""
+    """Opens the backup in place of `unlock_key`."""
 
     def __repr__(self) -> str:
         return "RestoreRequest(<redacted>)"

@@ -256,7 +256,7 @@ function __strongroom_words
         case 'strongroom backup ls'
             string split -- ' ' '--format'
         case 'strongroom backup restore'
-            string split -- ' ' '--unlock-key-file --recovery-key-file --new-unlock-key-file --engine --operator --context --admin-socket'
+            string split -- ' ' '--unlock-key-file --recovery-key-file --new-unlock-key-file --new-authorities --engine --operator --context --admin-socket'
         case 'strongroom backup lost'
             string split -- ' ' '--rotate --context --format --quiet --verbose'
         case 'strongroom backup key'

@@ -24,6 +24,10 @@ from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.audit_deliveries import Delivery, DeliveryNames
+from strongroom.cluster.control.operations.former_authorities import (
+    find_forged_export,
+    verify_former_statement,
+)
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import JSON, Requests
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, verify_statement
@@ -345,6 +349,10 @@ class AuditArchives:
             self.manager_id,
             self._former_root_keys(),
         )
+        judged = [
+            Archived(one.name, wrong=why) if (why := await self._find_forgery(one.name)) else one
+            for one in judged
+        ]
         return {
             "archives": [_shown_file(one) for one in judged],
             "whole": not any(one.wrong for one in judged),
@@ -358,6 +366,8 @@ class AuditArchives:
         """
         path = archive_path(self.directory, name)
         await self._record(LOCAL_ROOT, Action.AUDIT_READ, f"export {name}")
+        if why := await self._find_forgery(name):
+            raise AuditChainBroken(f"this audit export is not accepted: {why}")
         former = self._former_root_keys()
         links = ExportReader(path, self.requests.store.root_key, former=former).links()
         names = DeliveryNames(self.requests.store.view)
@@ -389,6 +399,12 @@ class AuditArchives:
             await asyncio.to_thread(path.unlink, missing_ok=True)
             log.info("audit.archive_removed", archive=path.name)
         return [path.name for path in old]
+
+    async def _find_forgery(self, name: str) -> str:
+        store = self.requests.store
+        keys = {one.record.id: SecretBytes(one.record.key) for one in store.view.root_keys.values()}
+        formers = store.cluster.former_authorities
+        return await asyncio.to_thread(find_forged_export, self.directory / name, formers, keys)
 
     def _former_root_keys(self) -> list[SecretBytes]:
         records = self.requests.store.view.root_keys.values()
@@ -457,7 +473,8 @@ class AuditStatements:
         chains = await self.audit.chain_summary(principal, "verify against a checkpoint")
         cluster = self.store.cluster
         bundle = trust_bundle(self.store.view)
-        statement = verify_statement(file, bundle.control, cluster.trust_domain)
+        former = verify_former_statement(file, cluster)
+        statement = former or verify_statement(file, bundle.control, cluster.trust_domain)
         if statement.cluster_id != cluster.cluster_id:
             raise InvalidRequest("the checkpoint is signed by a manager of another cluster")
         forgotten = [h.chain for h in statement.chains if _is_forgotten(h, statement, chains)]
@@ -473,7 +490,10 @@ class AuditStatements:
             if checkpoint_of(self.store) != chains.checkpoint:
                 raise Unavailable("the audit was trimmed while it was read; try again")
         chains.wrong += [(AUDIT, what) for what in (*self._rolled_back(statement, chains), *lost)]
-        return verdict(chains) | {"compared": _shown_statement(statement, forgotten)}
+        compared = _shown_statement(statement, forgotten)
+        if former is not None:
+            compared["former_authority"] = True
+        return verdict(chains) | {"compared": compared}
 
     def _statement(self, chains: ChainSummary) -> AuditStatement:
         cluster = self.store.cluster

@@ -163,6 +163,11 @@ class Enrolment:
             raise Conflict(
                 f"node {node.name} is admitted already; if it cannot connect, {by_token}"
             )
+        if not node.not_after and get_cluster(view).former_authorities:
+            raise Conflict(
+                f"the authorities were replaced, so the old certificate of node {node.name} proves "
+                f"nothing; {by_token}"
+            )
         if not found:
             raise Conflict(
                 f"node {node.name} has not called this manager yet; check that its agent runs and "

@@ -191,10 +191,13 @@ def test_checkpoint_is_checked_without_a_manager(
     assert "chain        audit/m1/b1/0 up to link 3" in done.out
     assert json.loads(run(*words, "--format", "json").out)["cluster_id"] == "c1"
     target.write_text(json.dumps(signed(ClusterAuthority())))
-    for offline in (words, ("audit", "verify", "--checkpoint", str(target))):
-        done = run(*offline)
-        assert (done.code, "not of this cluster" in done.err) == (3, True)
+    done = run(*words)
+    assert (done.code, "not of this cluster" in done.err) == (3, True)
     assert manager.asked == []
+    # Online, such a file passes only if the manager knows its authority as a replaced one.
+    manager.on("POST /v1/audit/verification", (200, VERDICT | {"compared": {}}))
+    done = run("audit", "verify", "--checkpoint", str(target))
+    assert (done.code, "not of this cluster" in done.err) == (3, True)
     assert run("audit", "verify", "--offline").code == 1
 
 

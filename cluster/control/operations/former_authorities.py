@@ -1,0 +1,93 @@
+"""What the keys from before `backup restore --new-authorities` still prove: only the past.
+
+Signed checkpoints and audit exports of their time must remain verifiable, but a thief can make new
+ones with the same keys. So they count only for the history that the restored backup had.
+Source: docs/how-to/theft.md#the-old-audit-log.
+"""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+
+import msgspec
+
+from strongroom.cluster.pki.audit_statement import AuditStatement, verify_statement
+from strongroom.cluster.protocol.errors import AuditChainBroken, PermissionDenied
+from strongroom.cluster.protocol.ids import Incarnation
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.audit_export import ExportReader
+from strongroom.cluster.store.records import (
+    AuditCheckpointRecord,
+    ClusterRecord,
+    FormerAuthorities,
+    encode,
+)
+
+
+def verify_former_statement(file: bytes, cluster: ClusterRecord) -> AuditStatement | None:
+    """Return the statement in a file that a replaced authority vouches for, or None if none does.
+
+    Raises PermissionDenied for a statement about anything after the restored backup.
+    """
+    for former in cluster.former_authorities:
+        try:
+            statement = verify_statement(file, former.control, cluster.trust_domain)
+        except PermissionDenied:
+            continue
+        if not _is_of_its_time(statement, former):
+            raise PermissionDenied(
+                "the checkpoint is signed under a replaced authority, and is newer than the backup "
+                "that was restored, so a thief may have signed it; use an earlier checkpoint, or "
+                "create one with `strongroom audit checkpoint`"
+            )
+        return statement
+    return None
+
+
+def _is_of_its_time(statement: AuditStatement, former: FormerAuthorities) -> bool:
+    last = Incarnation(former.incarnation_counter, former.incarnation_unique)
+    return (
+        statement.at <= former.as_of
+        and last.supersedes(statement.incarnation)
+        and statement.checkpoint <= former.checkpoint_number
+        # A chain that the backup lacks had ended before a trim.
+        and all(
+            head.last_link <= former.last_links[head.chain]
+            if head.chain in former.last_links
+            else statement.checkpoint < former.checkpoint_number
+            for head in statement.chains
+        )
+    )
+
+
+def digest_checkpoint(checkpoint: AuditCheckpointRecord) -> bytes:
+    """Return the SHA-256 of a checkpoint without its revision, which changes in a restore."""
+    return sha256(encode(msgspec.structs.replace(checkpoint, revision=0))).digest()
+
+
+def find_forged_export(
+    path: Path, formers: Sequence[FormerAuthorities], root_keys: Mapping[str, SecretBytes]
+) -> str:
+    """Return why an audit export that a replaced root key opens is not accepted, or "". Blocking.
+
+    `root_keys`: the former root keys, by id.
+    """
+    for former in formers:
+        keys = [root_keys[key_id] for key_id in former.root_key_ids if key_id in root_keys]
+        end = _read_checkpoint(path, keys) if keys else None
+        if end is None:
+            continue
+        is_older = end.number < former.checkpoint_number and end.at <= former.as_of
+        if not is_older and digest_checkpoint(end) != former.checkpoint_digest:
+            return "it is sealed with a replaced root key, and the restored backup does not know it"
+    return ""
+
+
+def _read_checkpoint(path: Path, keys: Sequence[SecretBytes]) -> AuditCheckpointRecord | None:
+    """Return the checkpoint at the end of a file; None if it is damaged or of other keys."""
+    reader = ExportReader(path, keys[0], former=keys[1:])
+    with suppress(AuditChainBroken, OSError):
+        for _ in reader.links():
+            pass
+    return reader.checkpoint
