@@ -136,7 +136,11 @@ def test_every_decoder_is_fuzzed() -> None:
 
 @pytest.mark.parametrize(
     "known",
-    ["cluster/pki/csr.py::check_csr", "agent/config.py::_read", "cluster/api/edge.py::decoded"],
+    [
+        "cluster/pki/csr.py::check_csr",
+        "agent/config.py::_read",
+        "cluster/api/bodies.py::decode_body",
+    ],
 )
 def test_the_search_finds_decoders(known: str) -> None:
     """The control: an empty list would be complete as well."""

@@ -1,0 +1,37 @@
+"""A handler is tied to its declaration: at start where mypy cannot tell, and for each request."""
+
+import pytest
+
+from strongroom.cluster.api.router import Router
+from strongroom.cluster.protocol.api import teams
+from tests.support.api_schema import validate_response
+from tests.unit.api.lab import ApiLab
+
+
+def test_handler_with_another_default_or_path_parameter_is_refused() -> None:
+    async def other_default(context, name, *, keep_services=True) -> None: ...
+    async def other_name(context, team, *, keep_services=False) -> None: ...
+
+    for handler in (other_default, other_name):
+        with pytest.raises(TypeError, match="remove_team differ"):
+            Router().write(teams.remove_team)(handler)
+
+
+async def test_caller_is_authenticated_before_the_body_is_decoded(lab: ApiLab) -> None:
+    assert (await lab.ask("POST", "/v1/services", b"{", as_="nobody")).status == 401
+    assert (await lab.ask("POST", "/v1/services", b"{")).status == 400
+
+
+@pytest.mark.parametrize(
+    ("status", "content", "error"),
+    [
+        (200, b"{}", "name is missing"),
+        (200, b'{"name": 1}', "name is int, not string"),
+        (200, b'{"name": "a", "more": 1}', "more is not declared"),
+        (201, b'{"name": "a"}', "undeclared status"),
+        (404, b'{"message": "a"}', "code is missing"),
+    ],
+)
+def test_validation_in_tests_finds_a_difference(status: int, content: bytes, error: str) -> None:
+    with pytest.raises(AssertionError, match=error):
+        validate_response("DELETE", "/v1/teams/a", status, content)
