@@ -30,10 +30,11 @@ def run(arguments: argparse.Namespace) -> int:
         return print_result(json.dumps(rows) + "\n")
     if arguments.quiet:
         return print_result("\n".join(str(row["name"]) for row in rows) + "\n")
-    return print_result(_table(rows) + "\n")
+    return print_result(format_table(rows) + "\n")
 
 
-def _table(rows: list[dict[str, object]]) -> str:
+def format_table(rows: list[dict[str, object]]) -> str:
+    """Return rows as aligned columns, the name first."""
     columns = list(dict.fromkeys(["name", *(key for row in rows for key in row)]))
     lines = [[column.upper() for column in columns]]
     lines += [[str(row.get(column, "")) for column in columns] for row in rows]

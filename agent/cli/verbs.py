@@ -21,6 +21,7 @@ VERBS = {
     "trust": "get a new key and trust the cluster again, with a token for this node",
     "get": "print one of this service's secrets",
     "ls": "list this service's secrets",
+    "export": "list a service's files, or write one to a pipe to store it again after a restore",
     "exec": "run a program as a service, isolated",
     "spiffe": "serve the SPIFFE Workload API for one service",
     "doctor": "check how well this node protects its secrets",

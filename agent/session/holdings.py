@@ -18,12 +18,14 @@ import msgspec
 
 from strongroom.agent.session.assignments import share_inserts, version_key
 from strongroom.agent.session.effects import Apply
+from strongroom.agent.session.retained import list_files, with_retained_files
 from strongroom.agent.session.staging import StagedValues
 from strongroom.cluster.pki.node_envelope import SealedValue
 from strongroom.cluster.protocol.ids import Incarnation, is_id
 from strongroom.cluster.protocol.wire import (
     REQUEST_IDS,
     FileSpec,
+    HeldFile,
     RevisionPair,
     ServiceAssignment,
     ServiceResult,
@@ -58,6 +60,8 @@ class AssignmentState:
         """The highest revision that was ever accepted."""
         self.desired: Mapping[str, ServiceAssignment] = {s.service_id: s for s in mounted}
         self._mounted = {i: version_keys((s,)) for i, s in self.desired.items()}
+        self._in_place = dict(self.desired)
+        """By service id: the last assignment that was applied without a failure."""
         self._leased = _with_leases(self.desired.values())
         self._staged = StagedValues(staged_bytes)
         self._service_bytes = min(filter(None, (staged_bytes, size_bytes)), default=math.inf)
@@ -105,6 +109,21 @@ class AssignmentState:
         """Return the names of the secrets that the node has, by id."""
         files = (file for service in self.desired.values() for file in service.files)
         return {file.secret_id: file.name for file in files if not file.config}
+
+    def inventory(self) -> list[HeldFile]:
+        """Return the mounted files."""
+        services = filter(None, map(self._find_mounted, sorted(self._in_place)))
+        return [file for service in services for file in list_files(service)]
+
+    def with_retained(
+        self, services: Mapping[str, ServiceAssignment]
+    ) -> dict[str, ServiceAssignment]:
+        """Return a manifest's services with the mounted files that it says to retain."""
+        merged = {
+            i: with_retained_files(service, self._find_mounted(i)) if service.retained else service
+            for i, service in services.items()
+        }
+        return {i: service for i, service in merged.items() if service is not None}
 
     def lacks(self, services: Iterable[ServiceAssignment], covers: Covers) -> bool:
         """Return whether a value that `services` need is missing."""
@@ -156,6 +175,7 @@ class AssignmentState:
         if complete and not any(result.error for result in results):
             self._request_ids = ()
         self._mounted = {r.service_id: frozenset(r.mounted) for r in results if r.mounted}
+        self._note_in_place(results)
         mounted = frozenset[VersionKey]().union(*self._mounted.values())
         self._drop_values(keep=version_keys(self.desired.values()) - mounted)
         for result in results:
@@ -217,8 +237,26 @@ class AssignmentState:
     def clear(self) -> None:
         """Drop everything except the highest revision."""
         self.desired, self._mounted, self._request_ids = {}, {}, ()
-        self._leased, self._failed, self._retries = (), {}, {}
+        self._leased, self._failed, self._retries, self._in_place = (), {}, {}, {}
         self._drop_values(keep=frozenset())
+
+    def _note_in_place(self, results: Iterable[ServiceResult]) -> None:
+        before, self._in_place = self._in_place, {}
+        for result in results:
+            service = self.desired.get(result.service_id)
+            # A service that waits for its certificate has no error, and its earlier files.
+            if service is None or result.error or result.spec_number != service.spec_number:
+                service = before.get(result.service_id)
+            if service is not None:
+                self._in_place[result.service_id] = service
+
+    def _find_mounted(self, service_id: str) -> ServiceAssignment | None:
+        """Return a service as it is mounted, without the files whose lease has ended."""
+        service, keys = self._in_place.get(service_id), self._mounted.get(service_id, frozenset())
+        if service is None:
+            return None
+        files = tuple(file for file in service.files if version_key(file) in keys)
+        return msgspec.structs.replace(service, files=files)
 
     def _drop_values(self, keep: frozenset[VersionKey]) -> None:
         self._staged.keep_only(keep)

@@ -14,6 +14,7 @@ from strongroom.agent.session.lease import Lease
 from strongroom.cluster.protocol import templates
 from strongroom.cluster.protocol.wire import (
     FORMAT,
+    INVENTORY,
     PARTS,
     SIGNED_IMAGES,
     EnvelopeKey,
@@ -94,7 +95,7 @@ class HelloFacts:
             renders=True,
             renews_early=True,
             names=held.names,
-            capabilities=(PARTS, *sorted(templates.CAPABILITIES), *enforced),
+            capabilities=(PARTS, INVENTORY, *sorted(templates.CAPABILITIES), *enforced),
             held_parts=held_parts,
             size_bytes=self.size_bytes,
             assignments_bytes=self.assignments_bytes,

@@ -30,6 +30,9 @@ are still missing in the answer, it closes the link. A large manifest arrives in
 collected in the link; nothing of it is accepted unless all have arrived. Services that do not fit
 are suspended (`agent.session.holdings`), and their values do not count as missing.
 
+After a restore. A manager may request the list of mounted files in OPENING, and name files in its
+manifests that stay as they are (`agent.session.retained`).
+
 Leases. A file with `wipe_on_lease_loss` is published only during a lease, its own or the node's
 (`agent.session.lease`). When the lease ends, the file is wiped and left out of every Apply until a
 manager grants a new lease. Then it is restored from staged values, or requested by Resync. The
@@ -58,7 +61,7 @@ from strongroom.agent.session.links import (
 from strongroom.cluster.pki.node_envelope import staged
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import Evicted, StoreRolledBack, Unavailable, error_of
-from strongroom.cluster.protocol.message_parts import split_ack, split_held
+from strongroom.cluster.protocol.message_parts import split_ack, split_held, split_inventory
 from strongroom.cluster.protocol.wire import RevisionPair, ServiceAssignment, ServiceResult
 
 RETRY_FAILED_S: Final = 15.0
@@ -267,6 +270,10 @@ class Session:
             self._ask_lease(link, now_s),
         ]
 
+    def _list_files(self, link: Link, _message: wire.InventoryRequest, _now_s: float) -> _Todo:
+        parts = split_inventory(self._holdings.inventory())
+        return [effects.Send(link.number, part) for part in parts]
+
     def _managers(self, _link: Link, message: wire.Managers, _now_s: float) -> _Todo:
         return [effects.StoreManagers(message.managers, message.join_addresses)]
 
@@ -287,7 +294,8 @@ class Session:
     ) -> dict[str, ServiceAssignment]:
         """Return the services of a manifest by id: those in the collected parts, and `last`."""
         parts, link.parts = [*link.parts, tuple(map(self._holdings.compact, last))], []
-        return {service.service_id: service for part in parts for service in part}
+        services = {service.service_id: service for part in parts for service in part}
+        return self._holdings.with_retained(services)
 
     def _snapshot(self, link: Link, message: wire.Snapshot, now_s: float) -> _Todo:
         if message.parts != len(link.parts):
@@ -475,7 +483,7 @@ class Session:
         wire.RenewEarly: _renew_early,
     }
     _HANDLERS: ClassVar[Mapping[Phase, _Table]] = {
-        Phase.OPENING: {**_ALWAYS, wire.Welcome: _welcome},
+        Phase.OPENING: {**_ALWAYS, wire.Welcome: _welcome, wire.InventoryRequest: _list_files},
         Phase.SYNCING: {**_WELCOMED, wire.Delta: _skip},
         Phase.STREAMING: {**_WELCOMED, wire.Delta: _delta},
     }

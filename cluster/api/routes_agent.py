@@ -85,6 +85,8 @@ def routes(edge: Edge, requests: Requests, parts: SessionParts, issue: Issue) ->
                         serial_text(caller.serial), caller.key_digest, caller.not_after_s
                     )
                     parts.renewal.note_waiting(caller.identity.subject, presented, address)
+                    waiting = NodeId(caller.identity.subject)
+                    await parts.presence.lost.receive_unadmitted(waiting, link)
                 raise
             node_id = _node(requests, principal, Action.SESSION_OPEN, Resource("session"))
             serial = "" if caller is None else serial_text(caller.serial)

@@ -12,7 +12,6 @@ from strongroom.cluster.api.application import Router
 from strongroom.cluster.api.edge import Edge, decoded
 from strongroom.cluster.api.routes_events import HeldStream
 from strongroom.cluster.backup.creating import Backups, Base, RecoveryKeys
-from strongroom.cluster.backup.lost import LostVersions
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.operations.enrolment import Enrolment
 from strongroom.cluster.protocol.errors import ClusterError
@@ -42,7 +41,6 @@ def routes(
     backups: Backups,
     recovery_keys: RecoveryKeys,
     enrolment: Enrolment,
-    lost: LostVersions,
 ) -> Router:
     """Return the routes of backups."""
     router = Router(prefix="/v1", tags=["backup"])
@@ -97,18 +95,6 @@ def routes(
         with edge.waiting(context.principal, wait):
             await enrolment.wait_for_call(context.principal, name, wait)
         return edge.answer(await enrolment.admit_node(context, name))
-
-    @router.get("/lost-versions")
-    async def list_lost_versions(request: Request) -> Response:
-        """List the secrets of which nodes have versions that this restored store does not know, by
-        the nodes' own reports."""
-        return edge.answer({"lost": lost.list(await edge.principal(request))})
-
-    @router.post("/lost-versions/rotate")
-    async def rotate_lost_versions(request: Request) -> Response:
-        """Rotate those secrets that have a schedule, and return the list. Secrets that the store
-        does not have are listed for the last time."""
-        return edge.answer(await lost.rotate(await edge.context(request)))
 
     return router
 

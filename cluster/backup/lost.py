@@ -1,77 +1,82 @@
-"""`strongroom backup lost`: secrets of which nodes have versions that the restored store lacks.
+"""`strongroom backup lost`: what nodes have that the restored store lacks, and decisions about it.
 
-The list is what agents report, so it is for operators alone: nothing is rotated before one of them
-asks for it. `cluster.dispatcher.presence` compares the reports with the store.
+The list is what agents report, so it is for operators alone: nothing is rotated or removed before
+one of them asks for it. `cluster.dispatcher.lost_files` compares the reports with the store.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-import msgspec
-
-from strongroom.cluster.control.operations.nodes import rotation_context
+from strongroom.cluster.control.operations.nodes import get_node, rotation_context
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize, in_reach
-from strongroom.cluster.control.requests import JSON, Answer, RequestContext, Requests
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.eviction_report import MUST_ROTATE, ROTATING
+from strongroom.cluster.control.rules.restored import (
+    DISCARDED,
+    PAUSE_ID,
+    is_awaited,
+    is_copy,
+    is_inherited,
+    is_new_version,
+    is_paused,
+)
 from strongroom.cluster.control.rules.rotation import open_rotation
 from strongroom.cluster.control.rules.rotation_queue import BEFORE_PUSH, QUEUED
-from strongroom.cluster.dispatcher.presence import unsettled
-from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.dispatcher.lost_files import find_version, has_reused_number
+from strongroom.cluster.dispatcher.lost_reports import LostReports, Report
+from strongroom.cluster.protocol.api import lost as api
+from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
+from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
     Kind,
-    LostVersion,
-    NodeStatusRecord,
+    ReceiptRecord,
     SecretRecord,
+    receipt_id,
 )
-from strongroom.cluster.store.steps import Replace, Write
-from strongroom.cluster.store.view import Stored, View
+from strongroom.cluster.store.steps import Create, Remove, Write
+from strongroom.cluster.store.view import View
 
 ABSENT: Final = "not in this store"
-NODES_PER_WRITE: Final = 30
+NOT_ASSIGNED: Final = "not assigned"
+REPLACED: Final = "replaced"
+MUST_REVOKE: Final = "must be revoked"
+DISCARDS_PER_WRITE: Final = 30
 NAMED: Final = 5
 """The most secrets that `status` names."""
+_NODES: Final = Resource(Kind.NODE.value)
 
 
-class _Row(NamedTuple):
-    """A secret with lost versions, for an answer."""
-
-    secret: str
-    secret_id: str
-    versions: list[int]
-    nodes: list[str]
-    outcome: str
-    detail: str
+class _Outcome(NamedTuple):
+    word: str
+    detail: str = ""
 
 
 class LostVersions:
     """Operators' operations on lost versions."""
 
-    def __init__(self, requests: Requests, scheduled: Scheduled) -> None:
+    def __init__(self, requests: Requests, scheduled: Scheduled, reports: LostReports) -> None:
         self._requests = requests
         self._scheduled = scheduled
+        self._reports = reports
 
-    def list(self, principal: Principal) -> list[dict[str, JSON]]:
-        """Return a row for each secret with lost versions."""
-        self._requests.check(principal, Action.NODE_EXPOSURE, Resource(Kind.NODE.value))
-        view = self._requests.store.view
-        return [row._asdict() for row in _rows(view, unsettled(view))]
+    def list(self, principal: Principal) -> api.LostList:
+        """Return a row for each secret or config with lost versions."""
+        self._requests.check(principal, Action.NODE_EXPOSURE, _NODES)
+        return self._describe(_rows(self._requests.store.view, self._reports.collect()))
 
-    async def rotate(self, context: RequestContext) -> Answer:
-        """Rotate those that have a schedule, and return the rows of all.
-
-        Secrets that the store does not have are listed for the last time. Can be repeated.
-        """
-        self._requests.check(context.principal, Action.NODE_ADMIT, Resource(Kind.NODE.value))
+    async def rotate(self, context: RequestContext) -> api.LostList:
+        """Rotate the secrets with a schedule of which an admitted node has a lost version, and
+        return the rows of all. Can be repeated."""
+        self._requests.check(context.principal, Action.NODE_ADMIT, _NODES)
         view = self._requests.store.view
         started: set[str] = set()
         failed: dict[str, str] = {}
         # Before the first rotation, which may be complete before the last begins.
-        reports = list(unsettled(view))
-        for secret_id in {lost.secret_id for _, lost in reports}:
+        reports = self._reports.collect()
+        for secret_id in {one.lost.secret_id for one in reports if _needs_rotation(view, one)}:
             stored = view.secrets.get(secret_id)
             if stored is None or stored.record.schedule is None:
                 continue
@@ -81,94 +86,248 @@ class LostVersions:
                 started.add(secret_id)
             except ClusterError as error:
                 failed[secret_id] = error.message
-        rows = _rows(view, reports, started, failed)
-        await self._forget(context.principal)
-        return Answer(200, {"lost": [row._asdict() for row in rows]})
+        return self._describe(_rows(view, reports, started, failed))
 
-    async def _forget(self, principal: Principal) -> None:
-        """Remove the versions of secrets that the store does not have from the nodes' records."""
-        store = self._requests.store
+    async def discard(self, principal: Principal, chosen: api.Discard) -> api.Discarded:
+        """Let nodes drop the chosen versions. Raises InvalidRequest, and NotFound for a name that
+        is not listed; then nothing is discarded."""
+        self._requests.check(principal, Action.NODE_ADMIT, _NODES)
+        if chosen.all == bool(chosen.secrets):
+            raise InvalidRequest("name the secrets to discard, or choose all")
+        view = self._requests.store.view
+        node_id = get_node(view, chosen.node).record.id if chosen.node else ""
+        reports = [one for one in self._reports.collect() if node_id in {"", one.node.id}]
+        wanted = {name.lower() for name in chosen.secrets}
+        if wanted - {word for one in reports for word in _words_for(view, one)}:
+            raise NotFound("one of these names is not listed; see `strongroom backup lost`")
+        reports = [one for one in reports if chosen.all or wanted & _words_for(view, one)]
+        rows = _rows(view, reports)
+        await self.record_discards(principal, reports)
+        return {"discarded": rows, "lost": _rows(view, self._reports.collect())}
 
+    async def record_discards(self, principal: Principal, reports: Sequence[Report]) -> None:
+        """Write the receipts by which the store accounts for these versions."""
+        for start in range(0, len(reports), DISCARDS_PER_WRITE):
+            await self._write_discards(principal, reports[start : start + DISCARDS_PER_WRITE])
+
+    async def resume(self, context: RequestContext) -> Result[api.Resumed]:
+        """End the pause of rotations that a restore began."""
+
+        def decide(view: View) -> Decision[api.Resumed]:
+            pause = view.names.get(PAUSE_ID)
+            steps = [] if pause is None else [Remove(pause)]
+            return Decision(steps, {"was_paused": bool(steps)}, detail="rotations resume")
+
+        return await self._requests.run_once(context, Action.NODE_ADMIT, _NODES, decide)
+
+    async def _write_discards(self, principal: Principal, reports: Sequence[Report]) -> None:
         def decide(view: View) -> Write | None:
-            found = list(_with_absent(view))[:NODES_PER_WRITE]
-            if not found:
-                return None
-            gone = (lost for one in found for lost in one.record.lost if _is_absent(view, lost))
-            names = sorted({one.name or one.secret_id for one in gone})
-            detail = f"no longer listed as lost: {' '.join(names)}"
-            node, now = Resource(Kind.NODE.value), self._requests.clock.now()
-            entry = authorize(principal, Action.NODE_ADMIT, node, now, detail)
-            steps = tuple(Replace(one, _without_absent(view, one.record)) for one in found)
-            return Write(steps, (entry,))
+            now = self._requests.clock.now()
+            by = self._reports.manager_id
+            receipts = [_discard_receipt(view, one, by, now.timestamp()) for one in reports]
+            new = [one for one in receipts if view.receipts.get(one.id) is None]
+            named = " ".join(f"{r.secret_name}/{r.version}@{r.node_name}" for r in new)
+            entry = authorize(principal, Action.NODE_ADMIT, _NODES, now, f"discarded: {named}")
+            return Write(tuple(map(Create, new)), (entry,)) if new else None
 
-        while any(True for _ in _with_absent(store.view)):
-            await store.update(decide)
+        await self._requests.store.update(decide)
+
+    def _describe(self, rows: Sequence[api.LostSecret]) -> api.LostList:
+        view = self._requests.store.view
+        nodes = [stored.record for stored in view.nodes.values()]
+        silent = (n for n in nodes if is_awaited(view, n.id) and not self._reports.has_report(n.id))
+        return {
+            "lost": [*rows],
+            "not_reported": sorted(node.name for node in silent),
+            "incomplete": sorted(n.name for n in nodes if self._reports.is_cut_short(n.id)),
+            "restored": is_copy(view),
+            "paused": is_paused(view),
+        }
 
 
-def findings(view: View, principal: Principal) -> Iterable[str]:
-    """Yield what `status` says of lost versions, to operators who may see every secret."""
-    rows = _rows(view, unsettled(view)) if in_reach(principal, {}) else []
-    if rows:
+def findings(view: View, principal: Principal, reports: LostReports) -> Iterator[str]:
+    """Yield what `status` says of lost versions; names only to operators who see every secret."""
+    rows = _rows(view, reports.collect()) if in_reach(principal, {}) else []
+    for what, chosen in (
+        (
+            "nodes have versions of secrets that this restored store lacks",
+            [row for row in rows if row["outcome"] != MUST_REVOKE],
+        ),
+        (
+            "the credentials of lost versions were replaced but not revoked",
+            [row for row in rows if row["outcome"] == MUST_REVOKE],
+        ),
+    ):
         named = "; ".join(
-            f"{row.secret} {', '.join(map(str, row.versions))} on {', '.join(row.nodes)}"
-            for row in rows[:NAMED]
+            f"{row['secret']} {', '.join(map(str, row['versions']))} on {', '.join(row['nodes'])}"
+            for row in chosen[:NAMED]
         )
-        more = f"; and {len(rows) - NAMED} more" if len(rows) > NAMED else ""
+        more = f"; and {len(chosen) - NAMED} more" if len(chosen) > NAMED else ""
+        if chosen:
+            yield f"{what}: {named}{more}; see `strongroom backup lost`"
+
+
+def pause_findings(view: View) -> Iterator[str]:
+    """Yield what `status` says while rotations are paused, if a secret has a schedule."""
+    if is_paused(view) and view.secrets_scheduled():
         yield (
-            f"nodes have versions of secrets that this restored store lacks: {named}{more}; see "
-            "`strongroom backup lost`"
+            "schedules and hooks are paused after the restore until the nodes of the backup are "
+            "admitted or removed; if none of them returns and this is not a drill, run "
+            "`strongroom backup lost --resume`"
         )
+
+
+def _needs_rotation(view: View, report: Report) -> bool:
+    stored = view.secrets.get(report.lost.secret_id)
+    if stored is None or report.node.waits:
+        return False
+    if find_version(view, report.lost.secret_id, report.lost.version) is not None:
+        return has_reused_number(view, report.lost)
+    return not is_new_version(view, stored.record.primary)
+
+
+def _name_of(view: View, report: Report) -> str:
+    stored = view.source(SecretId(report.lost.secret_id))
+    return stored.record.name if stored else report.lost.name or report.lost.secret_id
+
+
+def _words_for(view: View, report: Report) -> set[str]:
+    """Return the words by which an operator can choose a report."""
+    name = _name_of(view, report).lower()
+    return {name, report.lost.secret_id, f"{name}:{report.lost.version}"}
+
+
+def _discard_receipt(view: View, report: Report, by: ManagerId, now_s: float) -> ReceiptRecord:
+    key = SecretId(report.lost.secret_id), VersionNumber(report.lost.version)
+    return ReceiptRecord(
+        id=receipt_id(*key, NodeId(report.node.id), DISCARDED),
+        secret_id=key[0],
+        version=key[1],
+        node_id=NodeId(report.node.id),
+        service_id=DISCARDED,
+        issued_at=now_s,
+        issued_by=by,
+        acked_at=now_s,
+        dropped_at=now_s,
+        secret_name=_name_of(view, report),
+        node_name=report.node.name,
+        service_name="(discarded after a restore)",
+        config=report.lost.config,
+    )
 
 
 def _rows(
     view: View,
-    reports: Iterable[tuple[str, LostVersion]],
+    reports: Iterable[Report],
     started: Collection[str] = (),
     failed: Mapping[str, str] | None = None,
-) -> list[_Row]:
-    found: dict[str, list[tuple[str, LostVersion]]] = {}
-    for node, lost in reports:
-        found.setdefault(lost.secret_id, []).append((node, lost))
-    rows: list[_Row] = []
-    for secret_id, lost_here in found.items():
-        stored = view.secrets.get(secret_id)
-        secret = stored.record if stored is not None else None
-        name = next((lost.name for _, lost in lost_here if lost.name), secret_id)
-        failure = (failed or {}).get(secret_id, "")
-        outcome, detail = _outcome(view, secret, failure, is_started=secret_id in started)
+) -> list[api.LostSecret]:
+    found: dict[str, list[Report]] = {}
+    for report in reports:
+        found.setdefault(report.lost.secret_id, []).append(report)
+    rows: list[api.LostSecret] = []
+    for secret_id, same in found.items():
+        if secret_id in (failed or {}):
+            outcome = _Outcome(MUST_ROTATE, (failed or {})[secret_id])
+        else:
+            outcome = _outcome(view, same, is_started=secret_id in started)
         rows.append(
-            _Row(
-                secret=secret.name if secret is not None else name,
-                secret_id=secret_id,
-                versions=sorted({lost.version for _, lost in lost_here}),
-                nodes=sorted({node for node, _ in lost_here}),
-                outcome=outcome,
-                detail=detail,
-            )
+            {
+                "secret": _name_of(view, max(same, key=lambda one: one.lost.name)),
+                "secret_id": secret_id,
+                "versions": sorted({one.lost.version for one in same}),
+                "nodes": sorted({one.node.name for one in same}),
+                "outcome": outcome.word,
+                "detail": outcome.detail,
+                "config": any(one.lost.config for one in same),
+                "held": [
+                    {
+                        "node": one.node.name,
+                        "version": one.lost.version,
+                        "services": list(one.lost.services),
+                        "admitted": not one.node.waits,
+                    }
+                    for one in sorted(same, key=lambda one: (one.node.name, one.lost.version))
+                ],
+            }
         )
-    return sorted(rows)
+    return sorted(rows, key=lambda row: (row["secret"], row["secret_id"]))
 
 
-def _outcome(
-    view: View, secret: SecretRecord | None, failure: str, *, is_started: bool
-) -> tuple[str, str]:
-    if secret is None:
-        return ABSENT, "create it again with `strongroom secret create`"
-    if failure:
-        return MUST_ROTATE, failure
+def _outcome(view: View, reports: Sequence[Report], *, is_started: bool) -> _Outcome:
+    """Return the state of one secret's lost versions, and the next step."""
+    lost = max((one.lost for one in reports), key=lambda one: one.name)
+    stored = view.secrets.get(lost.secret_id)
+    if stored is not None and (is_started or any(_is_unknown(view, one) for one in reports)):
+        return _outcome_of_secret(view, stored.record, reports, is_started=is_started)
+    kind = "config" if lost.config else "secret"
+    again = (view.config_by_name if lost.config else view.secret_by_name)(lost.name)
+    if view.source(SecretId(lost.secret_id)) is not None or (
+        again is not None and is_new_version(view, again.record.primary)
+    ):
+        return _Outcome(
+            NOT_ASSIGNED,
+            f"give it to its service on this node with `strongroom service create` or `service "
+            f"update --{kind}-add`, or discard it",
+        )
+    if not lost.name:
+        return _Outcome(ABSENT, "upgrade the agent to see its name, or discard it")
+    verb = "rotate" if again is not None and not lost.config else "create"
+    return _Outcome(
+        ABSENT,
+        f"store it again with `strongroom-agent export` and `strongroom {kind} {verb}`, or "
+        "discard it",
+    )
+
+
+def _is_unknown(view: View, report: Report) -> bool:
+    lost = report.lost
+    return find_version(view, lost.secret_id, lost.version) is None or has_reused_number(view, lost)
+
+
+def _outcome_of_secret(
+    view: View, secret: SecretRecord, reports: Sequence[Report], *, is_started: bool
+) -> _Outcome:
     running = open_rotation(view, SecretId(secret.id))
     # After its push, a rotation that the backup had open brings no further version.
     is_before_push = running is not None and running.record.step in BEFORE_PUSH
     if running is not None and not is_before_push and _waits(view, secret, is_started=is_started):
-        return QUEUED, (
+        return _Outcome(
+            QUEUED,
             f"behind a rotation in step {running.record.step.value}; `strongroom secret rotate "
-            f"{secret.name} --generate --overlap 0s` rotates now and ends every overlap"
+            f"{secret.name} --generate --overlap 0s` rotates now and ends every overlap",
         )
-    if is_started or is_before_push or secret.queued is not None:
-        return ROTATING, ""
+    is_requested = (is_before_push or secret.queued is not None) and not is_inherited(
+        view, secret.updated_at
+    )
+    if is_started or is_requested:
+        return _Outcome(ROTATING)
+    if any(has_reused_number(view, one.lost) for one in reports):
+        return _Outcome(MUST_ROTATE, "the store has another value under this number; rotate again")
+    if is_new_version(view, secret.primary):
+        return _outcome_of_replaced(secret, reports)
     if secret.schedule is not None:
-        return MUST_ROTATE, "run `strongroom backup lost --rotate`"
-    return MUST_ROTATE, "run `strongroom secret rotate` with a new value"
+        return _Outcome(
+            MUST_ROTATE,
+            "admit the node, and run `strongroom backup lost --rotate`"
+            if all(one.node.waits for one in reports)
+            else "run `strongroom backup lost --rotate`",
+        )
+    return _Outcome(
+        MUST_ROTATE,
+        "run `strongroom secret rotate` with a new value, or with this one from `strongroom-agent "
+        "export`",
+    )
+
+
+def _outcome_of_replaced(secret: SecretRecord, reports: Sequence[Report]) -> _Outcome:
+    if all(one.lost.is_dropped for one in reports):
+        return _Outcome(
+            MUST_REVOKE,
+            "run `strongroom backup lost --revoke ROLE`, or revoke it yourself and run `strongroom "
+            f"backup lost --discard {secret.name}`",
+        )
+    return _Outcome(REPLACED, "the node keeps its file until it is assigned the new version")
 
 
 def _waits(view: View, secret: SecretRecord, *, is_started: bool) -> bool:
@@ -176,18 +335,3 @@ def _waits(view: View, secret: SecretRecord, *, is_started: bool) -> bool:
     if view.format < FORMAT_3:
         return is_started and secret.primary.number < view.cluster[CLUSTER_ID].record.first_version
     return secret.queued is not None and secret.queued.overlap_s != 0
-
-
-def _is_absent(view: View, lost: LostVersion) -> bool:
-    return view.secrets.get(lost.secret_id) is None
-
-
-def _with_absent(view: View) -> Iterable[Stored[NodeStatusRecord]]:
-    for stored in view.node_statuses.values():
-        if any(_is_absent(view, lost) for lost in stored.record.lost):
-            yield stored
-
-
-def _without_absent(view: View, status: NodeStatusRecord) -> NodeStatusRecord:
-    kept = tuple(lost for lost in status.lost if not _is_absent(view, lost))
-    return msgspec.structs.replace(status, lost=kept)

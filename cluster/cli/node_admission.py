@@ -21,7 +21,8 @@ def add_admission_verbs(verbs: Verbs) -> None:
         "admit",
         help="admit nodes after a restore",
         description="Accepts the certificate that each node's agent presents, and waits until the "
-        "agent has connected. A node that cannot present a valid certificate returns with `node "
+        "agent has connected. The node retains the files that `backup lost` lists. "
+        "A node that cannot present a valid certificate returns with `node "
         "trust` instead.",
     )
     admit.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")

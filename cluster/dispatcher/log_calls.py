@@ -9,8 +9,9 @@ task, and the lines are not stored. Source: docs/how-to/services.md#logs.
 
 import asyncio
 from dataclasses import dataclass, field
-from typing import Final, Protocol
+from typing import Final
 
+from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import SessionExpired, Unavailable
@@ -21,21 +22,6 @@ PENDING: Final = 16
 """Limit of the requests to one node that wait at the same time."""
 _REASONS: Final = frozenset({"service_not_found", "too_many_requests", "unavailable"})
 """Error codes that a node may send instead of lines."""
-
-
-class Link(Protocol):
-    """A connection to one agent."""
-
-    async def send(self, message: wire.FromManager) -> None:
-        """Send a message; raises SessionExpired if the connection is closed."""
-        ...
-
-    async def receive(self) -> wire.FromAgent:
-        """Return the next message.
-
-        Raises SessionExpired if the connection is closed, MalformedMessage for undecodable bytes.
-        """
-        ...
 
 
 @dataclass(slots=True)

@@ -8,13 +8,12 @@ Two agents with one identity run after a machine was cloned. If a session opens 
 of the node has one, that agent gets its assignments again. If it answers, both run. The record then
 names it as the node's `rival`, and the node's acks do not count: each would count for both agents.
 
-A node reports what it has when it connects. If it last followed another incarnation of the store, a
-version may be newer than the backup that was restored (`lost_versions`): the third party may take
-only that one. Any agent can claim this, so it is shown to operators and decides nothing.
+After a restore or recovery a node also reports its files; `lost_reports` has those that the store
+lacks.
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
@@ -23,25 +22,25 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import structlog
 
+from strongroom.cluster.control.rules.restored import DISCARDED
+from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.dispatcher.unacknowledged import AckWatch
 from strongroom.cluster.engine.interface import Compare
-from strongroom.cluster.protocol.errors import ClusterError, InvalidName
+from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import (
     Incarnation,
     ManagerId,
     NodeId,
     SecretId,
     ServiceId,
-    check_name,
     is_id,
 )
-from strongroom.cluster.protocol.wire import Hello, Managers, VersionKey
+from strongroom.cluster.protocol.wire import Hello, Managers
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.indexes import nodes_moved
 from strongroom.cluster.store.records import (
     EngineState,
     Kind,
-    LostVersion,
     ManagerState,
     NodeState,
     NodeStatusRecord,
@@ -60,8 +59,6 @@ if TYPE_CHECKING:
     from strongroom.cluster.dispatcher.sessions import AgentSession
 
 log = structlog.get_logger(__name__)
-MAX_LOST: Final = 100
-"""The most that is recorded of one node."""
 
 
 def managers_of(view: View) -> Managers:
@@ -98,14 +95,17 @@ class Presence:
     _later: dict[NodeId, Incarnation] = field(default_factory=dict)
     """The incarnations that nodes say they obey, where this manager's is not later."""
     acks: AckWatch = field(init=False)
+    lost: LostReports = field(init=False)
 
     def __post_init__(self) -> None:
         self.acks = AckWatch(self.store, self.clock, self.manager_id)
+        self.lost = LostReports(self.store, self.clock, self.manager_id)
 
     async def opened(self, session: "AgentSession", hello: Hello) -> None:
         """Register a session and record that its node is ready."""
         self._sessions.setdefault(session.node_id, []).append(session)
         self.acks.note_sent(session.node_id)
+        self.lost.note_session(session.lost)
         session.agent = (hello.boot_id, *(key.public_key for key in hello.envelope_keys))
         has_format_2 = self.store.keyring.format >= FORMAT_2
         status = NodeStatusRecord(
@@ -129,11 +129,11 @@ class Presence:
             if self.store.keyring.format < FORMAT_2:
                 return _write(before, status)
             seen = before.record if before is not None else None
-            lost = lost_versions(view, hello, self.store.incarnation, seen)
+            lost = seen.lost if seen is not None else ()
             # A new session does not show that the node applies anything.
             since = seen.unacknowledged_since if seen and seen.state is NodeState.READY else None
             after = msgspec.structs.replace(status, lost=lost, unacknowledged_since=since)
-            return _write(before, after)
+            return _write(before, self.lost.with_lost_versions(after, session.lost))
 
         await self.store.update(decide)
 
@@ -278,6 +278,7 @@ class Presence:
             try:
                 await self._sweep()
                 await self._settle_rivals()
+                await self.lost.resume_rotations()
                 await self.record_image_checks()
                 await self.acks.write_changes(self._sessions.keys())
             except ClusterError as error:
@@ -379,8 +380,9 @@ def _nodes_of(view: View, record: Record | None) -> Iterable[NodeId]:
     match record:
         case TaskRecord(node_id=node_id):
             yield node_id
-        case ReceiptRecord():
-            return
+        case ReceiptRecord(node_id=node_id, service_id=service_id):
+            if service_id == DISCARDED:
+                yield node_id
         case ServiceRecord(id=service_id):
             yield from (
                 task.record.node_id for task in view.tasks_of_service(ServiceId(service_id))
@@ -395,59 +397,3 @@ def _nodes_of(view: View, record: Record | None) -> Iterable[NodeId]:
             yield NodeId(record_id)
         case _:
             return
-
-
-def lost_versions(
-    view: View, hello: Hello, incarnation: Incarnation, before: NodeStatusRecord | None
-) -> tuple[LostVersion, ...]:
-    """Return what a node's status says of lost versions: those in its Hello, and those recorded
-    `before` that are not settled.
-    """
-    found = [one for one in (before.lost if before else ()) if not is_settled(view, one)]
-    highest = hello.highest
-    if highest is not None and (highest.counter, highest.unique) != tuple(incarnation):
-        found += [
-            LostVersion(key.secret_id, key.version, _name(hello, key))
-            for key in hello.held
-            if _is_secret(hello, key) and not _is_known(view, key)
-        ]
-    return tuple(dict.fromkeys(found))[:MAX_LOST]
-
-
-def is_settled(view: View, lost: LostVersion) -> bool:
-    """Return whether the secret has a newer version by now, or was created again."""
-    stored = view.secrets.get(lost.secret_id)
-    if stored is None:
-        return bool(lost.name) and view.secret_by_name(lost.name) is not None
-    return stored.record.primary.number > lost.version
-
-
-def unsettled(view: View) -> Iterator[tuple[str, LostVersion]]:
-    """Yield the lost versions with the names of the nodes that have them."""
-    for status in view.node_statuses.values():
-        node = view.nodes.get(status.record.id) if status.record.lost else None
-        if node is not None and node.record.revoked_at is None:
-            for lost in status.record.lost:
-                if not is_settled(view, lost):
-                    yield node.record.name, lost
-
-
-def _is_secret(hello: Hello, key: VersionKey) -> bool:
-    """Return whether a version is of a secret; agents of 0.1.0 do not tell them from configs."""
-    return is_id(key.secret_id) and (key.secret_id in hello.names or not hello.renders)
-
-
-def _is_known(view: View, key: VersionKey) -> bool:
-    source = view.source(SecretId(key.secret_id))
-    if source is None:
-        return bool(view.receipts_of_secret(SecretId(key.secret_id)))  # it was removed
-    numbers = [version.number for version in source.record.versions]
-    # The store forgets the oldest versions.
-    return key.version in numbers or key.version < min(numbers)
-
-
-def _name(hello: Hello, key: VersionKey) -> str:
-    try:
-        return check_name(hello.names.get(key.secret_id, ""))
-    except InvalidName:
-        return ""

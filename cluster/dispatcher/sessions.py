@@ -17,6 +17,7 @@ import msgspec
 import structlog
 
 from strongroom.cluster.control.rules.admission import check_not_replaced
+from strongroom.cluster.control.rules.restored import is_copy
 from strongroom.cluster.dispatcher.assignments import (
     Assigned,
     Assignments,
@@ -30,9 +31,12 @@ from strongroom.cluster.dispatcher.damage import retained_assignments
 from strongroom.cluster.dispatcher.engine_reports import EngineNote
 from strongroom.cluster.dispatcher.full_mounts import FullMounts
 from strongroom.cluster.dispatcher.health_notes import HealthNotes, Report
-from strongroom.cluster.dispatcher.log_calls import Link, LogCalls
+from strongroom.cluster.dispatcher.inventory import MAX_FILES, receive_inventory
+from strongroom.cluster.dispatcher.link import Link
+from strongroom.cluster.dispatcher.log_calls import LogCalls
+from strongroom.cluster.dispatcher.lost_files import LostFiles
 from strongroom.cluster.dispatcher.manifests import AgentAbilities, manifest_of, sealed_values
-from strongroom.cluster.dispatcher.presence import MAX_LOST, Presence, lost_versions, managers_of
+from strongroom.cluster.dispatcher.presence import Presence, managers_of
 from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.dispatcher.rounds import Round, Rounds
 from strongroom.cluster.dispatcher.signing import SigningAssignments
@@ -116,6 +120,8 @@ class AgentSession:
     engine: EngineNote = field(default_factory=EngineNote)
     checks_images: bool = False
     """Whether the agent enforces signing policies."""
+    lost: LostFiles = field(init=False)
+    """The node's files that a restored store did not deliver."""
     _probe: bool = False
     """Whether an ack of the next manifest means that two agents run with the node's identity."""
     _sent: dict[str, wire.ServiceAssignment] = field(default_factory=dict)
@@ -156,6 +162,7 @@ class AgentSession:
     """Held while an ack is written, which may close receipts that a decision depends on."""
 
     def __post_init__(self) -> None:
+        self.lost = LostFiles(self.node_id)
         self._health = HealthNotes(self.parts.store, self.parts.clock, self.node_id)
         self._own_serials = {self.serial} if self.serial else set()
 
@@ -219,6 +226,8 @@ class AgentSession:
             self.parts.presence.note_incarnation(self.node_id, highest.incarnation)
             await self.parts.store.catch_up(highest)
             self._is_from_other_incarnation = highest.incarnation != self.parts.store.incarnation
+        if is_copy(view := self.parts.store.view):
+            self.lost = await receive_inventory(self.link, view, self.node_id, hello, MAX_FILES)
         self.session_id = self.parts.entropy.id()
         self._recipient = Recipient.choose(hello.envelope_keys, self.node_id, self.session_id)
         self._abilities, self._capacity = AgentAbilities.of(hello), Capacity.of(hello)
@@ -241,21 +250,23 @@ class AgentSession:
             )
         )
         hello = await self._receive_held(hello)
-        self._held = set(hello.held)
+        # A number that another incarnation issued says nothing about the bytes.
+        unissued = {wire.VersionKey(file.secret_id, file.version) for file in self.lost.unissued}
+        self._held = set(hello.held) - unissued
         log.info("session.opened", session_id=self.session_id, node_id=self.node_id)
         return hello
 
     async def _receive_held(self, hello: wire.Hello) -> wire.Hello:
         """Return the Hello with the versions in the Held messages that continue it.
 
-        Only assigned and lost versions are taken, so that a node cannot fill the manager's memory.
+        Only assigned versions are taken, so that a node cannot fill the manager's memory.
         """
         if hello.held_parts <= 0:
             return hello
         store = self.parts.store
         assignments = assignments_of(store.view, self.node_id, self.parts.assigned)
         assigned = {key for one in assignments.values() for key in versions_of(one)}
-        held, names, lost_left = dict.fromkeys(hello.held), dict(hello.names), MAX_LOST
+        held = dict.fromkeys(hello.held)
         for _ in range(min(hello.held_parts, wire.MAX_HELD_PARTS)):
             try:
                 part = await asyncio.wait_for(self.link.receive(), HELLO_TIMEOUT_S)
@@ -264,11 +275,7 @@ class AgentSession:
             if not isinstance(part, wire.Held):
                 raise SessionExpired("the agent did not complete its hello")
             held |= dict.fromkeys(assigned.intersection(part.held))
-            continued = msgspec.structs.replace(hello, held=part.held, names=part.names)
-            for lost in lost_versions(store.view, continued, store.incarnation, None)[:lost_left]:
-                held[wire.VersionKey(lost.secret_id, lost.version)] = None
-                names[lost.secret_id], lost_left = lost.name, lost_left - 1
-        return msgspec.structs.replace(hello, held=tuple(held), names=names)
+        return msgspec.structs.replace(hello, held=tuple(held))
 
     # --- reader ---
 
@@ -289,7 +296,7 @@ class AgentSession:
                     await self._renew(csr)
                 case wire.LeaseRequest(number=number):
                     await self._prolong(number)
-                case wire.Hello() | wire.Held():
+                case wire.Hello() | wire.Held() | wire.Inventory():
                     raise SessionExpired("the agent sent a second hello")
                 case (
                     wire.HealthReport()
@@ -400,6 +407,7 @@ class AgentSession:
             try:
                 await self._deliver()
                 self.parts.store.view.suspensions.resume_deliveries(self.node_id)
+                await self.parts.presence.lost.record(self.lost, self.session_id)
                 await self._health.write()
                 await self.engine.write(self.parts.store, self.node_id, self.session_id)
             except Evicted:
@@ -433,6 +441,9 @@ class AgentSession:
             await self._tell_managers()
             with self.parts.store.view.suspensions.skip_if_damaged("early renewals"):
                 await self._ask_renewals()
+            if self._is_blocked():
+                self.parts.presence.acks.note_ack(self.node_id, is_last=True)  # none is due
+                return
             desired = self._plan_round(self._desired()).assignments
             plan = difference(self._sent, desired)
             if not (plan or self._snapshot_due or self._manifest_due):
@@ -482,7 +493,7 @@ class AgentSession:
         Nothing awaits between the decision and the seal of the last value, so nothing can change in
         between.
         """
-        if self._settling.locked():
+        if self._settling.locked() or self._is_blocked():
             return False
         self._require_admitted()
         whole = self._desired()
@@ -503,6 +514,7 @@ class AgentSession:
             self.parts.presence.acks.note_sent(self.node_id)
         self._rounds.unacknowledged_bytes += size_bytes
         self._sent, self._base = desired, revision
+        self.lost.forget_released(desired)
         self._snapshot_due = self._manifest_due = False
         # The agent drops all other versions; if assigned again, they must be sent again.
         self._held &= {key for one in whole.values() for key in versions_of(one)}
@@ -536,7 +548,21 @@ class AgentSession:
         capabilities = self._abilities.capabilities
         adapted = self.parts.templates.refuse_unsupported(self.parts.store, adapted, capabilities)
         adapted = self._full_mounts.refuse(adapted)
-        return self._capacity.refuse_excess(view, self.node_id, adapted, self._held) | retained
+        desired = self._capacity.refuse_excess(view, self.node_id, adapted, self._held) | retained
+        if not self.lost.files:
+            return desired
+        return self.lost.protect(self.lost.select_retained(view, self._assigned()), desired)
+
+    def _is_blocked(self) -> bool:
+        """Return whether the node receives no manifest, because it would lose a retained file."""
+        view = self.parts.store.view
+        return bool(self.lost.files) and self.lost.blocks_manifests(view, self._assigned())
+
+    def _assigned(self) -> Assignments:
+        """Return the node's assignments that no damage affects, before they are adapted to it."""
+        view = self.parts.store.view
+        damaged = retained_assignments(view, self.node_id, self._sent)
+        return assignments_of(view, self.node_id, self.parts.assigned, without=damaged)
 
     def _with_policies(
         self, assignments: dict[str, wire.ServiceAssignment]

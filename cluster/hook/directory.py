@@ -75,6 +75,14 @@ class HookDirectory:
                 return described.secret
         return ""
 
+    def find_role_servers(self) -> dict[str, Server]:
+        """Return, by name, the usable hooks that create a PostgreSQL role for each version."""
+        names = (
+            name for name, kind, problem in self.listed() if kind == "postgresql" and not problem
+        )
+        described = {name: read_description(self._find(name).path) for name in names}
+        return {name: one for name, one in described.items() if isinstance(one, Server)}
+
     async def call(self, name: str, call: HookCall) -> HookResult:
         """Call a hook, and end it after `timeout_s`. Raises HookFailed."""
         found = self._find(name)

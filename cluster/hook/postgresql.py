@@ -5,6 +5,7 @@ member of the service's role: the value's first characters are the end of its na
 password. For clients with a fixed user name, `postgresql-one-role` changes the role's one password.
 """
 
+import re
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -36,10 +37,13 @@ from strongroom.cluster.hook.server import (
     text_of,
 )
 from strongroom.cluster.protocol.errors import HookFailed
+from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.postgresql_login import ROLE_SUFFIX_SIZE
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _LONGEST_NAME: Final = 63
 """PostgreSQL truncates longer names."""
+_ROLE_NAME: Final = re.compile(r"[\w.%:/@-]+", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -102,6 +106,29 @@ async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
         return await _add_role(found, call)
     finally:
         await found.commit(sql.DROP_ROLE.format(role=role))
+
+
+async def list_version_roles(server: Server, timeout_s: float) -> list[str]:
+    """Return the roles of versions that can log in; changes nothing. Raises HookFailed."""
+    roles = (await _inspect(server, timeout_s)).version_roles
+    # The server chose these names, and one may be put into a statement.
+    return [role for role in roles if _ROLE_NAME.fullmatch(role)]
+
+
+async def revoke_version_role(server: Server, role: str, timeout_s: float) -> int:
+    """Revoke one of `list_version_roles`, and return its open sessions. Raises HookFailed."""
+    found = await _inspect(server, timeout_s)
+    await found.commit(sql.REMOVE_ROLE.format(account=server.account, role=role))
+    after = await _inspect(server, timeout_s)
+    if role in after.version_roles:
+        raise HookFailed(f'role {role} can still log in; run `ALTER ROLE "{role}" NOLOGIN`')
+    return after.sessions.get(role, 0)
+
+
+def find_role(server: Server, value: SecretBytes) -> str:
+    """Return the name of a value's role, or "" if it names none."""
+    passwords = passwords_of([Credential(VersionNumber(0), value)])
+    return next((_role_of(server, password) for password in passwords), "")
 
 
 async def _inspect(server: Server, timeout_s: float) -> _Inspection:

@@ -12,6 +12,7 @@ from strongroom.cluster.api import (
     routes_cluster,
     routes_events,
     routes_join,
+    routes_lost,
     routes_metrics,
     routes_secrets,
     routes_services,
@@ -27,6 +28,7 @@ from strongroom.cluster.api.edge import Edge, LocalEdge
 from strongroom.cluster.api.routes_join import Membership
 from strongroom.cluster.backup.creating import Backups, RecoveryKeys
 from strongroom.cluster.backup.lost import LostVersions
+from strongroom.cluster.backup.lost_credentials import LostCredentials
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.audit import AuditStatements
 from strongroom.cluster.control.operations.image_signatures import ImageSignatures
@@ -129,6 +131,12 @@ class Applications:
                 self.backups,
                 RecoveryKeys(cases.requests),
                 cases.enrolment,
-                LostVersions(cases.requests, cases.scheduled),
             ),
+            self._lost_routes(edge),
         ]
+
+    def _lost_routes(self, edge: Edge) -> Router:
+        cases, reports = self.cases, self.status.presence.lost
+        lost = LostVersions(cases.requests, cases.scheduled, reports)
+        credentials = LostCredentials(cases.requests, cases.hooks, reports, lost)
+        return routes_lost.routes(edge, lost, credentials)

@@ -17,8 +17,9 @@ incarnation is raised: agents and commands follow the higher one and never retur
 
 import asyncio
 import shutil
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +29,7 @@ import structlog
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.policy import Action, Resource, authorize
+from strongroom.cluster.control.rules.restored import PAUSE_ID
 from strongroom.cluster.durable import flush_directory
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.sqlite import SqliteEngine
@@ -61,16 +63,17 @@ from strongroom.cluster.store.migration import (
     engine_source,
     keyring_for_copy,
 )
-from strongroom.cluster.store.records import CHECKPOINT_ID, CLUSTER_ID
+from strongroom.cluster.store.records import CHECKPOINT_ID, CLUSTER_ID, NameRecord, NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import summarize_chains
-from strongroom.cluster.store.steps import Replace, Step, Write
+from strongroom.cluster.store.steps import Create, Replace, Step, Write
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
 
 IMPORT_MARK: Final = "importing"
+STEPS_PER_WRITE: Final = 40
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +87,8 @@ class NewIncarnation:
     entropy: Entropy
     is_complete: bool = True
     """Whether the copy has every write. If not, nodes may have versions that it does not know."""
+    pauses_rotations: bool = False
+    """Whether the cluster that was copied may still run; see `control.rules.restored`."""
 
     async def begin(
         self, engine: Engine, keyring: Keyring, write: Callable[[View, list[Step]], Write]
@@ -103,6 +108,10 @@ class NewIncarnation:
         self, store: SealedStore, write: Callable[[View, list[Step]], Write]
     ) -> Incarnation:
         """Do the same in a store that `open` returned; it has this manager's record."""
+        if not self.is_complete:
+            resets = self._reset_outdated(store.view)
+            while steps := tuple(islice(resets, STEPS_PER_WRITE)):
+                await store.commit(Write(steps))
         skips = not self.is_complete and store.keyring.format >= FORMAT_2
         await store.update(lambda view: write(view, self._steps(view, skips=skips)))
         await store.barrier()
@@ -126,6 +135,19 @@ class NewIncarnation:
             await store.close()
             raise
         return store
+
+    def _reset_outdated(self, view: View) -> Iterator[Step]:
+        """Yield the steps that forget the nodes' states, and that skip the numbers of lost versions
+        in format 1, whose cluster record cannot do so."""
+        now_s, replaced = self.clock.now_s(), msgspec.structs.replace
+        for status in list(view.node_statuses.values()):
+            yield Replace(status, replaced(status.record, state=NodeState.UNKNOWN, since=now_s))
+        if view.format < FORMAT_2:
+            first = after_lost(view, now_s)
+            for secret in list(view.secrets.values()):
+                yield Replace(secret, replaced(secret.record, next_number=first))
+        if self.pauses_rotations and view.names.get(PAUSE_ID) is None:
+            yield Create(NameRecord(id=PAUSE_ID, owner=CLUSTER_ID))
 
     def _steps(self, view: View, *, skips: bool) -> list[Step]:
         now = self.clock.now()

@@ -12,6 +12,7 @@ from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_al
 from strongroom.cluster.control.rules.receipts import must_rotate
 from strongroom.cluster.control.rules.responses import failure_of, notification_failure_of
 from strongroom.cluster.store.records import (
+    NodeRecord,
     NodeState,
     RolloutState,
     SecretRecord,
@@ -80,13 +81,8 @@ def paused_rollouts(view: View, principal: Principal) -> Iterator[str]:
 
 def nodes_down(view: View, principal: Principal) -> Iterator[str]:
     """Yield one finding for the nodes that are down, and one for those that are not admitted."""
-    down = [
-        node.record
-        for status in view.node_statuses.values()
-        if status.record.state is NodeState.DOWN
-        and (node := view.nodes.get(status.record.id)) is not None
-        and node.record.revoked_at is None
-    ]
+    nodes = (stored.record for stored in view.nodes.values() if stored.record.revoked_at is None)
+    down = [node for node in nodes if _is_absent(view, node)]
     for waits, what, step in (
         (False, "nodes down", "see `strongroom node ls`"),
         (True, "nodes that wait for admission after a restore", _ADMIT),
@@ -96,6 +92,12 @@ def nodes_down(view: View, principal: Principal) -> Iterator[str]:
             yield f"{what}: {len(names)} ({_join(names, MAX_NAMED)}); {step}"
         elif names:
             yield f"{what}: {len(names)}; an admin sees which"
+
+
+def _is_absent(view: View, node: NodeRecord) -> bool:
+    status = view.node_statuses.get(node.id)
+    states = {NodeState.DOWN, NodeState.UNKNOWN} if node.waits else {NodeState.DOWN}
+    return status is not None and status.record.state in states
 
 
 def _task_findings(

@@ -190,7 +190,12 @@ class Restorer:
                 yield step
             yield "removing the members of the backup"
             new = NewIncarnation(
-                contents, self.config.peer_address, self.clock, self.entropy, is_complete=False
+                contents,
+                self.config.peer_address,
+                self.clock,
+                self.entropy,
+                is_complete=False,
+                pauses_rotations=True,
             )
             store = await new.open(self.measured(started.engine), fresh)
             try:

@@ -239,7 +239,8 @@ class ClusterStatus:
             self._upgrading(holders),
             self._short(principal),
             service_ids.findings(view, principal),
-            map(_unhealthy, lost.findings(view, principal)),
+            map(_unhealthy, lost.findings(view, principal, self.presence.lost)),
+            map(_weak, lost.pause_findings(view)),
             map(_weak, signing_findings.signers_who_left(view, principal)),
             map(_weak, signing_findings.policies_to_review(view, principal)),
         )

@@ -60,6 +60,7 @@ class UseCases:
     evictions: Evictions
     events: Events
     scheduled: Scheduled
+    hooks: HookDirectory
     tokens: Tokens
     operators: Operators
     sign_on: SignOn
@@ -97,7 +98,8 @@ class UseCases:
         refusals = Refusals(clock)
         requests = Requests(store, clock, refusals)
         nodes = Nodes(requests)
-        scheduled = Scheduled(requests, entropy, hooks or HookDirectory())
+        hooks = hooks or HookDirectory()
+        scheduled = Scheduled(requests, entropy, hooks)
         issuer = Issuer(clock, entropy)
         enrolment = Enrolment(requests, entropy, issuer)
         receipts = Receipts(store, clock, own_id, entropy)
@@ -120,6 +122,7 @@ class UseCases:
             evictions=Evictions(requests, nodes, scheduled),
             events=Events(requests),
             scheduled=scheduled,
+            hooks=hooks,
             tokens=Tokens(requests, entropy, admits_managers=admits_managers),
             operators=Operators(requests, entropy, issuer),
             sign_on=SignOn(requests, issuer),

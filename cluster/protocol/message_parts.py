@@ -64,6 +64,15 @@ def split_held(held: Iterable[wire.VersionKey], names: Mapping[str, str]) -> lis
     ]
 
 
+def split_inventory(files: Iterable[wire.HeldFile]) -> list[wire.Inventory]:
+    """Return the messages that list a node's files."""
+    *first, last = _group(files, encoded_bytes, _HELD_BYTES)
+    return [
+        *(wire.Inventory(group, is_last=False) for group in first),
+        wire.Inventory(last, is_last=True),
+    ]
+
+
 def _group(items: Iterable[T], size_of: Callable[[T], int], limit: int) -> Iterator[tuple[T, ...]]:
     """Yield the items in order, in groups up to `limit`; one empty group if there are none."""
     group: list[T] = []

@@ -38,12 +38,18 @@ SIGNED_IMAGES: Final = "signed-images"
 """Capability: an agent enforces `ServiceAssignment.signing`."""
 ENGINE_REPORTS: Final = "engine-reports"
 """Capability: a manager accepts EngineReport."""
+INVENTORY: Final = "inventory"
+"""Capability: an agent responds to InventoryRequest, and obeys `ServiceAssignment.retained`."""
+MAX_INVENTORY_PARTS: Final = 128
+"""Limit of the Inventory messages for one request."""
 MAX_HELD_CONTAINERS: Final = 64
 """Limit of the containers in an EngineReport."""
 MAX_HELD_PARTS: Final = 64
 """Limit of the Held messages after a Hello."""
 DEFERRED: Final = -1
 """The `spec_number` of a placeholder whose assignment follows in a later Delta."""
+RETAINED: Final = -2
+"""The `spec_number` of a service that is not assigned, and stays with its `retained` files."""
 
 
 class RevisionPair(msgspec.Struct, frozen=True, array_like=True):
@@ -164,6 +170,8 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     """Only in the manifest that the node keeps in a mount, where the files are rendered."""
     signing: SigningPolicy | None = None
     """Which images may have its files; None: any. It changes without a new `spec_number`."""
+    retained: tuple[str, ...] = ()
+    """Ids of secrets and configs whose mounted files stay as they are, beside `files`."""
 
 
 # --- agent to manager ---
@@ -214,6 +222,25 @@ class Held(msgspec.Struct, frozen=True, tag="held"):
 
     held: tuple[VersionKey, ...]
     names: dict[str, str]
+
+
+class HeldFile(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """A mounted file, without its content."""
+
+    service_id: str
+    service: str
+    secret_id: str
+    version: int
+    name: str
+    target: str
+    config: bool
+
+
+class Inventory(msgspec.Struct, frozen=True, tag="inventory"):
+    """Responds to InventoryRequest with the node's mounted files, in one or more messages."""
+
+    files: tuple[HeldFile, ...]
+    is_last: bool
 
 
 class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
@@ -367,6 +394,13 @@ class LeaseRequest(msgspec.Struct, frozen=True, tag="lease?"):
 # --- manager to agent ---
 
 
+class InventoryRequest(msgspec.Struct, frozen=True, tag="inventory?"):
+    """Requests the list of mounted files before a Welcome or Refusal, after a restore.
+
+    Sent only to an agent whose Hello lists `INVENTORY`.
+    """
+
+
 class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
     """Answers Hello."""
 
@@ -515,6 +549,7 @@ class Refusal(msgspec.Struct, frozen=True, tag="refusal"):
 FromAgent = (
     Hello
     | Held
+    | Inventory
     | Ack
     | Resync
     | SigningRequest
@@ -527,7 +562,8 @@ FromAgent = (
     | LeaseRequest
 )
 FromManager = (
-    Welcome
+    InventoryRequest
+    | Welcome
     | Managers
     | Values
     | ManifestPart

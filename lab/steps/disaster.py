@@ -64,15 +64,16 @@ def _restore(lab: Lab) -> None:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
     else:
         _move(lab, _MOVES, _SECOND)
-        _admit(lab, _MOVES)
-        old = str(lab.value_file(RED.secret))
-        lab.wait_until("the restored cluster delivers", lambda: _reads(lab, old), _SECOND, _MOVES)
-        lab.narrator.observe("red has the password of the backup again", seen=True)
+        lab.wait_until(f"{_MOVES} has reported", lambda: bool(_lost(lab)), _SECOND, _MOVES)
         _second(lab, "backup", "lost")
-        lost = [one["secret"] for one in lab.shell.ask(*_WORDS, "backup", "lost")]
-        claim = f"{_MOVES} had a newer version of"
-        lab.narrator.observe(claim, seen=lost, expected=[RED.secret])
+        claim = f"{_MOVES} has a newer version of"
+        lab.narrator.observe(claim, seen=_lost(lab), expected=[RED.secret])
+        _admit(lab, _MOVES)
+        lab.wait_until(
+            f"{_MOVES} is ready", lambda: _MOVES in _ready(lab, *_WORDS), _SECOND, _MOVES
+        )
         new = str(lab.value_file(_newer(RED.secret)))
+        lab.narrator.observe("red retains its newer password", seen=_reads(lab, new))
         lab.narrator.say("Red's owner still has the newer password, and stores it again.")
         _second(lab, "secret", "rotate", RED.secret, new)
         lab.narrator.observe("red reads the newer password", seen=_reads(lab, new))
@@ -164,6 +165,10 @@ def _admit(lab: Lab, node: str) -> None:
     words = (*_WORDS, "node", "admit", node)
     lab.wait_until(f"{node} is admitted", lambda: lab.shell.look(*words).code == 0, node)
     lab.narrator.command(words)
+
+
+def _lost(lab: Lab) -> list[str]:
+    return [one["secret"] for one in lab.shell.ask(*_WORDS, "backup", "lost")]
 
 
 def _ready(lab: Lab, *words: str) -> set[str]:

@@ -129,7 +129,7 @@ def cluster_record() -> ClusterRecord:
         id=CLUSTER_ID,
         cluster_id="c1",
         trust_domain="lab.example",
-        created_at=0.0,
+        created_at=1.0,
         incarnation_counter=1,
         incarnation_unique="first",
         unlock_verifier=b"v",

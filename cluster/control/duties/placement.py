@@ -18,7 +18,7 @@ Source: docs/how-to/services.md#move-unhealthy-tasks.
 """
 
 import asyncio
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Final, TypeVar
 
@@ -40,6 +40,7 @@ from strongroom.cluster.control.rules.damage import (
     without_services,
 )
 from strongroom.cluster.control.rules.placement import Changes, place, services_needing_image_check
+from strongroom.cluster.control.rules.restored import is_awaited
 from strongroom.cluster.control.rules.rollouts import LiveRecords
 from strongroom.cluster.control.rules.task_history import Ending, history_steps, nodes_to_avoid
 from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion, Unavailable
@@ -69,7 +70,8 @@ log = structlog.get_logger(__name__)
 # when they do not return, but it cannot if it has failed itself. So a node of a failed manager
 # counts as unknown, and after `DOWN_AFTER_S` as down. A new holder of the duty does not rely on
 # silence from before it began: it treats nodes that are down as unknown for `DOWN_AFTER_S` too.
-# Unknown nodes keep their tasks and get no new ones.
+# Unknown nodes keep their tasks and get no new ones. After a restore, a node is unknown for as long
+# as it waits for admission, and `DOWN_AFTER_S` counts from its admission.
 
 DOWN_AFTER_S: Final = 60.0
 
@@ -190,14 +192,27 @@ class NodeStates:
         """`started_s`: monotonic time, as `now_s` in `judge`."""
         self._started_s = started_s
         self._silent_since: dict[str, float] = {}
+        self._were_waiting: set[str] = set()
+        """Nodes that waited for admission, and have not been ready since."""
 
     def judge(
-        self, statuses: Iterable[NodeStatusRecord], alive: Collection[ManagerId], now_s: float
+        self,
+        statuses: Iterable[NodeStatusRecord],
+        alive: Collection[ManagerId],
+        now_s: float,
+        waiting: Collection[str] = (),
     ) -> dict[str, NodeState]:
-        """Return the state of each node by id. `alive`: the managers that are running."""
+        """Return the state of each node by id. `alive`: the managers that are running.
+
+        `waiting`: the nodes that wait for admission.
+        """
         judged = {}
         for status in statuses:
-            judged[status.id] = self._one(status, status.manager_id in alive, now_s)
+            if status.id in waiting:
+                self._were_waiting.add(status.id)
+                judged[status.id] = NodeState.UNKNOWN
+            else:
+                judged[status.id] = self._one(status, status.manager_id in alive, now_s)
         self._silent_since = {i: s for i, s in self._silent_since.items() if i in judged}
         return judged
 
@@ -210,8 +225,9 @@ class NodeStates:
     def _one(self, status: NodeStatusRecord, manager_alive: bool, now_s: float) -> NodeState:
         if status.state is NodeState.READY and manager_alive:
             self._silent_since.pop(status.id, None)
+            self._were_waiting.discard(status.id)
             return NodeState.READY
-        if status.state is NodeState.DOWN:
+        if status.state is NodeState.DOWN and status.id not in self._were_waiting:
             # The recording manager has already waited: count from the start of this holder only.
             self._silent_since[status.id] = self._started_s
         since = self._silent_since.setdefault(status.id, now_s)
@@ -333,7 +349,8 @@ class PlacementDuty:
         check_sessions_possible(view)
         services = {stored.record.id: stored for stored in view.services.values()}
         started_s = self._clock.monotonic_s()
-        changes = self._changes(view)
+        states = self._judge_nodes(view)
+        changes = self._changes(view, states)
         self._placing_s = self._clock.monotonic_s() - started_s
         unsettled = changes.unsettled()
         self._settled = {
@@ -355,8 +372,30 @@ class PlacementDuty:
         for tasks in _pieces(changes.create, TASKS_PER_WRITE):
             steps = (step for task in tasks for step in _creation(self._store.view, task))
             await self._commit_tasks(steps, "placed")
+        await self._mark_overdue_nodes(states)
 
-    def _changes(self, view: View) -> Changes:
+    def _judge_nodes(self, view: View) -> dict[str, NodeState]:
+        statuses = [stored.record for stored in view.node_statuses.values()]
+        waiting = {stored.record.id for stored in view.nodes.values() if stored.record.waits}
+        return self._states.judge(
+            statuses, self._holder.alive(), self._clock.monotonic_s(), waiting
+        )
+
+    async def _mark_overdue_nodes(self, states: Mapping[str, NodeState]) -> None:
+        """Record the awaited nodes that missed their grace period as down: nothing waits for them
+        any longer."""
+        view = self._store.view
+        down = [node_id for node_id, state in states.items() if state is NodeState.DOWN]
+        for node_ids in _pieces(down, TASKS_PER_WRITE):
+            overdue_ones = [view.node_statuses[i] for i in node_ids if is_awaited(view, i)]
+            steps = [
+                Replace(one, _as_down(one.record, self._clock.now_s())) for one in overdue_ones
+            ]
+            if steps:
+                detail = f"{len(steps)} nodes did not return"
+                await self._commit(steps, Action.PLACEMENT_CHANGE, detail)
+
+    def _changes(self, view: View, states: Mapping[str, NodeState]) -> Changes:
         now_s = self._clock.now_s()
         statuses = [stored.record for stored in view.node_statuses.values()]
         unhealthy: dict[str, str] = {}
@@ -365,7 +404,7 @@ class PlacementDuty:
         return place(
             services=[stored.record for stored in view.services.values()],
             nodes=[stored.record for stored in view.nodes.values()],
-            states=self._states.judge(statuses, self._holder.alive(), self._clock.monotonic_s()),
+            states=states,
             tasks=[stored.record for stored in view.tasks.values()],
             now_s=now_s,
             shared_uids={status.id for status in statuses if status.mounts == "given"},
@@ -427,6 +466,10 @@ def _alive(stored: Stored[ClusterRecord], now_s: float) -> ClusterRecord:
     if before.alive_at and now_s - before.alive_at >= MIN_OUTAGE.total_seconds():
         outages = (*outages, Outage(before.alive_at, now_s))[-OUTAGES_KEPT:]
     return msgspec.structs.replace(before, alive_at=now_s, outages=outages)
+
+
+def _as_down(status: NodeStatusRecord, now_s: float) -> NodeStatusRecord:
+    return msgspec.structs.replace(status, state=NodeState.DOWN, since=now_s)
 
 
 def _creation(view: View, task: TaskRecord) -> list[Step]:

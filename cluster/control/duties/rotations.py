@@ -28,6 +28,11 @@ from strongroom.cluster.control.duties.revocations import Revoker
 from strongroom.cluster.control.generator_pool import GeneratorPool
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.rules.generators import recipe
+from strongroom.cluster.control.rules.restored import (
+    explain_automatic_wait,
+    is_inherited,
+    may_revoke,
+)
 from strongroom.cluster.control.rules.retention import retire_if_crowded, value_removals
 from strongroom.cluster.control.rules.revocations import (
     RevocationState,
@@ -303,7 +308,7 @@ SPREAD_S: Final = 30.0
 BY_SCHEDULE: Final = "schedule"
 
 _CONCERNS: Final = changes_of(
-    Kind.SECRET, Kind.ROTATION, Kind.ROLLOUT, Kind.SERVICE, Kind.NODE_STATUS
+    Kind.SECRET, Kind.ROTATION, Kind.ROLLOUT, Kind.SERVICE, Kind.NODE_STATUS, Kind.NAME
 )
 
 
@@ -395,7 +400,7 @@ class RotationDuty:
         self._begin_move(rotation.secret_id, rotation.id, lane, work)
 
     def _begin_revocation(self, stored: Stored[SecretRecord], now_s: float) -> None:
-        if stored.record.id in self._running:
+        if stored.record.id in self._running or not may_revoke(self._store.view, stored.record):
             return
         if (owed := self._next_revocation(stored.record, now_s)) is not None:
             work = partial(self._revoker.attempt, stored, owed)
@@ -463,6 +468,8 @@ class RotationDuty:
     # --- starting -------------------------------------------------------------------------------
 
     async def _start_queued(self, secret_id: str, now_s: float) -> None:
+        if self._is_queued_in_backup_waiting(secret_id):
+            return
         stored = await self._free_secret(secret_id, now_s, is_scheduled=False)
         if stored is None or stored.record.queued is None:
             return
@@ -472,6 +479,15 @@ class RotationDuty:
             after = self._with_next_time(after, schedule, now_s)
         steps: list[Step] = [Replace(stored, after), Create(rotation)]
         await self._moves.commit(steps, rotation, "begins after it was queued")
+
+    def _is_queued_in_backup_waiting(self, secret_id: str) -> bool:
+        view = self._store.view
+        stored = view.secrets.get(secret_id)
+        if stored is None or stored.record.queued is None:
+            return False
+        return is_inherited(view, stored.record.queued.requested_at) and bool(
+            explain_automatic_wait(view, stored.record)
+        )
 
     async def _start_due(self, now_s: float) -> None:
         room = MAX_OPEN - sum(_is_working(one.record, now_s) for one in self._unfinished())
@@ -483,6 +499,8 @@ class RotationDuty:
                 self._look_by(schedule.next_at)
             elif room > 0 and has_room_to_fail(found.record):
                 with self._store.view.suspensions.skip_if_damaged("rotations"):
+                    if explain_automatic_wait(self._store.view, found.record):
+                        continue
                     free = await self._free_secret(found.record.id, now_s, is_scheduled=True)
                     if free and free.record.schedule == schedule and free.record.queued is None:
                         room -= await self._start(free, schedule, now_s)

@@ -18,6 +18,7 @@ import msgspec
 import structlog
 
 from strongroom.cluster.control.policy import Action
+from strongroom.cluster.control.rules.restored import is_new_version, is_on_awaited_node
 from strongroom.cluster.control.rules.retention import (
     expiring,
     next_warning,
@@ -299,6 +300,9 @@ def _changes(
     for stored in secrets:
         # A damaged record must stop only the secrets that need it.
         with view.suspensions.skip_if_damaged("retirement"):
+            secret = stored.record
+            if is_on_awaited_node(view, secret.id) and not is_new_version(view, secret.primary):
+                continue
             after = retire_unneeded(view, stored.record, now_s)
             if after.record is not stored.record:
                 yield stored, after

@@ -93,7 +93,7 @@ def with_rollback_state(
     if task is None or not affects(rollout, task, facts):
         return _moved(target, TargetState.GONE, now_s)
     status = facts.status.get(TaskId(task.id))
-    late = _is_late(rollout, target, now_s)
+    late = _is_late(rollout, target, facts, now_s)
     if status is None or not _is_back(rollout, task, status, facts):
         if not late:
             return _moved(target, TargetState.RELEASED, now_s)
@@ -146,7 +146,7 @@ def _proven(
         return _moved(target, TargetState.FAILED, now_s, _complaint(status))
     if target.state is TargetState.DONE:
         return target
-    late = _is_late(rollout, target, now_s)
+    late = _is_late(rollout, target, facts, now_s)
     if status is None or not in_place:
         return _unanswered(target, status, now_s, late=late)
     if _health(task, status, facts) is None:
@@ -172,8 +172,9 @@ def _unanswered(
     return _moved(waiting, state, now_s, NO_FILES if late else "")
 
 
-def _is_late(rollout: RolloutRecord, target: RolloutTarget, now_s: float) -> bool:
-    return now_s - (target.released_at or now_s) >= _policy(rollout).patience_s
+def _is_late(rollout: RolloutRecord, target: RolloutTarget, facts: Facts, now_s: float) -> bool:
+    since_s = max(target.released_at or now_s, facts.returned_at(target))
+    return now_s - since_s >= _policy(rollout).patience_s and not facts.is_awaited(target.node_id)
 
 
 def _policy(rollout: RolloutRecord) -> UpdatePolicy:
@@ -339,7 +340,8 @@ def _next_group(
         t for t in rollout.targets if t.released_at is not None and t.state is not TargetState.GONE
     ]
     waiting = [t for t in rollout.targets if t.state is TargetState.PENDING]
-    down = [t for t in rollout.targets if t.state is TargetState.UNREACHABLE]
+    unreachable = (t for t in rollout.targets if t.state is TargetState.UNREACHABLE)
+    down = [t for t in unreachable if not facts.is_awaited(t.node_id)]
     if not rollout.canary_passed:
         lacking = policy.canary - len(started)
         # A canary must report, so nodes that are down are chosen last.
@@ -373,7 +375,8 @@ def _over(rollout: RolloutRecord, facts: Facts, now_s: float) -> RolloutRecord:
     left = [t for t in rollout.targets if t.state is TargetState.UNREACHABLE]
     failed = [t for t in rollout.targets if t.state is TargetState.FAILED]
     done = any(target.state is TargetState.DONE for target in rollout.targets)
-    if not _settled(rollout, facts) or (left and not done and not failed):
+    has_awaited = any(facts.is_awaited(target.node_id) for target in left)
+    if has_awaited or not _settled(rollout, facts) or (left and not done and not failed):
         return rollout
     said = [_failures(failed, facts)] if failed else []
     said += [f"left behind: {_names(left, facts)}"] if left else []

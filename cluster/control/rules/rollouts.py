@@ -18,6 +18,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from strongroom.cluster.control.policy import hook_of
+from strongroom.cluster.control.rules.restored import is_awaited, is_inherited
 from strongroom.cluster.control.rules.revocations import with_primary_replaced
 from strongroom.cluster.control.rules.service_draft import checked_update
 from strongroom.cluster.control.rules.versions import follows_primary, passed_over
@@ -107,6 +108,10 @@ class Facts:
     holds: RolloutHolds = field(default_factory=RolloutHolds)
     near: Callable[[RolloutRecord], Iterable[TaskRecord]] | None = None
     """Returns the running tasks that a rollout may affect; None: all running tasks."""
+    is_awaited: Callable[[str], bool] = lambda _node_id: False
+    """Returns whether a node has yet to return after a restore or recovery."""
+    returned_at: Callable[[RolloutTarget], float] = lambda _target: 0.0
+    """Returns when the node of a target that an earlier incarnation released returned, else 0."""
 
     def candidate_tasks(self, rollout: RolloutRecord) -> Iterable[TaskRecord]:
         """Return every running task that a rollout affects, and perhaps others."""
@@ -138,7 +143,16 @@ def facts_of(view: View, settled: Container[str] = frozenset()) -> Facts:
         names=LiveRecords(lambda i: _name(view.nodes.get(i)), view.nodes.__iter__),
         holds=view.holds,
         near=partial(_near, view),
+        is_awaited=partial(is_awaited, view),
+        returned_at=partial(_find_return_time, view),
     )
+
+
+def _find_return_time(view: View, target: RolloutTarget) -> float:
+    if target.released_at is None or not is_inherited(view, target.released_at):
+        return 0.0
+    status = _ready(view.node_statuses.get(target.node_id))
+    return 0.0 if status is None else status.since
 
 
 def _record(stored: Stored[R] | None) -> R | None:

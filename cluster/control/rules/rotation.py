@@ -19,6 +19,7 @@ from typing import Final, assert_never
 import msgspec
 
 from strongroom.cluster.control.rules.generators import Recipe
+from strongroom.cluster.control.rules.restored import explain_rotation_wait, is_awaited
 from strongroom.cluster.control.rules.versions import (
     find_version,
     in_overlap,
@@ -164,6 +165,8 @@ class Facts:
     """Versions that specs pin."""
     stores_revocations: bool = True
     """Whether a revocation stays owed after the rotation's end."""
+    waits_for_restore: str = ""
+    """Why it makes no move after a restore or recovery; see `rules.restored`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,9 +218,16 @@ Move = Wait | Generate | Push | Revert | Call | WriteState
 
 def next_move(rotation: RotationRecord, facts: Facts, now_s: float) -> Move:
     """Return the next move of an unfinished rotation."""
-    secret = facts.secret
-    if secret is None:
+    if facts.secret is None:
         return WriteState(_failed(rotation, "the secret was removed", now_s))
+    if facts.waits_for_restore:
+        return Wait(facts.waits_for_restore)
+    return _move_of_step(rotation, facts.secret, facts, now_s)
+
+
+def _move_of_step(
+    rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float
+) -> Move:
     match rotation.step:
         case RotationStep.GENERATE:
             return Generate() if _is_unchanged(rotation, secret) else _superseded(rotation, now_s)
@@ -433,6 +443,9 @@ def facts_for(view: View, rotation: RotationRecord) -> Facts:
         reached=rollout is None or _has_reached(view, rollout),
         pinned=pinned_now(view, rotation.secret_id),
         stores_revocations=view.format >= FORMAT_3,
+        waits_for_restore=""
+        if stored is None
+        else explain_rotation_wait(view, stored.record, rotation),
     )
 
 
@@ -453,14 +466,21 @@ def is_rolling_out(view: View, secret_id: SecretId) -> bool:
 
 
 def _has_reached(view: View, rollout: RolloutRecord) -> bool:
-    """Return whether every node that is up has the change; others get it when they return."""
+    """Return whether every node that is up or awaited has the change; others get it later."""
     if rollout.finished_at is not None:
         return True
-    return not any(target.state in _NEEDS_IT and _is_up(view, target) for target in rollout.targets)
+    return not any(_is_waited_for(view, target) for target in rollout.targets)
+
+
+def _is_waited_for(view: View, target: RolloutTarget) -> bool:
+    if target.state is TargetState.UNREACHABLE:
+        return is_awaited(view, target.node_id)
+    return target.state in _NEEDS_IT and _is_up(view, target)
 
 
 def _is_up(view: View, target: RolloutTarget) -> bool:
     node, status = view.nodes.get(target.node_id), view.node_statuses.get(target.node_id)
     if node is None or node.record.revoked_at is not None:
         return False
-    return status is not None and status.record.state is NodeState.READY
+    is_ready = status is not None and status.record.state is NodeState.READY
+    return is_ready or is_awaited(view, target.node_id)

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.rules.restored import is_inherited
 from strongroom.cluster.control.rules.rotation import GIVEN_UP, SUPERSEDED, WriteState, after_abort
 from strongroom.cluster.control.rules.versions import with_overlaps_ended
 from strongroom.cluster.protocol.errors import Conflict
@@ -65,7 +66,7 @@ def admit_request(
     if running is not None and _may_join(view, secret, running.record, wanted):
         joined = _with_terms_of(wanted, running.record)
         steps: list[Step] = [Replace(stored, secret), Replace(running, joined)]
-        is_changed = is_urgent or joined != running.record
+        is_changed = is_urgent or joined != running.record or is_inherited(view, joined.started_at)
         return Admission(steps if is_changed else [], joined.id, joined.step.value)
     ahead = running.record if running is not None else None
     if view.format < FORMAT_3:

@@ -56,13 +56,18 @@ class NodeState(StrEnum):
     DOWN = "down"
 
 
-class LostVersion(msgspec.Struct, frozen=True):
-    """A version that a node has, by its own report, and that a restored store does not know."""
+class LostVersion(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A version that a node has, by its own report, and that a restored store never issued."""
 
     secret_id: str
     version: int
     name: str
     """The secret's name, by the node's report; empty from an agent of 0.1.0."""
+    services: tuple[str, ...] = ()
+    """Names of some services that have it. Format 3, as are the next two."""
+    config: bool = False
+    is_dropped: bool = False
+    """Whether the node no longer has it; a third party may still accept it."""
 
 
 class HeldStart(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""A revocation that is owed at a backup is carried out by the restored cluster."""
+"""A revocation that is owed at a backup is carried out by the restored cluster, once it resumes."""
 
 import asyncio
 import base64
@@ -11,8 +11,10 @@ from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.duties.rotations import RotationDuty
 from strongroom.cluster.control.operations.scheduled import Scheduled, ScheduleDraft
 from strongroom.cluster.control.policy import Role
+from strongroom.cluster.control.rules.restored import PAUSE_ID, may_be_drill
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.store.steps import Remove, Write
 from tests.support.hooks import CredentialIssuer
 from tests.support.ports import free_ports
 from tests.unit.backup.lab import ADA, BackupLab
@@ -53,6 +55,8 @@ async def test_restored_cluster_revokes_what_was_owed(lab: BackupLab, tmp_path: 
         await send(life, (await lab.create()).read_bytes())
         await restore(life, request(unlock_key=lab.founded.unlock_key.text().reveal().decode()))
         view = life.serving().store.view
+        assert may_be_drill(view)
+        await life.serving().store.commit(Write((Remove(view.names[PAUSE_ID]),)))
         async with asyncio.timeout(PATIENCE_S):
             while view.secrets_owing():  # noqa: ASYNC110  # the view has no event for this
                 await asyncio.sleep(0.05)

@@ -1,0 +1,149 @@
+"""Finds the PostgreSQL roles of versions that a restored store lacks, and revokes them on command.
+
+A hook of type `postgresql` marks the roles that it creates, so the server itself lists them. One
+that no stored value names belongs to a lost version, or to the cluster beside which this one is a
+drill. So a role is revoked only if an operator names it, and after its replacement is delivered.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from strongroom.cluster.backup.lost import LostVersions
+from strongroom.cluster.control.policy import Action, Principal, Resource
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.restored import (
+    has_awaited_nodes,
+    is_copy,
+    is_new_version,
+    may_be_drill,
+)
+from strongroom.cluster.control.rules.rotation import open_rotation
+from strongroom.cluster.dispatcher.lost_reports import LostReports
+from strongroom.cluster.hook import postgresql
+from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.server import Server
+from strongroom.cluster.protocol.api import lost as api
+from strongroom.cluster.protocol.errors import Conflict, HookFailed, NotFound, VersionNotFound
+from strongroom.cluster.protocol.ids import SecretId, ServiceId, VersionNumber
+from strongroom.cluster.store.records import SecretRecord, TaskRecord
+from strongroom.cluster.store.view import View
+
+TIMEOUT_S: Final = 5.0
+"""For one connection to a server; an operator waits for the response."""
+
+
+class LostCredentials:
+    """Operators' operations on the credentials of lost versions."""
+
+    def __init__(
+        self, requests: Requests, hooks: HookDirectory, reports: LostReports, lost: LostVersions
+    ) -> None:
+        self._requests = requests
+        self._hooks = hooks
+        self._reports = reports
+        self._lost = lost
+
+    async def list(self, principal: Principal) -> api.LostCredentialList:
+        """Return the roles of lost versions, each with what its revocation waits for."""
+        self._requests.check(principal, Action.HOOK_USE, Resource("hook"))
+        servers = self._hooks.find_role_servers() if is_copy(self._requests.store.view) else {}
+        found = await asyncio.gather(*(self._inspect(*one) for one in servers.items()))
+        return {"credentials": [row for rows in found for row in rows]}
+
+    async def revoke(self, context: RequestContext, role: str) -> api.LostCredential:
+        """Revoke one of the listed roles. Raises NotFound, Conflict and HookFailed."""
+        rows = (await self.list(context.principal))["credentials"]
+        row = next((one for one in rows if role and one["credential"] == role), None)
+        if row is None:
+            raise NotFound("no lost version has this role; see `strongroom backup lost`")
+
+        def decide(view: View) -> Decision[api.LostCredential]:
+            if obstacle := self._find_obstacle(view, row["secret"]):
+                raise Conflict(f"role {role} is not revoked: {obstacle}")
+            return Decision([], row, detail=f"told to revoke role {role} of a lost version")
+
+        hook = Resource("hook", row["hook"])
+        await self._requests.run_once(context, Action.HOOK_USE, hook, decide)
+        server = self._hooks.find_role_servers()[row["hook"]]
+        sessions = await postgresql.revoke_version_role(server, role, TIMEOUT_S)
+        if all(one is row or one["secret"] != row["secret"] for one in rows):
+            await self._settle(context.principal, row["secret"])
+        return {**row, "detail": "revoked", "open_sessions": sessions}
+
+    async def _inspect(self, hook: str, server: Server) -> tuple[api.LostCredential, ...]:
+        def row(role: str, detail: str) -> api.LostCredential:
+            return {"secret": server.secret, "hook": hook, "credential": role, "detail": detail}
+
+        try:
+            roles = await postgresql.list_version_roles(server, TIMEOUT_S)
+        except HookFailed as error:
+            return (row("", f"not checked: {error.message}"),)
+        # After the server's list, and up to date: a rotation stores its value before its role.
+        await self._requests.store.barrier()
+        stored = set(self._find_stored_roles(server))
+        obstacle = self._find_obstacle(self._requests.store.view, server.secret)
+        return tuple(
+            row(role, obstacle or f"run `strongroom backup lost --revoke {role}`")
+            for role in roles
+            if role not in stored
+        )
+
+    def _find_stored_roles(self, server: Server) -> Iterator[str]:
+        """Yield the roles of all stored values, also of other secrets for the same account."""
+        store = self._requests.store
+        for other in self._hooks.find_role_servers().values():
+            stored = store.view.secret_by_name(other.secret)
+            if stored is None or other.account != server.account:
+                continue
+            secret_id = SecretId(stored.record.id)
+            numbers = [version.number for version in stored.record.versions]
+            running = open_rotation(store.view, secret_id)
+            if running is not None and running.record.version is not None:
+                numbers.append(running.record.version)
+            for number in numbers:
+                with suppress(VersionNotFound):
+                    value = store.open_value(secret_id, VersionNumber(number))
+                    yield postgresql.find_role(server, value)
+                    value.wipe()
+
+    def _find_obstacle(self, view: View, name: str) -> str:
+        """Return why the lost credentials of a secret may still be needed, or ""."""
+        if may_be_drill(view):
+            return "no node of the backup is admitted, so it may be the running cluster's"
+        if has_awaited_nodes(view):
+            return "a node that has not returned may use it; admit or remove that node"
+        stored = view.secret_by_name(name)
+        if stored is None or not is_new_version(view, stored.record.primary):
+            return f"secret {name} has no new version yet; rotate it"
+        for report in self._reports.collect():
+            is_same = report.lost.secret_id == stored.record.id or report.lost.name == name
+            if is_same and not report.lost.is_dropped:
+                return f"node {report.node.name} retains version {report.lost.version}"
+        if not all(
+            _has_new_version(view, task, stored.record) for task in _tasks(view, stored.record)
+        ):
+            return f"a task lacks the new version; see `strongroom secret versions {name}`"
+        return ""
+
+    async def _settle(self, principal: Principal, name: str) -> None:
+        """End the listing of a secret's lost versions, after its last role was revoked."""
+        stored = self._requests.store.view.secret_by_name(name)
+        secret_id = stored.record.id if stored is not None else ""
+        reports = [one for one in self._reports.collect() if one.lost.secret_id == secret_id]
+        await self._lost.record_discards(principal, reports)
+
+
+def _tasks(view: View, secret: SecretRecord) -> Iterator[TaskRecord]:
+    for service in view.services_referring_to(SecretId(secret.id)):
+        if any(one.secret_id == secret.id for one in service.record.spec.references):
+            yield from (task.record for task in view.tasks_of_service(ServiceId(service.record.id)))
+
+
+def _has_new_version(view: View, task: TaskRecord, secret: SecretRecord) -> bool:
+    """Return whether a task has acknowledged a version that was created since the restore."""
+    new = {version.number for version in secret.versions if is_new_version(view, version)}
+    status = view.task_statuses.get(task.id)
+    mounted = status.record.mounted if status is not None else ()
+    return any(one.secret_id == secret.id and one.version in new for one in mounted)

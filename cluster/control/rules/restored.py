@@ -1,0 +1,151 @@
+"""What waits after a restore or a quorum recovery, whose store may lack the last writes. Pure.
+
+A node is *awaited* until it is admitted and has had a session with this incarnation, or has missed
+the grace period for that. Until then nobody knows what it has, so it keeps its tasks, and the
+versions and credentials of its secrets stay.
+
+A restore also *pauses* the work that managers begin by themselves, and all calls of hooks. The
+restored cluster may be a drill beside the running one, whose passwords a hook would change. The
+pause ends when the nodes of the backup have come over, or on command. Source:
+docs/how-to/restore-running-nodes.md.
+"""
+
+from typing import Final
+
+from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
+from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.records import (
+    CLUSTER_ID,
+    ClusterRecord,
+    Kind,
+    NodeState,
+    RotationRecord,
+    SecretRecord,
+    SecretVersion,
+    name_id,
+    receipt_id,
+)
+from strongroom.cluster.store.view import View
+
+PAUSE_ID: Final = name_id(Kind.CLUSTER, "rotations-paused")
+"""A NameRecord with this id marks the pause: a backup of any store format can have that kind."""
+DISCARDED: Final = ServiceId("a" * 26)
+"""A closed receipt for this service records that an operator discarded a node's lost version."""
+
+_PAUSED: Final = "rotations are paused after a restore; see `strongroom backup lost`"
+_AWAITED: Final = "a node that has the secret has not returned after the restore or recovery"
+_UNDECIDED: Final = "a node has a version that the store lacks; see `strongroom backup lost`"
+
+
+def is_copy(view: View) -> bool:
+    """Return whether the store was restored, recovered or migrated at some time."""
+    stored = view.cluster.get_intact(CLUSTER_ID)
+    return stored is not None and stored.record.incarnation_counter > stored.record.created_at
+
+
+def is_inherited(view: View, at_s: float) -> bool:
+    """Return whether a time is before this incarnation, whose counter is when it began."""
+    return is_copy(view) and at_s <= _get_cluster(view).incarnation_counter
+
+
+def is_new_version(view: View, version: SecretVersion) -> bool:
+    """Return whether a version was created after the restore or recovery."""
+    is_skipped_to = version.number >= _get_cluster(view).first_version > 1
+    return is_copy(view) and (is_skipped_to or not is_inherited(view, version.created_at))
+
+
+def is_awaited(view: View, node_id: str) -> bool:
+    """Return whether a node waits for admission, or has not reported to this incarnation yet."""
+    node = view.nodes.get_intact(node_id)
+    if node is None or node.record.revoked_at is not None:
+        return False
+    status = view.node_statuses.get_intact(node_id)
+    return node.record.waits or (status is not None and status.record.state is NodeState.UNKNOWN)
+
+
+def has_awaited_nodes(view: View) -> bool:
+    """Return whether any node is awaited."""
+    return any(is_awaited(view, stored.record.id) for stored in view.nodes.intact())
+
+
+def is_on_awaited_node(view: View, secret_id: str) -> bool:
+    """Return whether an awaited node has a task that uses a secret."""
+    return is_copy(view) and any(
+        is_awaited(view, task.record.node_id)
+        for service_id in view.service_ids_with_secret(secret_id)
+        for task in view.tasks_of_service(ServiceId(service_id))
+    )
+
+
+def is_paused(view: View) -> bool:
+    """Return whether a restore has paused rotations."""
+    return PAUSE_ID in view.names.rows
+
+
+def may_be_drill(view: View) -> bool:
+    """Return whether rotations are paused, and no node of the backup was admitted."""
+    nodes = (stored.record for stored in view.nodes.intact())
+    return is_paused(view) and not any(
+        node.serials and node.revoked_at is None and is_inherited(view, node.created_at)
+        for node in nodes
+    )
+
+
+def may_resume(view: View) -> bool:
+    """Return whether the pause is over: the nodes of the backup have come over or were removed."""
+    return is_paused(view) and not may_be_drill(view) and not has_awaited_nodes(view)
+
+
+def is_discarded(view: View, node_id: str, secret_id: str, version: int) -> bool:
+    """Return whether an operator has discarded a version that a node has."""
+    key = SecretId(secret_id), VersionNumber(version)
+    return view.receipts.get(receipt_id(*key, NodeId(node_id), DISCARDED)) is not None
+
+
+def explain_automatic_wait(view: View, secret: SecretRecord) -> str:
+    """Return why a secret's schedule and the backup's unfinished work on it wait, or ""."""
+    if not is_copy(view):
+        return ""
+    # Format 1 does not record which versions are lost.
+    has_hook = secret.schedule is not None and bool(secret.schedule.hook)
+    if is_paused(view) and (has_hook or view.format < FORMAT_2 or has_awaited_nodes(view)):
+        return _PAUSED
+    if is_on_awaited_node(view, secret.id):
+        return _AWAITED
+    return _UNDECIDED if _is_undecided(view, secret) else ""
+
+
+def explain_rotation_wait(view: View, secret: SecretRecord, rotation: RotationRecord) -> str:
+    """Return why an open rotation makes no move, or ""."""
+    if rotation.hook and may_be_drill(view):
+        return _PAUSED
+    return explain_automatic_wait(view, secret) if is_inherited(view, rotation.started_at) else ""
+
+
+def may_revoke(view: View, secret: SecretRecord) -> bool:
+    """Return whether the revocations that a secret owes may be carried out."""
+    if may_be_drill(view):
+        return False
+    return is_new_version(view, secret.primary) or not explain_automatic_wait(view, secret)
+
+
+def _is_undecided(view: View, secret: SecretRecord) -> bool:
+    """Return whether a node retains a version of a secret that nobody has begun to replace."""
+    has_rotation = secret.queued is not None or any(
+        stored.record.finished_at is None for stored in view.rotations_of(SecretId(secret.id))
+    )
+    if has_rotation and not is_inherited(view, secret.updated_at):
+        return False  # an operator's request waits behind the backup's rotation, or has joined it
+    return any(
+        lost.secret_id == secret.id
+        and not lost.is_dropped
+        and not is_discarded(view, status.record.id, lost.secret_id, lost.version)
+        and (node := view.nodes.get_intact(status.record.id)) is not None
+        and node.record.revoked_at is None
+        for status in view.node_statuses.intact()
+        for lost in status.record.lost
+    )
+
+
+def _get_cluster(view: View) -> ClusterRecord:
+    return view.cluster[CLUSTER_ID].record

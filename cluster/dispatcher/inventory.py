@@ -1,0 +1,99 @@
+"""Receives the list of a node's files, which a restored store compares with its receipts.
+
+The list is the node's own claim, also of a node that waits for admission and may have been evicted
+since the backup. So its size and duration are limited, and only well-formed ids and names are
+taken. The request is an empty message, and the only thing that such a node receives.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import Final
+
+from strongroom.cluster.dispatcher.link import Link
+from strongroom.cluster.dispatcher.lost_files import LostFiles, select_unissued
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.errors import InvalidName, SessionExpired
+from strongroom.cluster.protocol.ids import (
+    NodeId,
+    check_name,
+    check_service_name,
+    check_target,
+    is_id,
+)
+from strongroom.cluster.store.view import View
+
+TIMEOUT_S: Final = 10.0
+MAX_FILES: Final = 20_000
+"""Files without a receipt that a session tracks; a node with more receives no manifest."""
+MAX_FILES_UNADMITTED: Final = 500
+_MAX_VERSION: Final = 2**62
+
+
+async def receive_inventory(
+    link: Link, view: View, node_id: NodeId, hello: wire.Hello, limit: int
+) -> LostFiles:
+    """Return up to `limit` of the node's files that lack a receipt. Raises SessionExpired."""
+    if wire.INVENTORY not in hello.capabilities:
+        lost = LostFiles(node_id, can_retain=False)
+        _add_part(lost, view, _files_in(hello), limit)
+        return lost
+    lost = LostFiles(node_id)
+    await link.send(wire.InventoryRequest())
+    with suppress(TimeoutError):
+        async with asyncio.timeout(TIMEOUT_S):
+            for _ in range(wire.MAX_INVENTORY_PARTS):
+                part = await link.receive()
+                if not isinstance(part, wire.Inventory):
+                    break
+                _add_part(lost, view, filter(_has_service, part.files), limit)
+                if part.is_last:
+                    return lost
+    raise SessionExpired("the agent did not list its files")
+
+
+def _add_part(lost: LostFiles, view: View, reported: Iterable[wire.HeldFile], limit: int) -> None:
+    files = [
+        _with_valid_names(file)
+        for file in reported
+        if is_id(file.secret_id) and 0 < file.version < _MAX_VERSION
+    ]
+    unissued = set(select_unissued(view, lost.node_id, files))
+    secrets = {(file.service_id, file.secret_id) for file in unissued}
+    related = [file for file in files if (file.service_id, file.secret_id) in secrets]
+    taken = related[: limit - len(lost.files)]
+    lost.is_complete &= len(taken) == len(related)
+    lost.files += taken
+    lost.unissued |= unissued.intersection(taken)
+
+
+def _files_in(hello: wire.Hello) -> Iterator[wire.HeldFile]:
+    """Yield the versions of a Hello. 0.2.0 names secrets but not configs, 0.1.0 names neither."""
+    for key in hello.held:
+        name = hello.names.get(key.secret_id, "")
+        yield wire.HeldFile(
+            "", "", key.secret_id, key.version, name, "", hello.renders and not name
+        )
+
+
+def _has_service(file: wire.HeldFile) -> bool:
+    return is_id(file.service_id)
+
+
+def _with_valid_names(file: wire.HeldFile) -> wire.HeldFile:
+    return wire.HeldFile(
+        file.service_id,
+        _valid_or_empty(check_service_name, file.service),
+        file.secret_id,
+        file.version,
+        _valid_or_empty(check_name, file.name),
+        _valid_or_empty(check_target, file.target),
+        file.config,
+    )
+
+
+def _valid_or_empty(check: Callable[[str], str], text: str) -> str:
+    try:
+        return check(text)
+    except InvalidName:
+        return ""

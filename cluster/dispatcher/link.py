@@ -1,0 +1,20 @@
+"""The port through which a manager talks to one agent."""
+
+from typing import Protocol
+
+from strongroom.cluster.protocol import wire
+
+
+class Link(Protocol):
+    """A connection to one agent."""
+
+    async def send(self, message: wire.FromManager) -> None:
+        """Send a message; raises SessionExpired if the connection is closed."""
+        ...
+
+    async def receive(self) -> wire.FromAgent:
+        """Return the next message.
+
+        Raises SessionExpired if the connection is closed, MalformedMessage for undecodable bytes.
+        """
+        ...

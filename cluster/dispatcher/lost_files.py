@@ -1,0 +1,253 @@
+"""Decides which of a node's files a restored or recovered store must leave in place. Pure.
+
+The store has a receipt for every file that it delivered. A file without one comes from writes that
+the store lacks. The node *retains* it until one of these is true:
+
+- the store assigns that secret to the service, and has the file's version;
+- the store assigns a version of that name which was created after the restore;
+- an operator has discarded it, which writes a receipt.
+
+Nothing else is remembered, so the result is the same on every manager, in every store format, and
+after a restart or a second restore. A node can claim any file. The only effect is that it receives
+less.
+
+Agents of 0.1.0 and 0.2.0 report versions but no services, and remove whatever a manifest does not
+name. So such a node receives no manifest while it retains a file. Neither does a node that has
+other bytes under the number of an assigned version: it would not replace them. Source:
+docs/explanation/sessions.md#after-a-restore.
+"""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.policy import hook_of
+from strongroom.cluster.control.rules.restored import (
+    DISCARDED,
+    is_discarded,
+    is_inherited,
+    is_new_version,
+)
+from strongroom.cluster.control.rules.rotation import latest_rotation
+from strongroom.cluster.dispatcher.assignments import Assignments
+from strongroom.cluster.protocol.errors import IntegrityError
+from strongroom.cluster.protocol.ids import NodeId, SecretId
+from strongroom.cluster.protocol.wire import RETAINED, Ack, FileSpec, HeldFile, ServiceAssignment
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import CLUSTER_ID, LostVersion, SecretVersion
+from strongroom.cluster.store.view import View
+
+MAX_RECORDED: Final = 100
+"""The most versions in the status record of one node."""
+MAX_SERVICES: Final = 5
+"""The most services that are named for one version."""
+
+
+@dataclass(slots=True)
+class LostFiles:
+    """What one agent has reported, without the files that the store accounts for."""
+
+    node_id: NodeId
+    files: list[HeldFile] = field(default_factory=list)
+    """All files of each secret of which a service has one without a receipt."""
+    unissued: set[HeldFile] = field(default_factory=set)
+    """Those without a receipt."""
+    is_complete: bool = True
+    """Whether the report was within the limit."""
+    can_retain: bool = True
+    """Whether the agent can retain single files."""
+
+    def select_retained(self, view: View, assigned: Assignments) -> list[HeldFile]:
+        """Return the files without a receipt that are neither replaced nor discarded."""
+        pending = [file for file in self.unissued if not _is_discarded(view, self.node_id, file)]
+        by_name = {service.name: service for service in assigned.values()}
+        everything = [file for service in assigned.values() for file in service.files]
+
+        def is_settled(file: HeldFile) -> bool:
+            if not self.can_retain:
+                return _is_settled(view, file, everything)
+            service = assigned.get(file.service_id) or by_name.get(file.service)
+            return service is not None and _is_settled(view, file, service.files)
+
+        retained = {file for file in pending if not is_settled(file)}
+        # A service that was created again has another id, and replaces the old one as a whole.
+        staying = {file.service_id for file in retained if file.service_id} - assigned.keys()
+        return sorted(retained.union(file for file in pending if file.service_id in staying))
+
+    def select_collisions(self, view: View, assigned: Assignments) -> list[HeldFile]:
+        """Return the files that have the number of an assigned version, but other bytes."""
+        node = view.nodes.get_intact(self.node_id)
+        if not self.unissued or node is None or not is_inherited(view, node.record.created_at):
+            return []  # a machine that joined again has the files of its earlier identity
+        keys = {(file.secret_id, file.version) for one in assigned.values() for file in one.files}
+        return sorted(
+            file
+            for file in self.unissued
+            if (file.secret_id, file.version) in keys and has_reused_number(view, file)
+        )
+
+    def describe(self, view: View, assigned: Assignments) -> list[LostVersion]:
+        """Return the versions that wait for a decision."""
+        files = {*self.select_retained(view, assigned), *self.select_collisions(view, assigned)}
+        return _as_versions(sorted(files))
+
+    def blocks_manifests(self, view: View, assigned: Assignments) -> bool:
+        """Return whether any manifest might take a retained file from the node."""
+        if not self.is_complete or self.select_collisions(view, assigned):
+            return True
+        return not self.can_retain and bool(self.select_retained(view, assigned))
+
+    def protect(
+        self, retained: Iterable[HeldFile], desired: Assignments
+    ) -> dict[str, ServiceAssignment]:
+        """Return `desired`, changed so that the agent leaves the retained files in place."""
+        secrets = {(file.service_id, file.secret_id) for file in retained}
+        by_service: dict[str, list[HeldFile]] = {}
+        for file in self.files:
+            if (file.service_id, file.secret_id) in secrets:
+                by_service.setdefault(file.service_id, []).append(file)
+        protected = dict(desired)
+        for service_id, files in by_service.items():
+            service = desired.get(service_id) or ServiceAssignment(
+                service_id, files[0].service, 0, 0, RETAINED, ()
+            )
+            ids, targets = {file.secret_id for file in files}, {file.target for file in files}
+            others = (
+                f for f in service.files if f.secret_id not in ids and f.target not in targets
+            )
+            protected[service_id] = msgspec.structs.replace(
+                service, files=tuple(others), retained=tuple(sorted(ids))
+            )
+        # The agent would refuse a second service of that name.
+        names = {one.name for one in protected.values() if one.spec_number == RETAINED}
+        return {i: one for i, one in protected.items() if i in by_service or one.name not in names}
+
+    def forget_released(self, sent: Assignments) -> None:
+        """Forget the files that a manifest has told the agent to replace or remove."""
+
+        def stays(file: HeldFile) -> bool:
+            service = sent.get(file.service_id)
+            return service is not None and bool(service.fault or file.secret_id in service.retained)
+
+        self.files = list(filter(stays, self.files))
+        self.unissued.intersection_update(self.files)
+
+
+def select_unissued(view: View, node_id: NodeId, files: Iterable[HeldFile]) -> Iterator[HeldFile]:
+    """Yield the files for which the store has no receipt of this node."""
+    issued: set[tuple[str, str, int]] = set()
+    with suppress(IntegrityError):
+        for receipt in (stored.record for stored in view.receipts_of_node(node_id)):
+            if receipt.service_id != DISCARDED:
+                key = receipt.secret_id, receipt.version
+                issued |= {(receipt.service_id, *key), ("", *key)}
+    node = view.nodes.get_intact(node_id)
+    has_joined_since = node is not None and not is_inherited(view, node.record.created_at)
+    for file in files:
+        if (file.service_id, file.secret_id, file.version) in issued:
+            continue
+        if not (has_joined_since and _was_issued_elsewhere(view, file)):
+            yield file
+
+
+def versions_to_record(
+    view: View, lost: LostFiles, assigned: Assignments, before: Iterable[LostVersion]
+) -> tuple[LostVersion, ...]:
+    """Return the lost versions for a node's status: those that it retains, then those that it no
+    longer has and whose credential a third party may still accept."""
+    retained = lost.describe(view, assigned)
+    keys = {(one.secret_id, one.version) for one in retained}
+    earlier = {(one.secret_id, one.version): one for one in before}
+    earlier |= {(one.secret_id, one.version): one for one in _as_versions(sorted(lost.unissued))}
+    dropped = [
+        msgspec.structs.replace(one, is_dropped=True)
+        for key, one in sorted(earlier.items())
+        if key not in keys and needs_attention(view, lost.node_id, one)
+    ]
+    found = (*retained, *dropped)[:MAX_RECORDED]
+    if view.format >= FORMAT_3:
+        return found
+    return tuple(LostVersion(one.secret_id, one.version, one.name) for one in found)
+
+
+def needs_attention(view: View, node_id: str, lost: LostVersion) -> bool:
+    """Return whether a version that a node no longer has must still be rotated or revoked."""
+    stored = view.secrets.get_intact(lost.secret_id)
+    if stored is None or is_discarded(view, node_id, lost.secret_id, lost.version):
+        return False
+    secret = stored.record
+    if find_version(view, lost.secret_id, lost.version) is not None:
+        return False
+    if not is_new_version(view, secret.primary):
+        return True
+    # After a value by hand, the operator has dealt with the third party, or stored the lost value.
+    rotation = latest_rotation(view, SecretId(secret.id))
+    is_generated = rotation is not None and not is_inherited(view, rotation.started_at)
+    return view.format >= FORMAT_3 and bool(hook_of(secret)) and is_generated
+
+
+def find_version(view: View, secret_id: str, number: int) -> SecretVersion | None:
+    """Return a version of a secret or config, or None if the store lacks it or is damaged there."""
+    stored = view.secrets.get_intact(secret_id) or view.configs.get_intact(secret_id)
+    versions = stored.record.versions if stored is not None else ()
+    return next((version for version in versions if version.number == number), None)
+
+
+def has_reused_number(view: View, file: HeldFile | LostVersion) -> bool:
+    """Return whether this incarnation has created a version with the number of a lost one."""
+    version = find_version(view, file.secret_id, file.version)
+    first = view.cluster[CLUSTER_ID].record.first_version
+    if version is None:
+        return False
+    return version.number >= first if first > 1 else is_new_version(view, version)
+
+
+def _is_settled(view: View, held: HeldFile, assigned: Iterable[FileSpec]) -> bool:
+    """Return whether the store has a file's version and assigns its secret, or replaces it."""
+    is_known = find_version(view, held.secret_id, held.version) is not None
+    first = view.cluster[CLUSTER_ID].record.first_version
+    for file in assigned:
+        if file.secret_id == held.secret_id:
+            if is_known:
+                return True
+            # A rotation that the backup had begun delivers an older value than the node has.
+            is_later = file.version > held.version or file.version >= first > 1
+        else:
+            is_later = (file.name, file.config) == (held.name, held.config)
+        version = find_version(view, file.secret_id, file.version) if is_later else None
+        if version is not None and is_new_version(view, version):
+            return True
+    return False
+
+
+def _is_discarded(view: View, node_id: NodeId, file: HeldFile) -> bool:
+    with suppress(IntegrityError):
+        return is_discarded(view, node_id, file.secret_id, file.version)
+    return False
+
+
+def _was_issued_elsewhere(view: View, file: HeldFile) -> bool:
+    if find_version(view, file.secret_id, file.version) is not None:
+        return True
+    with suppress(IntegrityError):
+        receipts = view.receipts_of_secret(SecretId(file.secret_id))
+        return any(stored.record.version == file.version for stored in receipts)
+    return False
+
+
+def _as_versions(files: Iterable[HeldFile]) -> list[LostVersion]:
+    grouped: dict[tuple[str, int], list[HeldFile]] = {}
+    for file in files:
+        grouped.setdefault((file.secret_id, file.version), []).append(file)
+    return [
+        LostVersion(
+            *key,
+            name=same[0].name,
+            services=tuple(sorted({file.service for file in same} - {""}))[:MAX_SERVICES],
+            config=same[0].config,
+        )
+        for key, same in sorted(grouped.items())
+    ]

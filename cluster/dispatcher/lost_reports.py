@@ -1,0 +1,178 @@
+"""The nodes' reports of files that a restored store lacks, as one manager knows them.
+
+A manager has the reports of the nodes that call it in memory. Those of admitted nodes are also in
+their status records, for the other managers, except in store format 1. The report of a node that
+waits for admission is only shown: it is never stored, and no duty reads it.
+"""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+import msgspec
+
+from strongroom.cluster.control.rules.restored import (
+    PAUSE_ID,
+    is_awaited,
+    is_copy,
+    is_discarded,
+    may_resume,
+)
+from strongroom.cluster.dispatcher.assignments import assignments_of
+from strongroom.cluster.dispatcher.inventory import MAX_FILES_UNADMITTED, receive_inventory
+from strongroom.cluster.dispatcher.link import Link
+from strongroom.cluster.dispatcher.lost_files import (
+    MAX_RECORDED,
+    LostFiles,
+    needs_attention,
+    versions_to_record,
+)
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
+from strongroom.cluster.protocol.ids import ManagerId, NodeId
+from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.records import AuditEntry, LostVersion, NodeRecord, NodeStatusRecord
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Remove, Replace, Write
+from strongroom.cluster.store.view import View
+from strongroom.cluster.system import Clock
+
+HELLO_TIMEOUT_S: Final = 2.0
+"""An agent sends its Hello at once."""
+
+
+class Report(NamedTuple):
+    """A lost version, and the node that reports it."""
+
+    node: NodeRecord
+    lost: LostVersion
+
+
+@dataclass(slots=True)
+class LostReports:
+    """Collects the reports, and keeps the status records up to date."""
+
+    store: SealedStore
+    clock: Clock
+    manager_id: ManagerId
+    _files: dict[str, LostFiles] = field(default_factory=dict)
+    """The newest report, by node id."""
+    _hellos: dict[str, int] = field(default_factory=dict)
+    """A hash of the Hello with which an unadmitted node reported; it calls every few seconds."""
+
+    async def receive_unadmitted(self, node_id: NodeId, link: Link) -> None:
+        """Take the report of a node that waits for admission, before its session is refused."""
+        node = self.store.view.nodes.get_intact(node_id)
+        if node is None or not node.record.waits:
+            return
+        with suppress(TimeoutError, ClusterError):
+            hello = await asyncio.wait_for(link.receive(), HELLO_TIMEOUT_S)
+            if not isinstance(hello, wire.Hello):
+                return
+            digest = hash((hello.envelope_keys, hello.held))
+            if self._hellos.get(node_id) == digest:
+                return
+            view = self.store.view
+            lost = await receive_inventory(link, view, node_id, hello, MAX_FILES_UNADMITTED)
+            if is_awaited(view, node_id):
+                self._files[node_id], self._hellos[node_id] = lost, digest
+
+    def note_session(self, lost: LostFiles) -> None:
+        """Take the report of a session, which goes on to update it."""
+        self._hellos.pop(lost.node_id, None)
+        if lost.files:
+            self._files[lost.node_id] = lost
+        else:
+            self._files.pop(lost.node_id, None)
+
+    def has_report(self, node_id: str) -> bool:
+        """Return whether an awaited node has reported to this manager."""
+        return node_id in self._files
+
+    def is_cut_short(self, node_id: str) -> bool:
+        """Return whether a node may have more lost versions than `collect` returns."""
+        if (lost := self._get_current(node_id)) is not None:
+            return not lost.is_complete
+        status = self.store.view.node_statuses.get_intact(node_id)
+        return status is not None and len(status.record.lost) >= MAX_RECORDED
+
+    def collect(self) -> list[Report]:
+        """Return all lost versions that need a decision."""
+        view = self.store.view
+        statuses = {
+            one.record.id: one.record for one in view.node_statuses.intact() if one.record.lost
+        }
+        reports: list[Report] = []
+        for node_id in sorted(statuses.keys() | self._files.keys()):
+            node = view.nodes.get_intact(node_id)
+            if node is not None and node.record.revoked_at is None:
+                recorded = statuses[node_id].lost if node_id in statuses else ()
+                reports += (Report(node.record, one) for one in self._select(node_id, recorded))
+        return reports
+
+    def with_lost_versions(self, status: NodeStatusRecord, lost: LostFiles) -> NodeStatusRecord:
+        """Return a node's status with its lost versions as they are now."""
+        view = self.store.view
+        if view.format >= FORMAT_2 and (lost.files or status.lost):
+            with suppress(IntegrityError):
+                assigned = assignments_of(view, lost.node_id)
+                versions = versions_to_record(view, lost, assigned, status.lost)
+                return msgspec.structs.replace(status, lost=versions)
+        return status
+
+    async def record(self, lost: LostFiles, session_id: str) -> None:
+        """Write the lost versions of a session's node, if they have changed."""
+
+        def decide(view: View) -> Write | None:
+            stored = view.node_statuses.get_intact(lost.node_id)
+            if stored is None or stored.record.session_id != session_id:
+                return None
+            after = self.with_lost_versions(stored.record, lost)
+            return None if after == stored.record else Write((Replace(stored, after),))
+
+        if is_copy(self.store.view) and decide(self.store.view) is not None:
+            await self.store.update(decide)
+
+    async def resume_rotations(self) -> None:
+        """End the pause that a restore began, once every node has reported."""
+
+        def decide(view: View) -> Write | None:
+            # In format 1 only the pause keeps schedules from replacing a lost version.
+            if not may_resume(view) or (view.format < FORMAT_2 and self.collect()):
+                return None
+            entry = AuditEntry(
+                at=self.clock.now_s(),
+                caller=f"manager/{self.manager_id}",
+                action="backup.restore",
+                resource="store",
+                allowed=True,
+                detail="the nodes have returned, and rotations resume",
+            )
+            return Write((Remove(view.names[PAUSE_ID]),), (entry,))
+
+        if decide(self.store.view) is not None:
+            await self.store.update(decide)
+
+    def _get_current(self, node_id: str) -> LostFiles | None:
+        """Return the report in memory, unless the node has had a session elsewhere since."""
+        status = self.store.view.node_statuses.get_intact(node_id)
+        is_here = status is not None and status.record.manager_id == self.manager_id
+        is_current = is_here or is_awaited(self.store.view, node_id)
+        return self._files.get(node_id) if is_current else None
+
+    def _select(self, node_id: str, recorded: tuple[LostVersion, ...]) -> list[LostVersion]:
+        view, lost = self.store.view, self._get_current(node_id)
+        if lost is None:
+            return [
+                one
+                for one in recorded
+                if not is_discarded(view, node_id, one.secret_id, one.version)
+            ]
+        retained = lost.describe(view, assignments_of(view, NodeId(node_id)))
+        keys = {(one.secret_id, one.version) for one in retained}
+        return retained + [
+            one
+            for one in recorded
+            if (one.secret_id, one.version) not in keys and needs_attention(view, node_id, one)
+        ]

@@ -1,0 +1,30 @@
+"""Turns the store of a control layer into a restored or recovered one, by the manager's code."""
+
+from types import SimpleNamespace
+
+import msgspec
+
+from strongroom.cluster.manager.migration import NewIncarnation
+from strongroom.cluster.protocol.ids import NodeId
+from strongroom.cluster.store.records import CLUSTER_ID
+from strongroom.cluster.store.steps import Write
+from tests.unit.control.lab import MANAGER, ControlLab
+
+
+async def begin_incarnation(lab: ControlLab, *, is_restore: bool = True, is_complete: bool = False) -> None:
+    """Begin a new incarnation ten seconds from now; after a restore, nodes wait for admission."""
+    cluster = lab.view.cluster[CLUSTER_ID].record
+    await lab.write(msgspec.structs.replace(cluster, created_at=lab.clock.now_s()))
+    lab.clock.advance(10)
+    for node in list(lab.view.nodes.values()) if is_restore else ():
+        await lab.write(msgspec.structs.replace(node.record, serials=()))
+    new = NewIncarnation(
+        SimpleNamespace(manager_id=MANAGER), "", lab.clock, lab.entropy, is_complete, is_restore
+    )
+    await new.begin_in(lab.store, lambda _view, steps: Write(tuple(steps)))
+    lab.clock.advance(2)
+
+
+async def admit(lab: ControlLab, node_id: NodeId) -> None:
+    """Record a node's admission."""
+    await lab.write(msgspec.structs.replace(lab.view.nodes[node_id].record, serials=("1",)))

@@ -1,0 +1,182 @@
+"""After a restore or recovery, nodes retain what the store lacks, and operators see it."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import msgspec
+import pytest
+
+from strongroom.cluster.backup.lost import LostVersions, findings
+from strongroom.cluster.control.rules.restored import is_paused
+from strongroom.cluster.dispatcher import lost_reports
+from strongroom.cluster.dispatcher.lost_reports import LostReports
+from strongroom.cluster.pki.node_envelope import NodeKeys
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.lost import Discard
+from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
+from strongroom.cluster.protocol.ids import ManagerId, NodeId
+from tests.unit.control.duties.test_rotations_urgent import in_overlap
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER
+from tests.unit.control.operations.test_nodes_evict_rotate import FakeRotations, schedule
+from tests.unit.control.restored_lab import admit, begin_incarnation
+from tests.unit.control.rotation_lab import EVERY_S, RotationLab
+from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of
+
+GONE = "b" * 26
+
+
+def held(lab: DispatchLab, name: str, version: int, secret_id: str = "", service: str = "red") -> wire.HeldFile:
+    service_id = lab.view.service_by_name(service).record.id
+    secret_id = secret_id or lab.key_of(name).secret_id
+    return wire.HeldFile(service_id, service, secret_id, version, name, name, config=False)
+
+
+def hello_with(node_id: NodeId, files: tuple[wire.HeldFile, ...], *capabilities: str) -> wire.Hello:
+    keys = (wire.VersionKey(file.secret_id, file.version) for file in files)
+    hello = hello_of(*keys, envelope_keys=NodeKeys.generate(node_id).public_keys())
+    names = {file.secret_id: file.name for file in files}
+    return msgspec.structs.replace(hello, renders=True, names=names, capabilities=capabilities)
+
+
+@asynccontextmanager
+async def connected(lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile, is_released: bool = False) -> AsyncIterator[Talk]:
+    """Admit a node, and open the session of an agent that has these files."""
+    await admit(lab, node_id)
+    hello = hello_with(node_id, files, *(() if is_released else (wire.INVENTORY,)))
+    async with lab.talk(node_id, hello=hello) as talk:
+        if not is_released:
+            talk.link.say(wire.Inventory(files, is_last=True))
+        await talk.heard()
+        talk.link._read = 0  # a manifest may have come before the lease
+        yield talk
+
+
+async def call_unadmitted(lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile) -> FakeLink:
+    async def ignore(_message: wire.FromManager) -> None:
+        return
+
+    link = FakeLink(ignore, NodeKeys.generate(node_id))
+    link.say(hello_with(node_id, files, wire.INVENTORY))
+    link.say(wire.Inventory(files, is_last=True))
+    await lab.presence.lost.receive_unadmitted(node_id, link)
+    return link
+
+
+async def manifests_after_delivery(talk: Talk) -> list[wire.Snapshot | wire.Delta]:
+    await talk.session._deliver()
+    return [one for one in talk.link.sent if isinstance(one, wire.Snapshot | wire.Delta)]
+
+
+def operations(lab: DispatchLab) -> LostVersions:
+    return LostVersions(lab.requests, FakeRotations(lab), lab.presence.lost)
+
+
+def outcomes(lab: DispatchLab) -> dict[str, str]:
+    return {row["secret"]: row["outcome"] for row in operations(lab).list(ADMIN)["lost"]}
+
+
+@pytest.mark.threat("T-97")
+async def test_report_of_an_unadmitted_node_is_only_shown(lab: DispatchLab) -> None:
+    node_id = await lab.running("db", "same")
+    await schedule(lab, "db")
+    await begin_incarnation(lab)
+    assert operations(lab).list(ADMIN)["not_reported"] == ["node-of-red"]
+    revision = lab.view.revision
+    files = held(lab, "db", 2), held(lab, "same", 1), held(lab, "late", 1, GONE)
+    link = await call_unadmitted(lab, node_id, *files)
+    assert link.sent == [wire.InventoryRequest()]
+    expected = {"db": "must be rotated", "late": "not in this store"}
+    rows = (await operations(lab).rotate(lab.context()))["lost"]
+    assert {row["secret"]: row["outcome"] for row in rows} == expected
+    assert lab.view.revision == revision
+    (finding,) = findings(lab.view, AUDITOR, lab.presence.lost)
+    assert "db 2 on node-of-red; late 1 on node-of-red; see" in finding
+    assert not list(findings(lab.view, DEPLOYER, lab.presence.lost)), "it names secrets of others"
+    with pytest.raises(PermissionDenied):
+        await operations(lab).discard(AUDITOR, Discard(all=True))
+    async with connected(lab, node_id, *files):
+        rows = (await operations(lab).rotate(lab.context()))["lost"]
+        assert {row["secret"]: row["outcome"] for row in rows} == expected | {"db": "rotating"}
+
+
+@pytest.mark.control("T-97", without="cluster/dispatcher/inventory.py::receive_inventory")
+async def test_invented_versions_fill_nothing(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the limit, a node's report makes the manager's memory and the list longer."""
+    node_id = await lab.running("db")
+    await begin_incarnation(lab)
+    files = [held(lab, "\x1b[2J", 1, lab.entropy.id()) for _ in range(700)]
+    await call_unadmitted(lab, node_id, *files)
+    assert [one.lost.name for one in lab.presence.lost.collect()] == [""] * 500
+    assert operations(lab).list(ADMIN)["incomplete"] == ["node-of-red"]
+    monkeypatch.setattr(lost_reports, "MAX_FILES_UNADMITTED", 1000)
+    await call_unadmitted(lab, node_id, *files)
+    assert len(lab.presence.lost.collect()) == 700
+    async with connected(lab, node_id, *files) as talk:
+        snapshot = await talk.link.next(wire.Snapshot)
+        assert len(snapshot.services[0].retained) == 700
+        assert len(lab.view.node_statuses[node_id].record.lost) == 100
+
+
+@pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
+async def test_each_file_is_retained_until_it_is_replaced_or_discarded(lab: DispatchLab, is_restore: bool) -> None:
+    node_id = await lab.running("db", "same", "again")
+    await begin_incarnation(lab, is_restore=is_restore)
+    # `again` was removed and created again after the backup.
+    files = held(lab, "db", 2), held(lab, "same", 1), held(lab, "again", 1, GONE)
+    async with connected(lab, node_id, *files) as talk:
+        snapshot = await talk.link.next(wire.Snapshot)
+        (service,) = snapshot.services
+        assert [file.name for file in service.files] == ["same"]
+        assert set(service.retained) == {files[0].secret_id, GONE}
+        elsewhere = LostReports(lab.store, lab.clock, ManagerId("other"))
+        assert sorted(one.lost.name for one in elsewhere.collect()) == ["again", "db"]
+        await lab.rotate("db", b"fresh")
+        assert (await talk.link.next(wire.Delta)).changed[0].retained == (GONE,)
+        lost = LostVersions(lab.requests, FakeRotations(lab), elsewhere)
+        with pytest.raises(NotFound):
+            await lost.discard(ADMIN, Discard(secrets=["again", "same"]))
+        await lost.discard(ADMIN, Discard(secrets=["again:1"]))
+        (service,) = (await talk.link.next(wire.Delta)).changed
+        assert (len(service.files), service.retained) == (3, ())
+        assert outcomes(lab) == {}
+
+
+async def test_released_agent_gets_no_manifest_while_it_retains_a_file(lab: DispatchLab) -> None:
+    node_id = await lab.running("db")
+    await begin_incarnation(lab)
+    async with connected(lab, node_id, held(lab, "db", 2), is_released=True) as talk:
+        assert await manifests_after_delivery(talk) == []
+        await operations(lab).discard(ADMIN, Discard(all=True))
+        await talk.link.next(wire.Snapshot)
+
+
+async def test_same_number_of_another_incarnation_is_not_the_same_bytes(lab: DispatchLab) -> None:
+    node_id = await lab.running("db")
+    await begin_incarnation(lab)
+    await lab.rotate("db", b"fresh")
+    number = lab.view.secret_by_name("db").record.primary.number
+    async with connected(lab, node_id, held(lab, "db", number)) as talk:
+        assert await manifests_after_delivery(talk) == []
+        assert outcomes(lab) == {"db": "must be rotated"}
+        await lab.rotate("db", b"again")
+        (service,) = (await talk.link.next(wire.Snapshot)).services
+        assert [file.version for file in service.files] == [number + 1]
+
+
+async def test_schedule_waits_for_the_decision_and_a_request_does_not(lab: DispatchLab) -> None:
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    await in_overlap(rotating)
+    await begin_incarnation(lab)
+    async with connected(lab, rotating.node_id, held(lab, "db", 3, service="web")):
+        await lab.presence.lost.resume_rotations()
+    assert not is_paused(lab.view)
+    lost = LostVersions(lab.requests, rotating.scheduled, lab.presence.lost)
+    lab.clock.advance(2 * EVERY_S)
+    await rotating.carry_out(step_s=40)
+    assert (rotating.secret.primary.number, b"first" in rotating.party.accepted) == (2, True)
+    (row,) = (await lost.rotate(lab.context()))["lost"]
+    assert row["outcome"] == "queued"
+    assert "secret rotate db --generate --overlap 0s" in row["detail"]
+    await rotating.carry_out(step_s=40)
+    assert rotating.secret.primary.number > 3
