@@ -175,6 +175,8 @@ def test_neither_a_leaving_signer_nor_a_restore_wipes_a_volume(site: Machine) ->
         f" --unlock-key-file {site.unlock_key}"
     )
     wait_until(lambda: site.run(f"strongroom node admit {NODE}").returncode == 0, "the node")
+    assert read(site, "web") == "second"
+    site.ok("strongroom backup lost --discard key")
     wait_until(lambda: read(site, "web") != "second", "the files of the backup")
     assert read(site, "web") == "first"
     site.ok("printf third | strongroom secret rotate key -")

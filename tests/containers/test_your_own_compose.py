@@ -358,6 +358,8 @@ def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files() -> 
     assert owner_and_mode(KEY.with_name("new.key")) == (READER, 0o600)
     assert inside("web", admin) == "newer"
     wait_until(lambda: enter("strongroom node admit node1").returncode == 0, "the node has called")
+    assert inside("web", admin) == "newer"
+    ok("strongroom backup lost --discard admin-password")
     wait_until(lambda: inside("web", admin) == "upgraded", "the node has the backup's value")
 
 

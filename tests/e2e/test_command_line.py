@@ -497,4 +497,7 @@ def test_backup_is_restored_into_an_empty_manager(typed: Typed) -> None:
     assert (late["secret"], late["versions"], late["nodes"]) == ("late", [1], ["n1"])
     assert "late 1 on n1; see `strongroom backup lost`" in root.ok("status")
     assert "not in this store" in root.ok("backup", "lost", "--rotate")
+    assert agent.read("latecomer", "late") == b"lost too"
+    root.ok("backup", "lost", "--discard", "late")
+    wait_until(lambda: agent.read("latecomer", "late") is None, "n1 has dropped it")
     assert root.json("backup", "lost") == []
