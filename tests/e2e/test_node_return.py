@@ -10,6 +10,7 @@ from strongroom.agent.identity import DataDirectory
 from tests.support.command_line import CommandLine
 from tests.support.faketime import need_faketime
 from tests.support.running import (
+    TRUST_DOMAIN,
     AgentProcess,
     Credential,
     ManagerProcess,
@@ -31,7 +32,7 @@ class Site:
 
     def found(self, *flags: str) -> None:
         self.manager = self.cluster.add_manager()
-        self.at_socket("init", "--engine", "sqlite", *flags)
+        self.at_socket("init", "--engine", "sqlite", "--trust-domain", TRUST_DOMAIN, *flags)
         self.admin.ok("secret", "create", "db", "-", stdin=b"one")
         for name in ("n1", "n2"):
             agent = AgentProcess(name, self.cluster.base / name, self.cluster.env)
