@@ -58,8 +58,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="append",
         type=flag(api_address),
         metavar="HOST:PORT",
-        help="a manager's API address; repeatable (default: the addresses that the managers "
-        "advertise)",
+        help="a manager's API address; repeatable; an expired certificate is renewed on the same "
+        "host (default: the addresses that the managers advertise)",
     )
     parser.add_argument(
         "--service-ids",

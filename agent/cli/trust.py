@@ -54,11 +54,11 @@ def run(arguments: argparse.Namespace) -> int:
     from strongroom.agent.trust import TrustHandover
     from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied, Unavailable
 
-    harden_process()
     data = DataDirectory(arguments.data_dir)
     try:
         token = read_token(arguments.token_file, "trust token")
         _act_as_owner(data.path)
+        harden_process()  # not before: memory that root has locked cannot grow as another user
         identity = TrustHandover(data).request(token, arguments.manager)
         outcome = _install(data)
     except PermissionDenied as error:

@@ -1,7 +1,7 @@
 # Completion for strongroom and strongroom-agent. Written by `make docs`; do not edit.
 declare -gA _strongroom_words=(
     ["strongroom"]="--context --version dev init join unlock status ui doctor secret config service rollout node image events token operator sign-on team project context key ca audit backup store upgrade hook manager compose lab completion"
-    ["strongroom-agent"]="run join trust get ls exec spiffe doctor"
+    ["strongroom-agent"]="run join trust get ls export exec spiffe doctor"
     ["strongroom dev"]="--quiet"
     ["strongroom init"]="--engine --trust-domain --operator --node-ttl --service-ttl --unlock-key-file --service-ids --context --admin-socket"
     ["strongroom join"]="--manager --token-file --unlock-key-file --admin-socket"
@@ -169,6 +169,7 @@ declare -gA _strongroom_words=(
     ["strongroom-agent trust"]="--token-file --manager --data-dir"
     ["strongroom-agent get"]="--newline --socket"
     ["strongroom-agent ls"]="--format --quiet --socket"
+    ["strongroom-agent export"]="--run-dir --given-root"
     ["strongroom-agent exec"]="--service --run-dir --timeout --env --job"
     ["strongroom-agent spiffe"]="--service --files --run-dir --socket"
     ["strongroom-agent doctor"]="--format --volume --service-ids"

@@ -26,6 +26,7 @@ ELSEWHERE: Final = {
     ("audit", "strongroom audit archives"): "tests/e2e/test_audit_trim.py",
     ("audit", "strongroom audit export old.jsonl"): "tests/e2e/test_audit_trim.py",
     ("certificates", "strongroom-agent spiffe --files"): "tests/unit/agent/workload/test_spiffe.py",
+    ("node-trust", "strongroom"): "tests/e2e/test_node_return.py",
     ("certificates", "strongroom ca rotate"): "tests/e2e/test_authority_rotation.py",
     (FIRST, "strongroom operator add ada"): "tests/e2e/test_first_admin.py",
     (FIRST, "strongroom operator enrol"): "tests/e2e/test_first_admin.py",

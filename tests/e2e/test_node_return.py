@@ -1,5 +1,6 @@
 """Nodes return to a restored cluster: moved, expired, or after a rotation of its authorities."""
 
+import os
 import subprocess
 from collections.abc import Iterator
 from itertools import permutations
@@ -119,7 +120,11 @@ def test_nodes_return_by_token_to_a_backup_from_before_a_rotation(site: Site) ->
     wrong = site.trust(running, tokens["n2"])
     assert (wrong.code, "for node n2" in wrong.stderr) == (3, True)
     assert "running agent uses it" in site.trust(running, tokens["n1"]).stderr
+    for path in (stopped.data_dir, *stopped.data_dir.iterdir()):
+        os.chown(path, 64_000, 64_000)  # as for an agent that does not run as root
     assert "start its agent" in site.trust(stopped, tokens["n2"]).stderr
+    assert {path.stat().st_uid for path in stopped.data_dir.rglob("*")} == {64_000}
+    os.chown(stopped.data_dir, 0, 0)
     assert site.trust(running, tokens["n1"]).code == 3
     assert [agent.read(agent.name, "db") for agent in (running, stopped)] == [b"one", b"one"]
     stopped.start()
