@@ -15,8 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Final, TextIO
-from urllib.parse import quote
+from typing import TYPE_CHECKING, Final, Literal, TextIO
 
 from strongroom.cluster.cli.arguments import (
     Parser,
@@ -27,10 +26,11 @@ from strongroom.cluster.cli.arguments import (
     positive,
     verbs_of,
 )
-from strongroom.cluster.client.connection import Connection, Query, connect
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
     cell,
     complain,
@@ -39,8 +39,8 @@ from strongroom.cluster.client.output import (
     say,
     warn,
 )
-from strongroom.cluster.client.summaries import with_names
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.client.summaries import with_delivery_names
+from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     InvalidRequest,
@@ -50,19 +50,20 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.parsing import duration_s, looks_like_date, moment
 from strongroom.cluster.protocol.written_files import decoded
 
-FOLLOW_S: Final = 1.0
-PAGE: Final = 1_000
+if TYPE_CHECKING:
+    from strongroom.cluster.pki.audit_statement import AuditStatement
 
-_ARCHIVES: Final = (
-    ("FILE", "name"),
-    ("VERDICT", "verdict"),
-    ("NUMBER", "number"),
-    ("UP TO", "up_to"),
-    ("LINKS", "links"),
-    ("FOLLOWS", "follows"),
-    ("WHY", "why"),
+FOLLOW_S: Final = 1.0
+
+_ARCHIVES: Columns[api.Archive] = (
+    ("FILE", lambda archive: archive.get("name")),
+    ("VERDICT", lambda archive: archive.get("verdict")),
+    ("NUMBER", lambda archive: archive.get("number")),
+    ("UP TO", lambda archive: archive.get("up_to")),
+    ("LINKS", lambda archive: archive.get("links")),
+    ("FOLLOWS", lambda archive: archive.get("follows")),
+    ("WHY", lambda archive: archive.get("why")),
 )
-_VERIFICATION: Final = "/v1/audit/verification"
 _FILTERS: Final = ("caller", "action", "resource", "request_id")
 
 
@@ -206,76 +207,88 @@ def _moment(text: str) -> "timedelta | datetime":
         ) from None
 
 
-def _filters(args: Namespace, connection: Connection) -> list[tuple[str, str]]:
-    query = [(name, value) for name in _FILTERS if (value := getattr(args, name))]
-    for name in ("since", "until"):
-        moment = getattr(args, name)
-        if isinstance(moment, timedelta):
-            moment = connection.clock.now() - moment
-        if moment is not None:
-            query.append((name, moment.astimezone(UTC).isoformat()))
-    return [*query, ("refused", "true")] if args.refused else query
+def _resolve_times(args: Namespace, connection: Connection) -> tuple[str, str]:
+    """Return `--since` and `--until` as ISO 8601 in UTC; empty if they were not given."""
+
+    def resolve(time: timedelta | datetime | None) -> str:
+        if isinstance(time, timedelta):
+            time = connection.clock.now() - time
+        return "" if time is None else time.astimezone(UTC).isoformat()
+
+    return resolve(args.since), resolve(args.until)
 
 
-def _pages(
-    connection: Connection, query: Query, cursor: int | None = None
-) -> Iterator[answers.Answer]:
-    """Yield all pages."""
+def _fetch_pages(
+    args: Namespace,
+    connection: Connection,
+    times: tuple[str, str],
+    *,
+    cursor: int | None = None,
+    order: Literal["oldest", "newest"] = "oldest",
+    limit: int = api.MAX_ENTRIES,
+) -> Iterator[api.AuditPage]:
+    """Yield all pages of the entries that match the flags."""
     while True:
-        behind = [] if cursor is None else [("cursor", str(cursor))]
-        page = connection.get("/v1/audit", [*query, *behind], timeout_s=TIMEOUT_S)
+        request = api.read_audit(
+            caller=args.caller or "",
+            action=args.action or "",
+            resource=args.resource or "",
+            request_id=args.request_id or "",
+            since=times[0],
+            until=times[1],
+            refused=args.refused,
+            order=order,
+            limit=limit,
+            cursor=cursor,
+        )
+        page = connection.send(request, timeout_s=TIMEOUT_S)
         yield page
-        if page.get("next") is None:
+        if (cursor := page.get("next")) is None:
             return
-        cursor = answers.number(page, "next", 0)
 
 
-def _entries(connection: Connection, query: Query) -> Iterator[answers.Answer]:
-    told = False
-    for page in _pages(connection, query):
-        if not told and _reaches_behind(page, dict(query).get("since")):
-            told = True
-            warn(f"checkpoint {_checkpoint_line(page)}: see `strongroom audit archives` there")
-        yield from answers.rows(page, "entries")
+def _fetch_entries(args: Namespace, connection: Connection) -> Iterator[api.AuditLogEntry]:
+    times, has_warned = _resolve_times(args, connection), False
+    for page in _fetch_pages(args, connection, times):
+        checkpoint = page.get("checkpoint")
+        # Some of the requested entries may be in export files only. Both times are UTC.
+        if not has_warned and checkpoint and times[0][:_SECOND] < checkpoint["at"][:_SECOND]:
+            has_warned = True
+            warn(
+                f"checkpoint {_checkpoint_line(checkpoint)}: see `strongroom audit archives` there"
+            )
+        yield from page["entries"]
 
 
 _SECOND: Final = len("2026-01-01T00:00:00")
 
 
-def _reaches_behind(page: answers.Answer, since: str | None) -> bool:
-    """Return whether entries that were asked for are in export files only."""
-    if not isinstance(page.get("checkpoint"), dict):
-        return False
-    at = answers.text(answers.nested(page, "checkpoint"), "at")
-    return since is None or since[:_SECOND] < at[:_SECOND]  # both are UTC
-
-
 def _tail(args: Namespace) -> int:
     connection = connect(args)
-    query = _filters(args, connection)
-    last: list[answers.Answer] = []
+    times = _resolve_times(args, connection)
+    last: list[api.AuditLogEntry] = []
     up_to = 0
-    limited = [*query, ("order", "newest"), ("limit", str(min(args.lines, PAGE)))]
-    for page in _pages(connection, limited):
-        up_to = max(up_to, answers.number(page, "up_to", 0))
-        last += answers.rows(page, "entries")
+    limit = min(args.lines, api.MAX_ENTRIES)
+    for page in _fetch_pages(args, connection, times, order="newest", limit=limit):
+        up_to = max(up_to, page.get("up_to", 0))
+        last += page["entries"]
         if len(last) >= args.lines:
             break
     for entry in reversed(last[: args.lines]):
         _print_entry(args, entry)
     while args.follow:
         time.sleep(FOLLOW_S)
-        for page in _pages(connection, query, up_to):
-            for entry in answers.rows(page, "entries"):
+        for page in _fetch_pages(args, connection, times, cursor=up_to):
+            for entry in page["entries"]:
                 _print_entry(args, entry)
-            up_to = max(up_to, answers.number(page, "up_to", 0))
+            up_to = max(up_to, page.get("up_to", 0))
     return ExitCode.DONE
 
 
 def _query(args: Namespace) -> int:
     connection = connect(args)
     number = 0
-    for number, entry in enumerate(_entries(connection, _filters(args, connection)), 1):
+    for number, entry in enumerate(_fetch_entries(args, connection), 1):
         _print_entry(args, entry)
         if number == args.limit:
             break
@@ -284,20 +297,20 @@ def _query(args: Namespace) -> int:
     return ExitCode.DONE
 
 
-def _print_entry(args: Namespace, entry: answers.Answer) -> None:
+def _print_entry(args: Namespace, entry: api.AuditLogEntry) -> None:
     if args.format == "json":
         say(json.dumps(entry))
     elif args.quiet:
         say(cell(entry.get("position")))
     else:
-        say("  ".join(_columns(with_names(entry))))
+        say("  ".join(_columns(with_delivery_names(entry))))
 
 
-def _columns(entry: answers.Answer) -> list[str]:
+def _columns(entry: api.AuditLogEntry) -> list[str]:
     caller = cell(entry.get("caller"))
     if caller.startswith("spiffe://"):
         caller = caller.removeprefix("spiffe://").partition("/")[2]
-    times = answers.number(entry, "count", 1)
+    times = entry.get("count", 1)
     columns = [
         cell(entry.get("at")),
         "allowed" if entry.get("allowed") is True else "REFUSED",
@@ -319,7 +332,7 @@ def _verify(args: Namespace) -> int:
     if args.offline:
         return _show_checkpoint(args, file)
     if file is None:
-        verdict = connect(args).get(_VERIFICATION, timeout_s=TIMEOUT_S)
+        verdict = connect(args).send(api.verify_audit(), timeout_s=TIMEOUT_S)
     else:
         verdict = _compare_checkpoint(args, file)
     whole = verdict.get("whole") is True
@@ -328,28 +341,27 @@ def _verify(args: Namespace) -> int:
     elif args.quiet:
         say("whole" if whole else "broken")
     else:
-        chains = answers.rows(verdict, "chains")
+        chains = verdict["chains"]
         say(f"chains       {len(chains)} with {cell(verdict.get('links'))} links")
         say(f"records      {cell(verdict.get('records'))} compared with them")
-        say(f"checkpoint   {_checkpoint_line(verdict)}")
+        say(f"checkpoint   {_checkpoint_line(verdict.get('checkpoint'))}")
         if file is not None:
             say(f"compared     {_compared(verdict)}")
         say(f"verdict      {'whole' if whole else 'NOT WHOLE'}, at revision {_revision(verdict)}")
-        for wrong in answers.rows(verdict, "wrong"):
+        for wrong in verdict["wrong"]:
             say(f"wrong        {cell(wrong.get('kind'))}: {cell(wrong.get('what'))}")
     if whole:
         return ExitCode.DONE
     return complain("the store does not match its audit log; see docs/how-to/audit.md#integrity")
 
 
-def _revision(verdict: answers.Answer) -> str:
+def _revision(verdict: api.AuditVerdict) -> str:
     return cell(verdict.get("revision"))
 
 
-def _checkpoint_line(verdict: answers.Answer) -> str:
-    if not isinstance(verdict.get("checkpoint"), dict):
+def _checkpoint_line(checkpoint: api.AuditCheckpoint | None) -> str:
+    if checkpoint is None:
         return "none, nothing was exported yet"
-    checkpoint = answers.nested(verdict, "checkpoint")
     return (
         f"{cell(checkpoint.get('number'))} of {cell(checkpoint.get('at'))}; older entries are in "
         f"{cell(checkpoint.get('export'))} on manager {cell(checkpoint.get('exported_by'))}"
@@ -359,14 +371,13 @@ def _checkpoint_line(verdict: answers.Answer) -> str:
 def _export(args: Namespace) -> int:
     if args.archive is None:
         connection = connect(args)
-        entries = _entries(connection, _filters(args, connection))
+        entries: Iterator[object] = _fetch_entries(args, connection)
     else:
         if any(getattr(args, name) for name in (*_FILTERS, "since", "until", "refused")):
             raise InvalidRequest("--archive exports a whole file; run it again without filters")
-        path = f"/admin/audit/archives/{quote(args.archive, safe='')}"
         from strongroom.cluster.client import admin_socket
 
-        entries = admin_socket.lines(args.archives_at, path)
+        entries = admin_socket.lines(args.archives_at, api.read_archive(args.archive))
     number = 0
     with new_file(args.file) as file:
         for entry in entries:
@@ -383,12 +394,12 @@ def _export(args: Namespace) -> int:
 def _archives(args: Namespace) -> int:
     from strongroom.cluster.client import admin_socket
 
-    answer = admin_socket.call(args.admin_socket, "GET", "/admin/audit/archives")
-    rows = answers.rows(answer, "archives")
+    response = admin_socket.send(args.admin_socket, api.verify_archives())
+    rows = response["archives"]
     print_rows(args, rows, _ARCHIVES)
     if not rows:
         warn("this manager has exported nothing yet")
-    if answer.get("whole") is not True:
+    if response.get("whole") is not True:
         return complain("an export file is damaged or missing; see docs/how-to/audit.md#integrity")
     return ExitCode.DONE
 
@@ -434,60 +445,60 @@ def _add_checkpoint_flags(verify: Parser) -> None:
     )
 
 
-def _compare_checkpoint(args: Namespace, file: bytes) -> answers.Answer:
+def _compare_checkpoint(args: Namespace, file: bytes) -> api.AuditVerdict:
     """Return the manager's verdict on a checkpoint. Raises the errors of `verify_statement`.
 
     A context lacks the authorities from before `backup restore --new-authorities`, so only the
     manager can check a signature of that time.
     """
-    connection = connect(args)
+    connection, request = connect(args), api.verify_against_checkpoint(body=file)
     try:
         _prove(connection.context, file)
     except PermissionDenied:
-        verdict = connection.verify_file(_VERIFICATION, file, timeout_s=TIMEOUT_S)
-        if answers.nested(verdict, "compared").get("former_authority") is not True:
+        verdict = connection.verify_file(request, timeout_s=TIMEOUT_S)
+        if verdict["compared"].get("former_authority") is not True:
             raise
         return verdict
-    return connection.verify_file(_VERIFICATION, file, timeout_s=TIMEOUT_S)
+    return connection.verify_file(request, timeout_s=TIMEOUT_S)
 
 
 def _show_checkpoint(args: Namespace, file: bytes | None) -> int:
     """Print the content of a verified checkpoint, for `--offline`."""
     if file is None:
         raise InvalidRequest("--offline checks a signed checkpoint; name one with --checkpoint")
-    _prove(ContextFiles(read_settings()).chosen(args.context), file)
-    payload = answers.parse(b64decode(answers.text(answers.parse(file), "payload")))
+    statement = _prove(ContextFiles(read_settings()).chosen(args.context), file)
     if args.format == "json":
-        print_json(payload)
+        import msgspec
+
+        print_json(msgspec.to_builtins(statement))
     elif args.quiet:
-        say(cell(payload.get("revision")))
+        say(cell(statement.revision))
     else:
-        say(f"signed by    manager {cell(payload.get('manager_id'))}")
-        say(f"cluster      {cell(payload.get('cluster_id'))}")
-        say(f"revision     {cell(payload.get('revision'))}")
-        for head in answers.rows(payload, "chains"):
-            say(f"chain        {cell(head.get('chain'))} up to link {cell(head.get('last_link'))}")
+        say(f"signed by    manager {cell(statement.manager_id)}")
+        say(f"cluster      {cell(statement.cluster_id)}")
+        say(f"revision     {statement.revision}")
+        for head in statement.chains:
+            say(f"chain        {cell(head.chain)} up to link {head.last_link}")
     return ExitCode.DONE
 
 
-def _compared(verdict: answers.Answer) -> str:
+def _compared(verdict: api.AuditVerdict) -> str:
     """Return a line on the checkpoint that a verdict was compared with."""
-    found = answers.nested(verdict, "compared")
+    found = verdict["compared"]
     words = (
         f"with {cell(found.get('chains'))} chains, signed by manager "
         f"{cell(found.get('manager_id'))} at {cell(found.get('at'))}"
     )
     if found.get("former_authority") is True:
         words += " under a replaced authority"
-    forgotten = found.get("forgotten")
-    count = len(forgotten) if isinstance(forgotten, list) else 0
+    count = len(found.get("forgotten", ()))
     return f"{words}; {count} of them ended and were deleted since" if count else words
 
 
 def _write_checkpoint(connection: Connection, name: str) -> None:
     """Write a new signed checkpoint to a new file; - is standard output."""
-    answer = connection.get("/v1/audit/checkpoint", timeout_s=TIMEOUT_S)
-    content = json.dumps(answer) + "\n"
+    response = connection.send(api.sign_checkpoint(), timeout_s=TIMEOUT_S)
+    content = json.dumps(response) + "\n"
     _prove(connection.context, content.encode())
     with new_file(name) as file:
         file.write(content)
@@ -530,8 +541,8 @@ def _load(name: str) -> bytes:
         raise NotFound(f"there is no file {name}") from None
 
 
-def _prove(context: Context, file: bytes) -> None:
+def _prove(context: Context, file: bytes) -> "AuditStatement":
     # `cryptography` loads slowly, and most audit commands do not need it.
     from strongroom.cluster.pki.audit_statement import verify_statement
 
-    verify_statement(file, [b64decode(der) for der in context.control], context.trust_domain)
+    return verify_statement(file, [b64decode(der) for der in context.control], context.trust_domain)

@@ -18,6 +18,7 @@ STEP_TIMEOUT_S: Final = 600.0
 _JSON: Final = {"content-type": "application/json"}
 
 R = TypeVar("R")
+Line = TypeVar("Line", bound=Mapping[str, object])
 
 
 def send(socket_path: str, request: ApiRequest[R], timeout_s: float = CALL_TIMEOUT_S) -> R:
@@ -62,10 +63,20 @@ def steps(socket_path: str, path: str, body: SecretBytes) -> Iterator[str]:
         yield from map(_text, contents(answer, socket_path))
 
 
-def lines(socket_path: str, path: str) -> Iterator[Answer]:
-    """Yield each line of a streamed answer until the manager marks its end."""
-    with stream(socket_path, "GET", path) as answer:
-        yield from contents(answer)
+def lines(socket_path: str, request: ApiRequest[Iterator[Line]]) -> Iterator[Line]:
+    """Yield each line of a streamed response until the manager marks its end."""
+    with stream(socket_path, request.method, request.target, request.encode_body()) as response:
+        for line in response.lines():
+            content = request.parse_line(line, "answer")
+            if content.get("done") is True:
+                return
+            yield content
+        if request.method != "GET":
+            raise OutcomeUnknown(
+                "the manager's response ended before the work was done; check its state with "
+                f"`strongroom status --admin-socket {socket_path}`"
+            )
+        raise Unavailable("the manager's response is incomplete; run the command again")
 
 
 def contents(answer: LineStream, changed_at: str = "") -> Iterator[Answer]:

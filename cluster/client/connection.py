@@ -164,14 +164,17 @@ class Connection:
         headers = {REQUEST_ID_HEADER: self._entropy.id()}
         return self._exchange(endpoints, "POST", target, None, headers, timeout_s)
 
-    def verify_file(self, path: str, file: bytes, *, timeout_s: float) -> Answer:
-        """Return a manager's findings on a file. Changes nothing.
+    def verify_file(self, request: ApiRequest[R], *, timeout_s: float) -> R:
+        """Return a manager's findings on the JSON file in `request`. Changes nothing.
 
         Does not send the revision last seen: a store that was rolled back must report the missing
         entries, not that it is behind.
         """
         headers = {"content-type": "application/json", REVISION_HEADER: OLDEST_REVISION}
-        return self._call("POST", path, (), SecretBytes(file), headers, timeout_s)
+        content = self._call(
+            request.method, request.path, (), request.encode_body(), headers, timeout_s
+        )
+        return request.typed_response(content)
 
     def write(
         self,

@@ -1,6 +1,23 @@
 """What both the command and the web page derive from a response."""
 
+from typing import TYPE_CHECKING
+
 from strongroom.cluster.protocol import answers
+
+if TYPE_CHECKING:
+    from strongroom.cluster.protocol.api.audit import AuditLogEntry
+
+
+def with_delivery_names(entry: "AuditLogEntry") -> "AuditLogEntry":
+    """Return an entry for people: a delivery has names in place of ids, where they are known."""
+    delivery = entry.get("delivery")
+    if delivery is None:
+        return entry
+    objects = (
+        f"{one['resource'] or one['id']} version {one['version']}" for one in delivery["objects"]
+    )
+    caller = f"node/{delivery['node']}" if delivery["node"] else entry["caller"]
+    return {**entry, "caller": caller, "detail": ", ".join(objects)}
 
 
 def with_names(entry: answers.Answer) -> answers.Answer:

@@ -29,8 +29,10 @@ from strongroom.cluster.control.operations.former_authorities import (
     verify_former_statement,
 )
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
-from strongroom.cluster.control.requests import JSON, Requests
+from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, verify_statement
+from strongroom.cluster.protocol.api import audit as api
+from strongroom.cluster.protocol.api.audit import MAX_ENTRIES
 from strongroom.cluster.protocol.errors import (
     AuditChainBroken,
     ClusterError,
@@ -69,7 +71,6 @@ from strongroom.cluster.system import Clock, iso_time
 RESOURCE: Final = Resource("audit")
 SCAN_LINKS: Final = 2_000
 """Links that one request opens at most; the client continues with `cursor`."""
-MAX_ENTRIES: Final = 1_000
 AUDIT_INTERVAL_S: Final = 600.0
 """The same caller's same query is audited once in this time: otherwise following the audit would
 show little but its own reads."""
@@ -157,10 +158,10 @@ class AuditQuery:
         newest: bool = False,
         cursor: int | None = None,
         limit: int = MAX_ENTRIES,
-    ) -> dict[str, JSON]:
+    ) -> api.AuditPage:
         """Return a page of entries in commit order, or newest first with `newest`.
 
-        `cursor`: the position after which the page begins. `next` in the answer is the cursor of
+        `cursor`: the position after which the page begins. `next` in the response is the cursor of
         the next page, or null at the end; an empty page may have a next one. `checkpoint`: where
         older entries are, or null. Raises PermissionDenied and the store's errors: a read that
         cannot be audited is refused.
@@ -169,26 +170,26 @@ class AuditQuery:
         with self._readers.held(principal, busy):
             await self._record(principal, f"read {wanted}".rstrip())
             page = await self._found(wanted, newest=newest, cursor=cursor, limit=limit)
-        return {**page, "checkpoint": _checkpoint_shown(checkpoint_of(self._requests.store))}
+        return {**page, "checkpoint": _checkpoint_response(checkpoint_of(self._requests.store))}
 
     async def _found(
         self, wanted: AuditFilter, *, newest: bool, cursor: int | None, limit: int
-    ) -> dict[str, JSON]:
+    ) -> api.AuditPosition:
         up_to = await self._index.refresh()
-        entries: list[JSON] = []
+        entries: list[api.AuditLogEntry] = []
         places = self._places(newest=newest, cursor=cursor)
         names = DeliveryNames(self._requests.store.view)
         at: int | None = None
         for run in _runs(places):
             found = await self._index.read(run)
             for placed in reversed(found) if newest else found:
-                entries += _shown(placed, wanted, names, newest=newest)
+                entries += _matching_entries(placed, wanted, names, newest=newest)
                 at = placed.position
                 if len(entries) >= min(limit, MAX_ENTRIES):
                     return _page(entries, at, up_to)
         return _page(entries, at if len(places) == SCAN_LINKS else None, up_to)
 
-    async def verify(self, principal: Principal) -> dict[str, JSON]:
+    async def verify(self, principal: Principal) -> api.AuditVerdict:
         """Recompute every chain from the checkpoint on, compare every record with them, and return
         the verdict.
 
@@ -252,27 +253,27 @@ def _runs(places: list[Place]) -> Iterator[list[Place]]:
         yield places[start : start + MAX_RUN]
 
 
-def _page(entries: list[JSON], at: int | None, up_to: int) -> dict[str, JSON]:
+def _page(entries: list[api.AuditLogEntry], at: int | None, up_to: int) -> api.AuditPosition:
     return {"entries": entries, "next": at, "up_to": up_to}
 
 
-def _shown(
+def _matching_entries(
     placed: Placed, wanted: AuditFilter, names: DeliveryNames, *, newest: bool
-) -> list[JSON]:
+) -> list[api.AuditLogEntry]:
     """Return the matching entries of a link, each with its place in its chain."""
-    found: list[JSON] = []
+    found: list[api.AuditLogEntry] = []
     for entry in placed.link.entries:
         delivery = names.delivery_of(entry)
         if wanted.matches(entry, delivery):
-            found.append(entry_shown(placed.link, entry, delivery, placed.position))
+            found.append(_entry_response(placed.link, entry, delivery, placed.position))
     return found[::-1] if newest else found
 
 
-def entry_shown(
+def _entry_response(
     link: AuditRecord, entry: AuditEntry, delivery: Delivery | None, position: int | None = None
-) -> dict[str, JSON]:
-    """Return an entry as answers show it; `position` is None for an exported one."""
-    return {
+) -> api.AuditLogEntry:
+    """Return an entry for a response; `position` is None for an exported one."""
+    response: api.AuditLogEntry = {
         "position": position,
         "at": iso_time(entry.at),
         "caller": entry.caller,
@@ -284,12 +285,14 @@ def entry_shown(
         "request_id": entry.request_id,
         "chain": audit_stream(link.manager_id, link.boot, link.lane),
         "link": link.sequence,
-        **({} if delivery is None else {"delivery": delivery.shown()}),
     }
+    if delivery is not None:
+        response["delivery"] = delivery.to_response()
+    return response
 
 
-def verdict(chains: ChainSummary) -> dict[str, JSON]:
-    """Return the result of a verification as answers show it."""
+def verdict(chains: ChainSummary) -> api.AuditVerdict:
+    """Return the result of a verification for a response."""
     return {
         "whole": not chains.wrong,
         "revision": chains.revision,
@@ -299,12 +302,12 @@ def verdict(chains: ChainSummary) -> dict[str, JSON]:
             for head in chains.heads.values()
         ],
         "records": len(chains.present),
-        "checkpoint": _checkpoint_shown(chains.checkpoint),
+        "checkpoint": _checkpoint_response(chains.checkpoint),
         "wrong": [{"kind": kind, "what": what} for kind, what in chains.wrong],
     }
 
 
-def _checkpoint_shown(checkpoint: AuditCheckpointRecord | None) -> dict[str, JSON] | None:
+def _checkpoint_response(checkpoint: AuditCheckpointRecord | None) -> api.AuditCheckpoint | None:
     """Return up to when entries are in export files only, and in which."""
     if checkpoint is None:
         return None
@@ -337,7 +340,7 @@ class AuditArchives:
     keep_s: float | None = None
     """How much older than the newest file a file may get; None: nothing is deleted."""
 
-    async def verify(self) -> dict[str, JSON]:
+    async def verify(self) -> api.ArchiveList:
         """Return every file with its verdict, for local root."""
         await self._record(LOCAL_ROOT, Action.AUDIT_READ, "verify archives")
         checkpoint = checkpoint_of(self.requests.store)
@@ -354,11 +357,11 @@ class AuditArchives:
             for one in judged
         ]
         return {
-            "archives": [_shown_file(one) for one in judged],
+            "archives": [_archive_response(one) for one in judged],
             "whole": not any(one.wrong for one in judged),
         }
 
-    async def entries(self, name: str) -> AsyncIterator[dict[str, JSON]]:
+    async def entries(self, name: str) -> AsyncIterator[api.AuditLogEntry]:
         """Yield every entry in a file, chain by chain, for local root.
 
         Raises InvalidRequest if there is no such file, and AuditChainBroken at the first damaged
@@ -374,7 +377,7 @@ class AuditArchives:
         while some := await asyncio.to_thread(_some, links):
             for link in some:
                 for entry in link.entries:
-                    yield entry_shown(link, entry, names.delivery_of(entry))
+                    yield _entry_response(link, entry, names.delivery_of(entry))
 
     async def run(self) -> None:
         """Delete old files every hour; returns at once if `keep_s` is None."""
@@ -426,7 +429,7 @@ def _some(links: Iterator[AuditRecord]) -> list[AuditRecord]:
     return list(islice(links, LINKS_AT_ONCE))
 
 
-def _shown_file(one: Archived) -> dict[str, JSON]:
+def _archive_response(one: Archived) -> api.Archive:
     end = one.checkpoint
     return {
         "name": one.name,
@@ -463,7 +466,7 @@ class AuditStatements:
             )
         return self.sign(self._statement(chains))
 
-    async def compare(self, principal: Principal, file: bytes) -> dict[str, JSON]:
+    async def compare(self, principal: Principal, file: bytes) -> api.AuditVerdict:
         """Verify the audit as `AuditQuery.verify` does, and that the store still holds every link
         in a signed checkpoint; return the verdict on both.
 
@@ -490,10 +493,10 @@ class AuditStatements:
             if checkpoint_of(self.store) != chains.checkpoint:
                 raise Unavailable("the audit was trimmed while it was read; try again")
         chains.wrong += [(AUDIT, what) for what in (*self._rolled_back(statement, chains), *lost)]
-        compared = _shown_statement(statement, forgotten)
+        compared = _compared_response(statement, forgotten)
         if former is not None:
             compared["former_authority"] = True
-        return verdict(chains) | {"compared": compared}
+        return {**verdict(chains), "compared": compared}
 
     def _statement(self, chains: ChainSummary) -> AuditStatement:
         cluster = self.store.cluster
@@ -573,7 +576,7 @@ def _is_forgotten(head: StatedHead, statement: AuditStatement, chains: ChainSumm
     return head.chain not in known and chains.checkpoint.number > statement.checkpoint
 
 
-def _shown_statement(statement: AuditStatement, forgotten: list[str]) -> dict[str, JSON]:
+def _compared_response(statement: AuditStatement, forgotten: list[str]) -> api.ComparedCheckpoint:
     incarnation = statement.incarnation
     return {
         "at": iso_time(statement.at),

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import cache
 
 from strongroom.cluster.control.policy import Action
-from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.protocol.api.audit import AuditDelivery
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId, SecretId
 from strongroom.cluster.store.records import AuditEntry, Kind
@@ -27,7 +27,7 @@ class Delivery:
     keys: tuple[str, ...]
     """`ID/VERSION`."""
 
-    def shown(self) -> dict[str, JSON]:
+    def to_response(self) -> AuditDelivery:
         """Return it as responses show it."""
         parts = (key.partition("/") for key in self.keys)
         return {
