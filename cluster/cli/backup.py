@@ -21,6 +21,7 @@ from strongroom.cluster.cli.arguments import (
     add_connection_or_admin_socket,
     verbs_of,
 )
+from strongroom.cluster.cli.backup_rights import add_rights_verbs
 from strongroom.cluster.client.connection import connect, path_of
 from strongroom.cluster.client.output import (
     ExitCode,
@@ -127,8 +128,9 @@ def add_commands(parser: Parser) -> None:
         help="restore a cluster from a backup onto this machine's empty manager",
         description="Run it as root on a manager with an empty data directory. You become the "
         "only operator. The nodes in the backup receive nothing until you admit them, "
-        "and its other operators and managers have no access. The command prints how "
-        "to admit them again. After an error, the manager is still empty.",
+        "and its managers, operators, sign-on, team members, other keys and image "
+        "signatures give no access. The command prints how to admit them again. The root "
+        "key is replaced. After an error, the manager is still empty.",
     )
     _add_files(restore)
     add_opening_key(restore)
@@ -183,6 +185,7 @@ def add_commands(parser: Parser) -> None:
     add_connection(lost)
     lost.set_defaults(run=_lost)
 
+    add_rights_verbs(verbs)
     _add_key_verbs(verbs)
 
 

@@ -60,7 +60,8 @@ def add_commands(parser: Parser) -> None:
     rotate.add_argument(
         "--again",
         action="store_true",
-        help="with --root: rotate even if the last root key rotation was less than an hour ago",
+        help="with --root: rotate even if the last root key rotation was less than an hour ago, "
+        "and no key, operator or manager was removed since",
     )
     rotate.add_argument(
         "--detach",
@@ -96,6 +97,8 @@ def _rotate_root(args: Namespace) -> int:
         if tells:
             say("it is being replaced already")
     if args.detach:
+        if not answer.get("started") and answer.get("removals_since"):
+            warn("a key may have been removed since it began; run this command again afterwards")
         line = (
             "the managers are replacing the root key; `strongroom status` shows which managers it "
             "is waiting for"
@@ -109,9 +112,26 @@ def _rotate_root(args: Namespace) -> int:
             "interrupted; the managers continue, and the same command shows their progress",
             ExitCode.INTERRUPTED,
         )
+    if not answer.get("started") and found.get("removals_since"):
+        # That rotation began before this command, and a key that was removed meanwhile opens it.
+        return _rotate_root(args)
     line = "the root key is replaced; the old one opens nothing that is written from now on"
     print_result(args, found, line, "replaced_at")
+    if tells:
+        _print_remaining_keys(found)
     return ExitCode.DONE
+
+
+def _print_remaining_keys(root_key: Answer) -> None:
+    """Name the keys that open the new root key, in seal files and in new backups."""
+    if "unlock_keys" not in root_key:  # a manager of an earlier release
+        return
+    say("these keys open the new root key; remove any that a person who left may have:")
+    for kind in ("unlock", "recovery"):
+        for key in rows(root_key, f"{kind}_keys"):
+            name = f"{key['name']} ({key.get('id')})" if "name" in key else key.get("id")
+            creator = cell(key.get("created_by")).rpartition("/")[2]
+            say(f"  {kind} key {name}" + ("" if creator == "-" else f", created by {creator}"))
 
 
 def _follow(connection: Connection, *, tells: bool) -> answers.Answer:
@@ -162,8 +182,8 @@ LEAVER: Final = (
     "the old key still decrypts earlier copies of seal files and backups. The root key in them",
     "decrypts every copy of the store, including later ones, until you replace the root key:",
     "  strongroom key rotate --root",
-    "Then delete old backups and copies of managers' disks. If someone may have a copy, see",
-    "docs/how-to/managers.md#somebody-leaves",
+    "Then create a new backup, and delete old backups and copies of managers' disks. If someone",
+    "may have a copy, see docs/how-to/somebody-leaves.md",
 )
 
 
@@ -194,7 +214,7 @@ def _add_unlock_verbs(parser: Parser) -> None:
         help="replace a person's unlock key with a new one",
         description="The old key stops working immediately. A manager that is down accepts it "
         "until that manager is running and unlocked again. If a manager unlocks "
-        "automatically, give it the new key too.",
+        "automatically with it, the command names that manager: give it the new key.",
     )
     _add_new_key(rotate)
     rotate.set_defaults(run=_rotate_unlock_key)
@@ -286,9 +306,10 @@ def _report(
         found = connection.get("/v1/unlock-keys", query, timeout_s=WAIT_S + MARGIN_S)
         waiting = list(texts(found, "waiting"))
     except ClusterError:
-        waiting = None
+        found, waiting = {}, None
     clear_progress()
     print_result(args, {**answer, "waiting": waiting}, line, "name")
+    _warn_of_self_unlocking(found, was_removed=leaver)
     if args.format == "json" or args.quiet:
         return
     if waiting is None:
@@ -306,6 +327,17 @@ def _report(
             say(part)
 
 
+def _warn_of_self_unlocking(keys: Answer, *, was_removed: bool) -> None:
+    """Name the managers whose next start stays locked, or after a removal, may stay locked."""
+    for manager in rows(keys, "self_unlocking") if "self_unlocking" in keys else ():
+        name, then = manager.get("manager"), "its next start stays locked; give it a valid key"
+        if manager.get("valid") is False:
+            key = f"key {manager.get('key_id')}, which is not valid"
+            warn(f"manager {name} unlocks itself with {key}, so {then}")
+        elif manager.get("valid") is None and was_removed:
+            warn(f"manager {name} unlocks itself: if it uses the old key, {then}")
+
+
 def _list(args: Namespace) -> int:
     found = connect(args).get("/v1/unlock-keys")
     keys = rows(found, "unlock_keys")
@@ -316,6 +348,7 @@ def _list(args: Namespace) -> int:
     states = ({True: "removed", False: "valid"}[bool(key.get("removed"))] for key in keys)
     listed = [{**key, "state": state} for key, state in zip(keys, states, strict=True)]
     print_rows(args, listed, _COLUMNS)
+    _warn_of_self_unlocking(found, was_removed=False)
     if waiting and not args.quiet:
         warn(
             f"without the last change: {', '.join(waiting)}; start and unlock it with a key that "

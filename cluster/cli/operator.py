@@ -3,7 +3,7 @@ renews."""
 
 from argparse import Namespace
 from datetime import datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from strongroom.cluster.cli.arguments import (
     Parser,
@@ -15,6 +15,11 @@ from strongroom.cluster.cli.arguments import (
     verbs_of,
 )
 from strongroom.cluster.cli.bulk import for_each
+from strongroom.cluster.cli.leftovers import (
+    add_leftover_verbs,
+    print_leftovers,
+    warn_of_unknown_origins,
+)
 from strongroom.cluster.cli.signing_key import add_signing_key_verbs
 from strongroom.cluster.client.connection import connect, path_of
 from strongroom.cluster.client.output import ExitCode, print_result, print_rows, say, warn
@@ -22,6 +27,7 @@ from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.parsing import flag
 
 if TYPE_CHECKING:
+    from strongroom.cluster.protocol.api.rights import Leftover
     from strongroom.cluster.sign_on.login_address import LoginAddress
 
 _COLUMNS = (
@@ -30,6 +36,7 @@ _COLUMNS = (
     ("SCOPE", "labels"),
     ("ENROLLED", "enrolled"),
     ("CERTIFICATE EXPIRES", "certificate_expires_at"),
+    ("SIGNS ON AT", "provider"),
 )
 
 
@@ -67,12 +74,16 @@ def add_commands(parser: Parser) -> None:
     rm = verbs.add_parser(
         "rm",
         help="remove an operator and revoke their certificate at once",
-        description="Services, schedules and join tokens that the operator created stay valid. "
-        "The command lists those tokens.",
+        description="Their team memberships and signing keys are removed too. Their services and "
+        "schedules stay. So does what they made that gives access, such as keys, join "
+        "tokens and other operators: the command lists it, and `status` reports it until "
+        "you remove or accept it.",
     )
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more operator names")
     add_connection_or_admin_socket(rm)
     rm.set_defaults(run=_remove)
+
+    add_leftover_verbs(verbs)
 
     admit = verbs.add_parser(
         "admit",
@@ -171,6 +182,13 @@ def _remove(args: Namespace) -> int:
     def remove(name: str) -> None:
         answer = connection.write("DELETE", path_of("operators", name))
         print_result(args, answer, f"operator {name} removed", "name")
+        if answer.get("unknown_origin"):
+            warn_of_unknown_origins(name, answers.texts(answer, "unknown_origin"))
+        if answer.get("leftovers"):
+            leftovers = cast("list[Leftover]", answers.rows(answer, "leftovers"))
+            print_leftovers(args, name, leftovers, answers.number(answer, "more_leftovers"))
+            return
+        # Managers of earlier releases list only tokens.
         for token in answers.texts(answer, "tokens") if answer.get("tokens") else ():
             warn(
                 "a join token of theirs is still valid; remove it with `strongroom token rm "

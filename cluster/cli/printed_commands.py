@@ -2,10 +2,14 @@
 
 import os
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import count
+from typing import TYPE_CHECKING
 
 from strongroom.cluster.client.output import say
+
+if TYPE_CHECKING:
+    from strongroom.cluster.protocol.api.rights import Right
 
 
 class PrintedCommands:
@@ -21,6 +25,11 @@ class PrintedCommands:
         if comment:
             say(f"  # {comment}")
         say(f"  {self.format(words)}")
+
+    def show_rights(self, rights: Iterable["Right"]) -> None:
+        """Print the command of each right, below its description."""
+        for right in rights:
+            self.show(right["command"], right["description"])
 
     def format(self, words: Sequence[str]) -> str:
         """Return a command as a line. A last `--output FILE` gets a name that is not taken."""

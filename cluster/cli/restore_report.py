@@ -1,16 +1,20 @@
-"""What `strongroom backup restore` prints at its end: the commands that give access back.
+"""What `backup restore` and `store recover-quorum` print: the commands that give access back.
 
 Each line that begins with `strongroom` works as it is printed, in the order of printing.
 """
 
 import shlex
 from argparse import Namespace
+from typing import TYPE_CHECKING, cast
 
 from strongroom.cluster.cli.printed_commands import PrintedCommands, choose_free_name
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, new_name
 from strongroom.cluster.client.output import cell, say, warn
 from strongroom.cluster.protocol import answers
+
+if TYPE_CHECKING:
+    from strongroom.cluster.protocol.api.rights import Right
 
 
 def choose_context_name(files: ContextFiles, wanted: str | None) -> str:
@@ -29,22 +33,36 @@ def print_restore_report(args: Namespace, result: answers.Answer, as_of: str, co
     say(f"you are operator {args.operator} (admin), and the only one; context {context} is ready")
     if args.new_unlock_key_file is not None:
         say(f"the new unlock key is in {args.new_unlock_key_file}: move it off this machine")
+    say("the root key is new; only this unlock key is valid, until you admit other keys")
     warn(
         "the commands below may include nodes, operators and keys that were removed after the "
         "backup. Do not admit those, and evict compromised nodes again; see "
         "docs/how-to/backup.md#restore"
     )
     commands = _select_context(context)
-    for operator in answers.rows(result, "operators"):
-        name, labels = cell(operator.get("name")), answers.nested(operator, "labels")
-        flags = [word for key in labels for word in ("--label", f"{key}={labels[key]}")]
-        if name != args.operator:
-            role = ("--role", cell(operator.get("role")))
-            commands.show(["operator", "add", name, *role, *flags, "--output", f"{name}.token"])
+    commands.show_rights(_get_rights(result))
     if args.new_authorities:
         _print_trust_steps(commands, result)
     else:
         _print_node_steps(commands, result)
+
+
+def print_recovery_report(review: answers.Answer) -> None:
+    """Print what a quorum recovery left in force, and the commands that admit what it suspended."""
+    operators = ", ".join(answers.texts(review, "operators"))
+    say(f"these operators still have access, as do all nodes: {operators}")
+    if unlock_keys := ", ".join(answers.texts(review, "unlock_keys")):
+        say(f"only these unlock keys are valid: {unlock_keys}")
+    say("all join tokens are removed")
+    if rights := _get_rights(review):
+        say("as an admin, admit the rights that were not removed on the lost managers:")
+        PrintedCommands().show_rights(rights)
+    if unlock_keys:
+        warn("the lost managers' disks have the root key; run `strongroom key rotate --root`")
+
+
+def _get_rights(result: answers.Answer) -> "list[Right]":
+    return cast("list[Right]", answers.rows(result, "rights") if "rights" in result else [])
 
 
 def _select_context(context: str) -> PrintedCommands:

@@ -7,7 +7,7 @@ from typing import Final
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, verbs_of
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.credentials import json_body
-from strongroom.cluster.client.output import ExitCode, complain, say, warn
+from strongroom.cluster.client.output import ExitCode, cell, complain, say, warn
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.errors import InvalidRequest
 
@@ -22,13 +22,20 @@ def recover(args: Namespace) -> int:
     if not args.yes:
         _ask()
     body = json_body({"data_may_be_lost": True})
-    for step in admin_socket.steps(args.admin_socket, "/admin/recover-quorum", body):
-        say(step)
+    review: answers.Answer = {}
+    with admin_socket.stream(args.admin_socket, "POST", "/admin/recover-quorum", body) as lines:
+        for line in admin_socket.contents(lines, args.admin_socket):
+            say(cell(line.get("step")))
+            review = answers.nested(line, "review") if "review" in line else review
     say("this manager is now the only one of the cluster")
     warn(
         "join new managers with empty data directories; check recent evictions, removed operators "
         "and rotations, and repeat those that only the lost managers had"
     )
+    if review:
+        from strongroom.cluster.cli.restore_report import print_recovery_report
+
+        print_recovery_report(review)
     return ExitCode.DONE
 
 

@@ -14,6 +14,7 @@ from strongroom.cluster.api import (
     routes_join,
     routes_lost,
     routes_metrics,
+    routes_rights,
     routes_secrets,
     routes_services,
     routes_sign_on,
@@ -33,9 +34,11 @@ from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.audit import AuditStatements
 from strongroom.cluster.control.operations.image_signatures import ImageSignatures
 from strongroom.cluster.control.operations.keys import UnlockKeys
+from strongroom.cluster.control.operations.leftovers import Leftovers
 from strongroom.cluster.control.operations.signing_keys import SigningKeys
 from strongroom.cluster.control.operations.signing_policies import SigningPolicies
 from strongroom.cluster.control.operations.teams import Projects, Teams
+from strongroom.cluster.control.operations.waiting_rights import WaitingRights
 from strongroom.cluster.manager.admission import MemberRemoval
 from strongroom.cluster.manager.status import ClusterStatus
 from strongroom.cluster.manager.use_cases import UseCases
@@ -125,6 +128,7 @@ class Applications:
             routes_cluster.exposure_routes(edge, cases.exposure, cases.evictions),
             routes_cluster.manager_routes(edge, self.membership, self.member_removal),
             routes_sign_on.routes(edge, cases.sign_on),
+            routes_rights.routes(edge, WaitingRights(cases.requests), Leftovers(cases.requests)),
             routes_audit.routes(edge, cases.audit),
             routes_backup.routes(
                 edge,

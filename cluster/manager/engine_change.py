@@ -18,15 +18,15 @@ from strongroom.cluster.manager.migration import Migration, require_migratable, 
 from strongroom.cluster.manager.quorum_recovery import Recovery, inspect_loss, run_recovery
 from strongroom.cluster.protocol.admin import MigrateRequest, RecoverRequest, State, Step
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
-from strongroom.cluster.seal.unlock import SealFileContents
+from strongroom.cluster.seal.unlock import SealFileContents, SealKey
 from strongroom.cluster.system import Clock, Entropy
 
 if TYPE_CHECKING:
     from strongroom.cluster.manager.lifecycle import Lifecycle
 
 
-ReportProgress = Callable[[str], None]
-"""Receives the name of each step."""
+ReportProgress = Callable[[str | Step], None]
+"""Receives each step, or its name."""
 
 
 class Background:
@@ -44,7 +44,7 @@ class Background:
         """
         if self._task is not None and not self._task.done():
             raise Conflict("the engine is already being replaced; wait until that is done")
-        steps: asyncio.Queue[str] = asyncio.Queue()
+        steps: asyncio.Queue[str | Step] = asyncio.Queue()
 
         async def run_locked() -> None:
             async with self._lock:
@@ -55,7 +55,8 @@ class Background:
             next_step = asyncio.create_task(steps.get())
             await asyncio.wait({task, next_step}, return_when=asyncio.FIRST_COMPLETED)
             if next_step.done():
-                yield Step(next_step.result())
+                step = next_step.result()
+                yield Step(step) if isinstance(step, str) else step
             else:
                 next_step.cancel()
         task.result()
@@ -112,9 +113,14 @@ class EngineChanges:
     async def _recover_quorum(self, report: ReportProgress) -> None:
         loss = await inspect_loss(self.config, self.life.engine())
 
-        async def change(contents: SealFileContents, started: StartedEngine) -> Changed:
-            recovery = Recovery(self.config, contents, self.clock, self.entropy, loss.voters)
-            return await run_recovery(recovery, started, report)
+        async def change(contents: SealFileContents, key: SealKey, old: StartedEngine) -> Changed:
+            recovery = Recovery(
+                self.config, contents, self.clock, self.entropy, loss.voters, key.opener
+            )
+            following, failure = await run_recovery(recovery, old, report)
+            if failure is None:
+                report(Step("rights are suspended", review=recovery.review))
+            return following, failure
 
         await self._change(State.RECOVERING, change, report)
 
@@ -122,23 +128,23 @@ class EngineChanges:
         source = await require_migratable(self.config, self.life.engine())
         self.life.require_intact()
 
-        async def change(contents: SealFileContents, started: StartedEngine) -> Changed:
+        async def change(contents: SealFileContents, _key: SealKey, old: StartedEngine) -> Changed:
             migration = Migration(self.config, contents, source, self.clock, self.entropy)
-            return await run_migration(migration, started, report)
+            return await run_migration(migration, old, report)
 
         await self._change(State.MIGRATING, change, report)
 
     async def _change(
         self,
         state: State,
-        change: Callable[[SealFileContents, StartedEngine], Awaitable[Changed]],
+        change: Callable[[SealFileContents, SealKey, StartedEngine], Awaitable[Changed]],
         report: ReportProgress,
     ) -> None:
         started = self.life.engine()
         report("stopping the listeners")
         contents, seal_key = await self.life.pause(state)
         try:
-            following, failure = await change(contents, started)
+            following, failure = await change(contents, seal_key, started)
             report("opening the store")
             # After a failed recovery there is still no quorum, so this must not wait for one.
             wait = failure is None or state is State.MIGRATING

@@ -23,8 +23,9 @@ new engine's data. Renaming `member` to `given-up` commits the recovery. `settle
 the same process or at the next start; it blocks, so run it in a thread.
 
 The new cluster has a higher incarnation and a new key epoch, without the other managers and without
-join tokens for managers. Its etcd cluster id is new, so old members do not connect to it
-(`require_not_superseded`). Source: ADR 0015, etcd's disaster recovery.
+join tokens. The survivor may lack a removal, so rights are suspended as in a restore; only the
+certificates of operators and nodes stay valid. The etcd cluster id is new, so old members do not
+connect to it (`require_not_superseded`). Source: ADR 0015, etcd's disaster recovery.
 """
 
 import asyncio
@@ -54,6 +55,8 @@ from strongroom.cluster.manager.engine_start import (
     start_private,
 )
 from strongroom.cluster.manager.migration import NewIncarnation
+from strongroom.cluster.manager.suspending import commit_in_batches, suspend_and_list_rights
+from strongroom.cluster.protocol.admin import Review
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -62,10 +65,11 @@ from strongroom.cluster.protocol.errors import (
     WrongEngine,
 )
 from strongroom.cluster.seal.keyring import Keyring
-from strongroom.cluster.seal.unlock import SealFileContents
+from strongroom.cluster.seal.unlock import SealFileContents, UnlockKeyHalf
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.migration import StoreCopy, engine_source, keyring_for_copy
-from strongroom.cluster.store.records import Kind, ManagerState, TokenRole, name_id
+from strongroom.cluster.store.records import Kind, ManagerState, name_id
+from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Remove, Replace, Step, Write
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Clock, Entropy
@@ -274,6 +278,10 @@ class Recovery:
     entropy: Entropy
     voters: tuple[str, ...]
     """host:port of the old cluster's voters, including this one."""
+    unlock_key: UnlockKeyHalf | None = None
+    """The key that this manager was unlocked with, which alone stays valid."""
+    review: Review | None = field(default=None, init=False)
+    """What the operator has to decide, after `run`."""
     place: RecoveryDirectory = field(init=False)
     _running: list[StartedEngine] = field(default_factory=list)
 
@@ -308,11 +316,29 @@ class Recovery:
             self.entropy,
             is_complete=False,
         )
-        incarnation = await new.begin(target.engine, fresh, self._incarnation_write)
+        store = await new.open(target.engine, fresh)
+        try:
+            self.review = await self._suspend_rights(store)
+            incarnation = await new.begin_in(store, self._incarnation_write)
+        finally:
+            await store.close()
         await self.stop()
         yield "switching to the new engine"
         await self._commit()
         log.warning("quorum.recovered", incarnation=f"{incarnation.counter}.{incarnation.unique}")
+
+    async def _suspend_rights(self, store: SealedStore) -> Review:
+        await commit_in_batches(store, map(Remove, store.view.join_tokens.values()))
+        # If that key was removed meanwhile, nothing shows which of the others the operator has.
+        opened_with = None if self.unlock_key is None else self.unlock_key.public_key
+        valid = next((k for k in store.cluster.unlock_keys if k.public_key == opened_with), None)
+        rights = await suspend_and_list_rights(store, self.clock.now_s(), valid)
+        operators = (stored.record for stored in store.view.operators.values())
+        return Review(
+            rights=tuple(rights),
+            operators=tuple(sorted(one.id for one in operators if one.removed_at is None)),
+            unlock_keys=tuple(key.name for key in store.cluster.unlock_keys),
+        )
 
     async def _commit(self) -> None:
         """Switch to the new engine, unless a majority has come back during the copy.
@@ -359,7 +385,7 @@ class Recovery:
         detail = f"{self.config.name} alone; writes that only others held are lost"
         cluster, now = Resource("cluster"), self.clock.now()
         entry = authorize(LOCAL_ROOT, Action.QUORUM_RECOVER, cluster, now, detail)
-        steps = [*steps, *_without_others(view, self.contents.manager_id), *_without_tokens(view)]
+        steps = [*steps, *_without_others(view, self.contents.manager_id)]
         return Write(tuple(steps), (entry,))
 
 
@@ -389,16 +415,6 @@ def _without_others(view: View, manager_id: str) -> list[Step]:
         if claim is not None and claim.record.owner == record.id:
             steps.append(Remove(claim))
     return steps
-
-
-def _without_tokens(view: View) -> list[Step]:
-    """Return the steps that remove the join tokens for managers: the lost data may include the use
-    of one."""
-    return [
-        Remove(stored)
-        for stored in view.join_tokens.values()
-        if stored.record.role is TokenRole.MANAGER
-    ]
 
 
 async def _uninterrupted(work: Callable[[], None]) -> None:

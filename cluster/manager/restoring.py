@@ -12,13 +12,15 @@ The store begins a new incarnation, by the code of migrations and recoveries. It
 the backup: certificates may be newer than it, and members may have been evicted since. Managers,
 operators and join tokens are removed. Nodes lose their serials, so their agents are refused but not
 told to wipe, and keep their files until an operator admits them (`control.operations.enrolment`).
+Other rights are suspended (`control.rules.waiting_rights`). The root key is new, because a key that
+opens the backup may have been removed since.
 """
 
 import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
-from dataclasses import dataclass, replace
-from itertools import count, islice, takewhile
+from dataclasses import dataclass
+from itertools import count, takewhile
 from pathlib import Path
 from typing import Final
 
@@ -37,6 +39,7 @@ from strongroom.cluster.control.operations.keys import (
     unlock_key_entry,
 )
 from strongroom.cluster.control.policy import Action, Resource, authorize
+from strongroom.cluster.control.rules.waiting_rights import choose_unlock_key_name
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.manager.engine_start import (
     EngineKind,
@@ -46,10 +49,13 @@ from strongroom.cluster.manager.engine_start import (
 )
 from strongroom.cluster.manager.migration import NewIncarnation
 from strongroom.cluster.manager.new_cluster import DataDirectory, Founder
+from strongroom.cluster.manager.suspending import commit_in_batches, suspend_and_list_rights
 from strongroom.cluster.protocol.admin import Restored
+from strongroom.cluster.protocol.api.rights import Right
 from strongroom.cluster.protocol.errors import Conflict, StorageFull
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import FORMAT_2, root_key_id
 from strongroom.cluster.seal.unlock import (
     SealFileContents,
     SealKey,
@@ -59,13 +65,14 @@ from strongroom.cluster.seal.unlock import (
 from strongroom.cluster.store.migration import Sealed, StoreCopy, keyring_for_copy
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
-    ClusterRecord,
+    NOT_ADMITTED,
     Kind,
     ManagerRecord,
     ManagerState,
     NameRecord,
     OperatorRecord,
     OperatorRole,
+    RootKeyRecord,
     UnlockKeyEntry,
     name_id,
 )
@@ -76,7 +83,6 @@ from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
 
-BATCH: Final = 40
 Described = tuple[dict[str, object], ...]
 _RENAMED: Final = frozenset({Kind.MANAGER, Kind.OPERATOR})
 
@@ -172,7 +178,6 @@ class Restorer:
         )
         founder = Founder(self.config, self.clock, self.entropy)
         manager, contents = founder.manager(cluster, authority, self.clock.now_s())
-        contents = replace(contents, root_key=backup.root_key)
         directory = DataDirectory(self.config)
         await asyncio.to_thread(directory.begin_founding)
         yield "starting the engine"
@@ -186,7 +191,7 @@ class Restorer:
             fresh = keyring_for_copy(backup.keyring, self.entropy)
             source = _source_of(backup)
             copy = StoreCopy(source, started.engine, backup.keyring, fresh, self.entropy)
-            async for step in copy.steps(backup.root_key, total):
+            async for step in copy.steps(contents.root_key, total):
                 yield step
             yield "removing the members of the backup"
             new = NewIncarnation(
@@ -200,7 +205,8 @@ class Restorer:
             store = await new.open(self.measured(started.engine), fresh)
             try:
                 nodes, operators = _members(store.view)
-                reply = await self._begin(store, new, manager, request)
+                await self._retain_root_key(store, backup.root_key)
+                reply, rights = await self._begin(store, new, manager, request)
                 seal_key = await asyncio.to_thread(
                     create_seal_file, self.config.seal_file, self.unlock_key, contents, self.entropy
                 )
@@ -213,17 +219,17 @@ class Restorer:
             raise
         directory.end_founding()
         log.warning("backup.restored", revision=backup.cover.head.revision)
-        answer = Restored(reply, backup.cover.head.at, nodes, operators)
+        answer = Restored(reply, backup.cover.head.at, nodes, operators, tuple(rights))
         yield RestoredStore(contents, seal_key, started, store, answer)
 
     async def _begin(
         self, store: SealedStore, new: NewIncarnation, manager: ManagerRecord, request: Request
-    ) -> dict[str, object]:
-        """Admit this manager and one operator alone, begin the new incarnation, and return the
-        operator's certificate."""
-        gone = removals(store.view, self.clock.now_s())
-        while steps := tuple(islice(gone, BATCH)):
-            await store.commit(Write(steps))
+    ) -> tuple[dict[str, object], list[Right]]:
+        """Admit this manager and one operator alone, and begin the new incarnation.
+
+        Returns the operator's certificate, and the rights that wait for admission.
+        """
+        await commit_in_batches(store, removals(store.view))
         await renew_authorities(store, LOCAL_ROOT, self.clock, self.entropy)
         issued = Issuer(self.clock, self.entropy).operator(store.view, self.operator, request)
         admin = OperatorRecord(
@@ -235,33 +241,43 @@ class Restorer:
         )
         before = store.view.operators.get(admin.id)
         cluster = store.view.cluster.rows[CLUSTER_ID]
-        restored = self._with_unlock_key(cluster.record, store.keyring.format)
+        verifier = self.unlock_key.half.verifier
         members: tuple[Step, ...] = (
             Create(manager),
             Create(NameRecord(id=name_id(Kind.MANAGER, manager.name), owner=manager.id)),
             Create(admin) if before is None else Replace(before, admin),
             Create(NameRecord(id=name_id(Kind.OPERATOR, admin.id), owner=admin.id)),
-            Replace(cluster, restored),
+            Replace(cluster, msgspec.structs.replace(cluster.record, unlock_verifier=verifier)),
         )
         await store.commit(Write(members))
+        unlock_key = self._choose_unlock_key_entry(store.view)
+        rights = await suspend_and_list_rights(store, self.clock.now_s(), unlock_key)
         await new.begin_in(store, self._incarnation_write)
-        return {
+        reply: dict[str, object] = {
             "name": admin.id,
             "role": admin.role.value,
             "cluster_id": cluster.record.cluster_id,
             **enrolment_reply(store.view, issued.chain),
         }
+        return reply, rights
 
-    def _with_unlock_key(self, cluster: ClusterRecord, store_format: int) -> ClusterRecord:
-        """Return the cluster with this unlock key alone: others may have been removed since."""
+    async def _retain_root_key(self, store: SealedStore, key: SecretBytes) -> None:
+        """Store the backup's root key, which opens the audit archives of its time."""
+        if store.view.format >= FORMAT_2:
+            now_s = self.clock.now_s()
+            former = RootKeyRecord(id=root_key_id(key), key=key.reveal(), replaced_at=now_s)
+            await store.commit(Write((Create(former),)))
+
+    def _choose_unlock_key_entry(self, view: View) -> UnlockKeyEntry | None:
+        """Return the entry of the restored cluster's key; None if the store has no list of keys."""
+        if view.format < FORMAT_2:
+            return None
         half = self.unlock_key.half
-        keys: tuple[UnlockKeyEntry, ...] = ()
-        if store_format >= FORMAT_2:
-            same = [key for key in cluster.unlock_keys if key.public_key == half.public_key]
-            keys = tuple(same) or (
-                unlock_key_entry(FIRST, half, self.clock.now_s(), LOCAL_ROOT.name),
-            )
-        return msgspec.structs.replace(cluster, unlock_verifier=half.verifier, unlock_keys=keys)
+        for entry in view.cluster[CLUSTER_ID].record.unlock_keys:
+            if entry.public_key == half.public_key:
+                return entry
+        name = choose_unlock_key_name(view, FIRST)
+        return unlock_key_entry(name, half, self.clock.now_s(), LOCAL_ROOT.name)
 
     def _incarnation_write(self, _view: View, steps: list[Step]) -> Write:
         detail = f"operator {self.operator} alone; what was written after the backup is lost"
@@ -292,7 +308,7 @@ def _members(view: View) -> tuple[Described, Described]:
     )
 
 
-def removals(view: View, now_s: float) -> Iterator[Step]:
+def removals(view: View) -> Iterator[Step]:
     """Yield the steps after which no certificate and no join token of the backup is accepted."""
     replaced = msgspec.structs.replace
     for token in view.join_tokens.values():
@@ -307,7 +323,8 @@ def removals(view: View, now_s: float) -> Iterator[Step]:
     for operator in view.operators.values():
         if operator.record.removed_at is None:
             yield Replace(
-                operator, replaced(operator.record, removed_at=now_s, serials=(), enrolment=None)
+                operator,
+                replaced(operator.record, removed_at=NOT_ADMITTED, serials=(), enrolment=None),
             )
     for claim in view.names.values():
         if claim.record.id.partition("/")[0] in _RENAMED:

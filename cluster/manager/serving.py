@@ -234,7 +234,9 @@ class UnlockedManager:
             "alive": duties.stay_alive,
             "duties": duties.run,
             "damage": DamageAnnouncer(self.started.engine, view, cases.manager_id).run,
-            "unlock-keys": UnlockKeyFollower(self.seal_file, self.store, cases.manager_id).run,
+            "unlock-keys": UnlockKeyFollower(
+                self.seal_file, self.store, cases.manager_id, self.config
+            ).run,
             "root-key-shares": root_key.run,
             "member-removal": self.applications.member_removal.run,
             "writability": self.writability.run,

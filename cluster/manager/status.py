@@ -42,7 +42,7 @@ from strongroom.cluster.dispatcher import unacknowledged
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.engine.etcd_version import Minor
 from strongroom.cluster.engine.interface import EngineStatus
-from strongroom.cluster.manager import object_findings, signing_findings
+from strongroom.cluster.manager import object_findings, rights_findings, signing_findings
 from strongroom.cluster.manager.damage import damage_findings
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.etcd_findings import version_findings
@@ -221,6 +221,9 @@ class ClusterStatus:
             self._backups(),
             self._engine_found(engine, etcd_version),
             self._unlocked_from_disk(),
+            map(_unhealthy, rights_findings.managers_that_would_stay_locked(view, principal)),
+            map(_weak, rights_findings.rights_that_wait(view, principal)),
+            map(_weak, rights_findings.leftovers(view, principal, self.requests.clock.now_s())),
             self._continued_elsewhere(),
             map(_unhealthy, object_findings.exposed_secrets(view, principal)),
             self._rotating(),

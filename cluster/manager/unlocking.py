@@ -38,7 +38,7 @@ from strongroom.cluster.protocol.written_files import (
     credential,
     read_credential_file,
 )
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import (
     SealFileContents,
     SealKey,
@@ -97,9 +97,21 @@ class SealFile:
 
 
 class UnlockKeyFollower:
-    """Applies the cluster's list of unlock keys to this manager's seal file."""
+    """Applies the cluster's list of unlock keys to this manager's seal file, and reports the key
+    with which the manager would unlock itself."""
 
-    def __init__(self, file: SealFile, store: SealedStore, manager_id: ManagerId) -> None:
+    def __init__(
+        self,
+        file: SealFile,
+        store: SealedStore,
+        manager_id: ManagerId,
+        config: Config | None = None,
+    ) -> None:
+        """`config`: names the source of the key, if the manager has one."""
+        self._config = config
+        self._source_key_id = ""
+        self._source_read_for: dict[str, str] | None = None
+        """The cluster's keys when the source was last read."""
         self._file = file
         self._store = store
         self._manager_id = manager_id
@@ -125,9 +137,36 @@ class UnlockKeyFollower:
                     log.warning("unlock_keys.postponed", error=type(error).__name__)
                     await asyncio.sleep(RETRY_S)
                 else:
-                    await changed.wait()
+                    await self._wait(changed)
         finally:
             unsubscribe()
+
+    async def _wait(self, changed: asyncio.Event) -> None:
+        """Wait for a change; while the source gives an invalid key, also for its next reading."""
+        is_invalid = self._source_key_id and self._source_key_id not in (
+            self._source_read_for or ()
+        )
+        runs_command = self._config is not None and bool(self._config.unlock_command)
+        pause_s = LONGEST_WAIT_S if runs_command else RETRY_S
+        try:
+            async with asyncio.timeout(pause_s if is_invalid else None):
+                await changed.wait()
+        except TimeoutError:
+            self._source_read_for = None
+
+    async def _read_source(self, names: dict[str, str]) -> None:
+        """Find out which key the source gives: an operator may have replaced it since the start."""
+        config = self._config
+        if config is None or key_source(config) is KeySource.OPERATOR:
+            return
+        if self._store.keyring.format < FORMAT_3 or self._source_read_for == names:
+            return
+        try:
+            self._source_key_id = (await _ask(config)).half.id
+        except (OSError, ClusterError):
+            # A source may give the key only at a start, such as a file that is deleted after it.
+            self._source_key_id = self._source_key_id or self._file.seal_key.opener.id
+        self._source_read_for = names
 
     async def look(self) -> None:
         """Take over the list if it was changed, and report the keys that open the seal file."""
@@ -140,14 +179,16 @@ class UnlockKeyFollower:
         if keys and self._file.seal_key.key_ids != names.keys():
             await self._file.seal_to(half_of(key) for key in keys)
             log.info("unlock_keys.taken_over", names=sorted(names.values()))
+        await self._read_source(names)
 
         def report(view: View) -> Write | None:
             stored = view.managers.get(self._manager_id)
-            if stored is None or stored.record.unlock_keys == names:
+            if stored is None:
                 return None
-            return Write(
-                (Replace(stored, msgspec.structs.replace(stored.record, unlock_keys=names)),)
+            after = msgspec.structs.replace(
+                stored.record, unlock_keys=names, source_key_id=self._source_key_id
             )
+            return None if after == stored.record else Write((Replace(stored, after),))
 
         await self._store.update(report)
 

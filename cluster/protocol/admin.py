@@ -4,6 +4,8 @@ from enum import StrEnum
 
 import msgspec
 
+from strongroom.cluster.protocol.api.rights import Right
+
 
 class InitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Create a cluster."""
@@ -80,6 +82,8 @@ class Restored(msgspec.Struct, frozen=True):
     """Name and labels of the nodes in the backup, which wait for admission."""
     operators: tuple[dict[str, object], ...]
     """Name, role and labels of the operators to add again."""
+    rights: tuple[Right, ...] = ()
+    """Every suspended right but those of nodes, with the command that gives it back."""
 
 
 class MigrateRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -95,12 +99,21 @@ class RecoverRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Confirms that data which only the lost managers had may be lost."""
 
 
+class Review(msgspec.Struct, frozen=True):
+    """What a quorum recovery has suspended, and what it has left in force."""
+
+    rights: tuple[Right, ...]
+    operators: tuple[str, ...]
+    unlock_keys: tuple[str, ...]
+
+
 class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     """One line of progress."""
 
     step: str = ""
     detail: str = ""
     done: bool = False
+    review: Review | None = None
 
 
 class ManagerJoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

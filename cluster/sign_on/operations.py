@@ -32,6 +32,7 @@ from strongroom.cluster.control.requests import (
     reason_of,
 )
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.leftovers import choose_creator, retain_departure
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,
@@ -46,6 +47,7 @@ from strongroom.cluster.sign_on.provider import https_target, tls_context
 from strongroom.cluster.sign_on.provider_keys import ProviderKeys
 from strongroom.cluster.store.records import (
     SIGN_ON_ID,
+    WAITING_SIGN_ON_ID,
     Kind,
     NameRecord,
     OperatorRecord,
@@ -74,6 +76,11 @@ _NONE: Final = (
     "adds an operator with `strongroom operator add`"
 )
 
+_WAITING: Final = (
+    "sign-on is suspended since a restore or recovery; an admin admits it with `strongroom backup "
+    "rights admit sign-on`"
+)
+
 
 class SignOn:
     """The connection to the provider, and the operators who sign on there."""
@@ -99,8 +106,12 @@ class SignOn:
         def decide(view: View) -> Decision:
             require_format(view, FORMAT_2, "single sign-on")
             before = view.sign_on.get(SIGN_ON_ID)
-            step = Create(sign_on) if before is None else Replace(before, sign_on)
-            return Decision([step], _shown(view, sign_on))
+            creator = choose_creator(view, context.principal.name)
+            after = msgspec.structs.replace(sign_on, created_by=creator)
+            steps: list[Step] = [Create(after) if before is None else Replace(before, after)]
+            if (waiting := view.sign_on.get(WAITING_SIGN_ON_ID)) is not None:
+                steps.append(Remove(waiting))
+            return Decision(steps, _shown(view, after))
 
         return await self._requests.run_once(context, Action.SIGN_ON_SET, _RESOURCE, decide)
 
@@ -108,7 +119,7 @@ class SignOn:
         """Disconnect the provider: nobody signs on any more. Certificates stay valid."""
 
         def decide(view: View) -> Decision:
-            stored = _get(view)
+            stored = view.sign_on.get(WAITING_SIGN_ON_ID) or _get(view)
             return Decision([Remove(stored)], {"issuer": stored.record.issuer})
 
         return await self._requests.run_once(context, Action.SIGN_ON_REMOVE, _RESOURCE, decide)
@@ -132,7 +143,11 @@ class SignOn:
         }
 
     async def admit(self, context: RequestContext, name: str) -> Answer:
-        """Let a removed operator sign on again, and give up their name until then."""
+        """Let a removed operator sign on again, and give up their name until then.
+
+        After a restore, a person retains their record, so that nobody else gets their name and the
+        memberships that are admitted for it.
+        """
 
         def decide(view: View) -> Decision:
             stored = view.operators.get(name)
@@ -143,7 +158,13 @@ class SignOn:
                 )
             if stored.record.removed_at is None:
                 raise Conflict(f"operator {name} is not removed, and may sign on")
-            return Decision([Remove(stored)], {"name": name})
+            if stored.record.waits and stored.record.person is not None:
+                check_name_free(view, Kind.OPERATOR, name)
+                admitted = Replace(stored, msgspec.structs.replace(stored.record, removed_at=None))
+                claim = NameRecord(id=name_id(Kind.OPERATOR, name), owner=name)
+                return Decision([admitted, Create(claim)], {"name": name})
+            retained = retain_departure(view, name, self._requests.clock.now_s())
+            return Decision([Remove(stored), *retained], {"name": name})
 
         resource = Resource(Kind.OPERATOR.value, name[:64])
         return await self._requests.run_once(context, Action.OPERATOR_ADMIT, resource, decide)
@@ -213,6 +234,8 @@ class SignOn:
         steps: list[Step] = [Require(sign_on), Require(issued.signer)]
         if before is None:
             check_name_free(view, Kind.OPERATOR, after.id)
+            creator = choose_creator(view, sign_on.record.created_by, "sign-on")
+            after = msgspec.structs.replace(after, created_by=creator)
             claim = NameRecord(id=name_id(Kind.OPERATOR, after.id), owner=after.id)
             steps += [Create(after), Create(claim)]
         else:
@@ -282,7 +305,7 @@ def _present(
 def _get(view: View) -> Stored[SignOnRecord]:
     stored = view.sign_on.get(SIGN_ON_ID)
     if stored is None:
-        raise NotFound(_NONE)
+        raise NotFound(_WAITING if WAITING_SIGN_ON_ID in view.sign_on else _NONE)
     return stored
 
 
@@ -299,7 +322,7 @@ def _check(sign_on: SignOnRecord) -> None:
 def _shown(view: View, sign_on: SignOnRecord) -> dict[str, JSON]:
     digest = trust_bundle(view).root_digest()
     shown = msgspec.structs.asdict(sign_on)
-    del shown["id"]
+    del shown["id"], shown["created_by"]
     managers = active_managers(view)
     return {
         **shown,

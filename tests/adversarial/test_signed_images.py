@@ -9,6 +9,7 @@ from strongroom.cluster.protocol.wire import TeamSignatures
 from tests.support.attacker import RawSession, enrol_operator, join_node
 from tests.support.command_line import CommandLine
 from tests.support.issuing import issue
+from tests.support.printed_commands import run_commands
 from tests.support.running import running_cluster, wait_until
 from tests.support.signing import SshSigner, digest
 
@@ -90,7 +91,7 @@ def test_policy_holds_from_its_first_agent_to_a_restore(tmp_path):  # noqa: PLR0
         (root.home / "unlock.key").touch(0o600)
         (root.home / "unlock.key").write_text(cluster.unlock_key)
         backup = str(shell.home / "all.backup")
-        root.ok(
+        printed = root.ok(
             "backup", "restore", backup, "--engine", "sqlite", "--unlock-key-file", "unlock.key",
             *as_root,
         )  # fmt: skip
@@ -98,6 +99,11 @@ def test_policy_holds_from_its_first_agent_to_a_restore(tmp_path):  # noqa: PLR0
         assert isinstance(session.receive(), wire.Refusal)
         session.close()
         root.ok("node", "admit", "n2")
+        # A signature that waits is not sent as withdrawn: that would wipe running containers.
+        assert assigned_teams(cluster, node) == (TeamSignatures("release", (), (WITHDRAWN,)),)
+        assert root.json("operator", "signing-key", "ls") == []
+        run_commands(root, printed, without=("node admit", "team/release"))
+        assert len(root.json("operator", "signing-key", "ls")) == 1
         # The lost digest is merely absent, so its containers keep their files.
         assert assigned_teams(cluster, node) == (TeamSignatures("release", (KEPT,), (WITHDRAWN,)),)
         assert "signer rita has left team release" in findings(root)

@@ -7,6 +7,7 @@ import pytest
 from tests.release.comparison import lost
 from tests.release.conftest import Tellings
 from tests.release.releases import NEW, V2, Shell, Site
+from tests.support.printed_commands import run_commands
 from tests.support.running import empty_cluster
 
 pytestmark = [pytest.mark.release, pytest.mark.needs_root]
@@ -40,7 +41,7 @@ def test_a_backup_of_0_2_0_is_restored_with_the_same_bytes(
         by_recovery_key = "recovery" in key
         site = Site(cluster, admin, admin.home / ("new.key" if by_recovery_key else "bob.key"))
         manager = site.add_manager(NEW)
-        admin.ok(
+        printed = admin.ok(
             "backup", "restore", *files, key, "--engine", "sqlite",
             "--admin-socket", str(manager.admin_socket),
             *(["--new-unlock-key-file", "new.key"] if by_recovery_key else []),
@@ -54,7 +55,14 @@ def test_a_backup_of_0_2_0_is_restored_with_the_same_bytes(
         assert agent.read("restored", "backed-up") == value
         for service, name in (("hooked", "hooked"), ("blue-web", "blue-conf")):
             assert agent.read("restored", name) == source_agent.read(service, name) is not None
-        assert admin.json("team", "inspect", "blue")["name"] == "blue"
+        assert admin.json("team", "inspect", "blue")["members"] == {}
+        assert admin.json("backup", "key", "ls") == []
+        assert len(admin.json("key", "unlock", "ls")["unlock_keys"]) == 1
+        run_commands(admin, printed, without=("node admit",))
+        members = admin.json("team", "inspect", "blue")["members"]
+        assert members.keys() <= {one["name"] for one in admin.json("operator", "ls")}
+        assert members
+        assert len(admin.json("backup", "key", "ls")) == 1
         assert admin.json("audit", "verify")["whole"]
 
         assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": True}

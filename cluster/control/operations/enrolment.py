@@ -53,6 +53,7 @@ from strongroom.cluster.control.rules.authorities import (
     services_to_renew,
     step_mark,
 )
+from strongroom.cluster.control.rules.leftovers import choose_creator
 from strongroom.cluster.pki.csr import OldLeaf, verify_return_request
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import (
@@ -305,6 +306,7 @@ class Enrolment:
             join=pending_join(token[1], request, reply, now),
             availability=Availability.DRAIN if drained else Availability.ACTIVE,
             availability_by=token[1].created_by if drained else "",
+            created_by=choose_creator(view, token[1].created_by, f"token/{token[1].id}"),
         )
         steps: list[Step] = [
             Create(record),

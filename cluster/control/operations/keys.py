@@ -21,6 +21,7 @@ import msgspec
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.root_key import repeats_last_rotation
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -28,7 +29,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKeyHalf
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
@@ -47,8 +48,6 @@ from strongroom.cluster.system import Entropy, iso_time
 
 _KEYRING = Resource("keyring")
 RESOURCE: Final = Resource(Kind.ROOT_KEY.value)
-REPEATED_S: Final = 3_600.0
-"""So long after a rotation, a request for one is taken for a repetition of the last."""
 FIRST = "first"
 """The name of the key that the cluster was created with."""
 _KIND = "unlock-key"
@@ -83,7 +82,7 @@ class RootKey:
 
     async def rotate(self, context: RequestContext, *, again: bool) -> Answer:
         """Start to replace the root key. `started` in the answer is False if this is under way, or
-        was done within the last hour and is not wanted `again`.
+        repeats the last rotation and is not wanted `again`.
 
         Raises Conflict before the upgrade is finished.
         """
@@ -93,10 +92,13 @@ class RootKey:
             if stored.record.root_rotation is not None:
                 return Decision((), {"started": False, **_shown(view)})
             require_format(view, FORMAT_2, "a rotation of the root key")
-            ended_s = self._requests.clock.now_s() - stored.record.root_key_at
-            if ended_s < REPEATED_S and not again:
+            if repeats_last_rotation(stored.record, self._requests.clock.now_s()) and not again:
                 return Decision((), {"started": False, **_shown(view)})
-            rotating = msgspec.structs.replace(stored.record, root_rotation=RootKeyRotation())
+            rotating = msgspec.structs.replace(
+                stored.record,
+                root_rotation=RootKeyRotation(),
+                root_key_fresh=view.format >= FORMAT_3,
+            )
             return Decision([Replace(stored, rotating)], {"started": True})
 
         return await self._requests.run_once(context, Action.ROOT_KEY_ROTATE, RESOURCE, decide)
@@ -144,6 +146,16 @@ def _shown(view: View) -> dict[str, JSON]:
         "step": None if rotation is None else steps.index(rotation.step) + 1,
         "steps": len(steps),
         "waiting": [*managers_without_new_key(view)],
+        "removals_since": not cluster.root_key_fresh,
+        "unlock_keys": [
+            {"id": half_of(key).id, "name": key.name, "created_by": key.created_by}
+            for key in cluster.unlock_keys
+        ],
+        "recovery_keys": [
+            {"id": key.record.id, "created_by": key.record.created_by}
+            for key in view.recovery_keys.intact()
+            if not key.record.waiting
+        ],
     }
 
 
@@ -172,6 +184,15 @@ def is_unlock_key(cluster: ClusterRecord, verifier: bytes) -> bool:
     return any(hmac.compare_digest(verifier, one_verifier) for one_verifier in valid)
 
 
+def check_room_for_unlock_key(keys: tuple[UnlockKeyEntry, ...]) -> None:
+    """Raise Conflict if the cluster may have no further unlock key."""
+    if len(keys) >= MOST_KEYS:
+        raise Conflict(
+            f"a cluster has at most {MOST_KEYS} unlock keys; remove one with `strongroom key "
+            "unlock rm`"
+        )
+
+
 class UnlockKeys:
     """What operators may do with the unlock keys."""
 
@@ -189,11 +210,7 @@ class UnlockKeys:
                     f"{name} has an unlock key; replace it with `strongroom key unlock rotate "
                     f"{name}`"
                 )
-            if len(keys) >= MOST_KEYS:
-                raise Conflict(
-                    f"a cluster has at most {MOST_KEYS} unlock keys; remove one with `strongroom "
-                    "key unlock rm`"
-                )
+            check_room_for_unlock_key(keys)
             return (*keys, self._new(context, keys, name, half))
 
         return await self._change(context, Action.UNLOCK_KEY_ADD, name, change, half, status=201)
@@ -270,8 +287,7 @@ class UnlockKeys:
             stored = _cluster(view)
             if not stored.record.unlock_keys:
                 raise Unavailable("no manager has recorded the present unlock key yet; try again")
-            keys = change(stored.record.unlock_keys)
-            changed = msgspec.structs.replace(stored.record, unlock_keys=keys)
+            changed = _with_unlock_keys(stored.record, change(stored.record.unlock_keys))
             answer: dict[str, JSON] = {"name": name}
             if half is not None:
                 answer["id"] = half.id
@@ -280,11 +296,42 @@ class UnlockKeys:
         return await self._requests.run_once(context, action, Resource(_KIND, name[:64]), decide)
 
 
+def _with_unlock_keys(cluster: ClusterRecord, keys: tuple[UnlockKeyEntry, ...]) -> ClusterRecord:
+    """Return the cluster with other keys. A new key supersedes a waiting one of its name."""
+    is_fresh = cluster.root_key_fresh and set(cluster.unlock_keys) <= set(keys)
+    waiting = tuple(
+        one
+        for one in cluster.waiting_unlock_keys
+        if not any(one.name == key.name or one.public_key == key.public_key for key in keys)
+    )
+    return msgspec.structs.replace(
+        cluster, unlock_keys=keys, waiting_unlock_keys=waiting, root_key_fresh=is_fresh
+    )
+
+
+def list_self_unlocking(view: View) -> list[dict[str, JSON]]:
+    """Return the managers that unlock themselves; `valid` is None if their key is not known."""
+    valid = key_names(_cluster(view).record.unlock_keys)
+    return [
+        {
+            "manager": manager.name,
+            "key_id": manager.source_key_id or None,
+            "valid": manager.source_key_id in valid if manager.source_key_id else None,
+        }
+        for manager in _managers(view)
+        if manager.unlocked_by
+    ]
+
+
 def described(view: View) -> dict[str, JSON]:
     """Return the keys and the managers that wait for the last change, for people."""
     wanted = key_names(_cluster(view).record.unlock_keys)
     waiting = [manager.name for manager in _managers(view) if manager.unlock_keys != wanted]
-    return {"unlock_keys": _rows(view), "waiting": waiting}
+    return {
+        "unlock_keys": _rows(view),
+        "waiting": waiting,
+        "self_unlocking": list_self_unlocking(view),
+    }
 
 
 def _rows(view: View) -> list[dict[str, JSON]]:

@@ -34,6 +34,8 @@ from strongroom.cluster.control.operations.enrolment import pending_join, same_j
 from strongroom.cluster.control.operations.tokens import find_token, spend
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.rules.leftovers import choose_creator
+from strongroom.cluster.control.rules.root_key import expose_root_key
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -90,7 +92,8 @@ class ManagerRemoval:
             )
             # Of two concurrent removals, each would otherwise count the other's manager as staying.
             counted_on = [Require(_get_leaving(view, record.id)) for record in staying]
-            return Decision([Replace(stored, leaving), *counted_on], _answer(leaving, staying))
+            steps: list[Step] = [Replace(stored, leaving), *counted_on, *expose_root_key(view)]
+            return Decision(steps, _answer(leaving, staying))
 
         return await self._requests.run_once(
             context, Action.MANAGER_REMOVE, _resource(name), decide
@@ -342,6 +345,7 @@ class Managers:
             serials=(issued.serial,),
             renewed_in=issued.renewed_in,
             pending=pending_join(token[1], request, reply, now),
+            created_by=choose_creator(view, token[1].created_by, f"token/{token[1].id}"),
         )
         steps: list[Step] = [
             Create(record),

@@ -31,6 +31,7 @@ from strongroom.cluster.control.operations.tokens import (
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.admission import NodeCertificate, admitted_node
+from strongroom.cluster.control.rules.leftovers import choose_creator
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, TokenRefused
 from strongroom.cluster.store.records import JoinTokenRecord, Kind, NodeRecord, TokenRole
@@ -121,6 +122,7 @@ class NodeTrust:
             trusted = msgspec.structs.replace(
                 admitted_node(node.record, certificate),
                 join=pending_join(spent, request, reply, now),
+                created_by=choose_creator(view, spent.created_by, f"token/{spent.id}"),
             )
             steps: list[Step] = [
                 Replace(node, trusted),

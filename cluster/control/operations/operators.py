@@ -20,6 +20,15 @@ from strongroom.cluster.control.operations.tokens import find_token, new_token, 
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.leftovers import (
+    choose_creator,
+    find_leftovers,
+    find_unknown_origins,
+    get_operator_name,
+    retain_departure,
+    write_departure,
+)
+from strongroom.cluster.control.rules.root_key import expose_root_key
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import (
     Conflict,
@@ -33,6 +42,7 @@ from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import (
+    DepartureRecord,
     JoinTokenRecord,
     Kind,
     NameRecord,
@@ -46,6 +56,8 @@ from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy, iso_time
 
 ENROLMENT_TTL: Final = timedelta(hours=1)
+MAX_LISTED: Final = 200
+"""Leftovers in the response to a removal, which is stored for a repeated request."""
 
 
 class Operators:
@@ -89,7 +101,13 @@ class Operators:
                 name=name,
                 created_by=context.principal.name,
             )
-            record = OperatorRecord(id=name, role=role, labels=scope, created_at=now.timestamp())
+            record = OperatorRecord(
+                id=name,
+                role=role,
+                labels=scope,
+                created_at=now.timestamp(),
+                created_by=choose_creator(view, context.principal.name),
+            )
             # A removed operator's record stays until a new one replaces it: the id is the name.
             before = view.operators.get(name)
             if before is not None and before.record.person is not None:
@@ -102,6 +120,7 @@ class Operators:
                 Create(record) if before is None else Replace(before, record),
                 Create(NameRecord(id=name_id(Kind.OPERATOR, name), owner=name)),
                 Create(token_record),
+                *retain_departure(view, name, now.timestamp()),
             ]
             answer = {**_shown(record), "token_expires_at": iso_time(token_record.expires_at)}
             return Decision(steps, answer, status=201, shown_once={"token": token.format()})
@@ -112,22 +131,25 @@ class Operators:
     async def remove(self, context: RequestContext, name: str) -> Answer:
         """Remove an operator: their certificate is refused at once. Raises NotFound.
 
-        The answer lists the operator's join tokens that are still valid: new nodes may need them.
+        The response lists what they made that still gives access. It stays, as others may need it.
         """
 
         def decide(view: View) -> Decision:
-            stored = _get(view, name)
+            stored = view.operators.get(name)
+            if stored is None or not stored.record.waits:
+                stored = _get(view, name)
             now_s = self._requests.clock.now_s()
-            removed = msgspec.structs.replace(
-                stored.record, removed_at=now_s, serials=(), enrolment=None
-            )
-            steps: list[Step] = [Replace(stored, removed), *_unspent_tokens(view, name)]
-            steps += without_member(view, name)
-            steps += [key_removal(view, key, now_s) for key in keys_of(view, name)]
-            claim = view.names.get(name_id(Kind.OPERATOR, name))
-            if claim is not None:
-                steps.append(Remove(claim))
-            return Decision(steps, {"name": name, "tokens": _tokens_by(view, name, now_s)})
+            departure = DepartureRecord(id=name, removed_at=now_s, accepted=())
+            caller = get_operator_name(context.principal.name)
+            leftovers = find_leftovers(view, departure, now_s, caller)
+            response: dict[str, JSON] = {
+                "name": name,
+                "tokens": _tokens_by(view, name, now_s),
+                "leftovers": msgspec.to_builtins(leftovers[:MAX_LISTED]),
+                "more_leftovers": len(leftovers[MAX_LISTED:]),
+                "unknown_origin": find_unknown_origins(view, stored.record),
+            }
+            return Decision(operator_removal(view, stored, now_s), response)
 
         resource = Resource(Kind.OPERATOR.value, name[:64])
         return await self._requests.run_once(context, Action.OPERATOR_REMOVE, resource, decide)
@@ -201,6 +223,22 @@ class Operators:
         return Decision([Replace(stored, after), Replace(*token), Require(issued.signer)], reply)
 
 
+def operator_removal(view: View, stored: Stored[OperatorRecord], now_s: float) -> list[Step]:
+    """Return the steps that remove an operator with their token, memberships and signing keys."""
+    name = stored.record.id
+    removed = msgspec.structs.replace(stored.record, removed_at=now_s, serials=(), enrolment=None)
+    steps: list[Step] = [Replace(stored, removed), *_unspent_tokens(view, name)]
+    steps += without_member(view, name)
+    steps += [key_removal(view, key, now_s) for key in keys_of(view, name, with_waiting=True)]
+    steps += expose_root_key(view)
+    if (claim := view.names.get(name_id(Kind.OPERATOR, name))) is not None:
+        steps.append(Remove(claim))
+    departure = DepartureRecord(id=name, removed_at=now_s, accepted=())
+    if view.departures.get_intact(name) is not None or find_leftovers(view, departure, now_s):
+        steps += write_departure(view, departure)
+    return steps
+
+
 def check_renewable(operator: OperatorRecord) -> None:
     """Refuse to renew the certificate of a person who signs on: they may have left."""
     if operator.person is not None:
@@ -270,6 +308,8 @@ def _shown(operator: OperatorRecord) -> dict[str, JSON]:
         "role": operator.role.value,
         "labels": operator.labels,
         "created_at": iso_time(operator.created_at),
+        "created_by": operator.created_by or None,
+        "provider": None if operator.person is None else operator.person.issuer,
         "enrolled": bool(operator.serials),
         "certificate_expires_at": iso_time(operator.not_after) if operator.not_after else None,
     }

@@ -10,6 +10,10 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.config import Config
+from strongroom.cluster.control.operations.keys import UnlockKeys
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.control.rules.waiting_rights import list_waiting_rights
 from strongroom.cluster.manager.engine_start import (
     SQLITE_FILE,
     StartedEngine,
@@ -31,20 +35,25 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.ids import Incarnation
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.unlock import SealFileContents
+from strongroom.cluster.seal.unlock import SealFileContents, UnlockKey
 from strongroom.cluster.store.records import (
+    SIGN_ON_ID,
     JoinTokenRecord,
     Kind,
+    Level,
     ManagerRecord,
     ManagerState,
     NameRecord,
     Record,
+    RecoveryKeyRecord,
+    TeamRecord,
     TokenRole,
     name_id,
 )
 from strongroom.cluster.store.sealed_store import Create, Write
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.etcd_cluster import need_etcd
+from tests.support.id_tokens import sign_on_record
 from tests.support.ports import free_ports
 from tests.support.stores import secret, sqlite_lab, value
 
@@ -91,8 +100,14 @@ async def lifecycle(config: Config) -> AsyncIterator[Lifecycle]:
 
 
 def _records(lost: Config) -> tuple[Record, ...]:
-    """Return the second manager's records, and join tokens for a manager and a worker."""
+    """Return the second manager's records, join tokens, and rights that may be removed later."""
     return (
+        sign_on_record(),
+        TeamRecord(id="red", members={}, groups={"dev": Level.USE}, grants={}, created_at=0.0),
+        RecoveryKeyRecord(
+            id="k", public_key=b"k" * 32, proof_key=b"p" * 32, created_at=0.0,
+            created_by="",
+        ),
         ManagerRecord(
             id="m2-id", name="m2", state=ManagerState.ACTIVE, api_address=lost.api_address,
             join_address=lost.join_address, peer_address=lost.peer_address, joined_at=0.0,
@@ -121,6 +136,10 @@ async def two(tmp_path: Path) -> Two:
         two.contents, two.before = serving.contents, serving.store.incarnation
         creations = (secret("s", 1), value("s", 1, b"kept"), *_records(two.lost))
         await serving.store.commit(Write(tuple(map(Create, creations))))
+        context = RequestContext(Principal(None, "ada", Role.ADMIN), Entropy().id(), "")
+        await UnlockKeys(serving.cases.requests).add(
+            context, "bob", UnlockKey.generate(Entropy()).half
+        )
         assert serving.started.etcd is not None
         membership = serving.started.etcd.membership
         members = await membership.add_learner(two.lost.peer_address)
@@ -182,7 +201,19 @@ async def test_survivor_continues_alone_and_old_members_refuse_to_serve(two: Two
         assert gone.record.state is ManagerState.REMOVED
         assert gone.record.serials == ()
         assert store.view.names.get(name_id(Kind.MANAGER, "m2")) is None
-        assert {one.record.id for one in store.view.join_tokens.values()} == {"worker"}
+        assert store.view.join_tokens.values() == ()
+        assert [key.name for key in store.cluster.unlock_keys] == ["first"]
+        waiting_rights = [one["id"] for one in list_waiting_rights(store.view)]
+        assert waiting_rights == [
+            "sign-on",
+            "team/red/group/dev",
+            "recovery-key/k",
+            "unlock-key/bob",
+        ]
+        assert (store.view.sign_on.get(SIGN_ON_ID), store.view.teams_with("", ["dev"])) == (
+            None,
+            (),
+        )
         with pytest.raises(Conflict, match="the quorum is not lost"):
             await life.lost_quorum()
         second = await two.start_lost()

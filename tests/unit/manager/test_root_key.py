@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import count
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from strongroom.cluster.backup.reading import digest_of, read_cover
 from strongroom.cluster.control.duties.audit import AuditDuty
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.operations.audit import AuditArchives
+from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.sqlite import SqliteEngine
@@ -177,9 +179,9 @@ async def test_every_manager_gets_the_new_key_before_it_is_used(
     assert answer.body["started"] is True
     async with started(engine, seals[0], key, "b2") as second:
         await settle(first, second)
-        assert await first.rotation() == {
-            "replaced_at": None, "step": 1, "steps": 3, "waiting": ["m3"],
-        }  # fmt: skip
+        assert itemgetter("replaced_at", "step", "steps", "waiting")(await first.rotation()) == (
+            None, 1, 3, ["m3"],
+        )  # fmt: skip
         assert founded.store.root_key == old
         joining = hpke_keypair()
         asked = await request_of(founded, joining.public_key)
@@ -263,6 +265,28 @@ async def test_seal_file_opens_the_store_when_rotations_follow_each_other(
             assert wrapped is not None
             open_keyring(contents, wrapped)
     assert len(founded.store.view.root_keys) == 2
+
+
+async def test_a_removed_key_makes_the_next_request_a_new_rotation(
+    founded: Founded, tmp_path: Path
+) -> None:
+    """Also within the hour, and also if it was removed while the last rotation ran."""
+    lab, unlock_keys = BackupLab(founded, tmp_path), UnlockKeys(founded.cases.requests)
+    only = Manager.of(founded.config.seal_file, founded.unlock_key, founded.store, founded.cases)
+
+    async def starts() -> object:
+        return (await founded.cases.root_key.rotate(lab.context(), again=False)).body["started"]
+
+    await lab.add_recovery_key()
+    assert await starts()
+    await lab.recovery_keys.remove(lab.context(), *founded.store.view.recovery_keys)
+    await settle(only)
+    assert await starts()
+    await settle(only)
+    await unlock_keys.add(lab.context(), "bob", UnlockKey.generate(founded.entropy).half)
+    assert not await starts()
+    await unlock_keys.remove(lab.context(), "bob")
+    assert await starts()
 
 
 async def test_only_admins_and_local_root_replace_the_root_key(

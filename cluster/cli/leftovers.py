@@ -1,0 +1,88 @@
+"""`strongroom operator leftovers` and `accept`, and what `operator rm` says of leftovers."""
+
+from argparse import Namespace
+from typing import TYPE_CHECKING, Final
+
+from strongroom.cluster.cli.arguments import Verbs, add_connection, add_connection_or_admin_socket
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import ExitCode, print_result, say, warn
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from strongroom.cluster.protocol.api.rights import Leftover
+
+_PAGE: Final = "docs/how-to/somebody-leaves.md"
+
+
+def add_leftover_verbs(verbs: Verbs) -> None:
+    """Add the verbs for what removed operators made."""
+    leftovers = verbs.add_parser(
+        "leftovers",
+        help="list what removed operators made that still gives access",
+        description="Lists keys, join tokens, operators, sign-on, nodes, managers and image "
+        "signatures, each with the command that removes it. It includes what was made "
+        "by operators whom a removed operator added.",
+    )
+    leftovers.add_argument("name", metavar="NAME", nargs="?", help="only those of this operator")
+    add_connection_or_admin_socket(leftovers)
+    leftovers.set_defaults(run=_list)
+
+    accept = verbs.add_parser(
+        "accept",
+        help="retain what a removed operator made, so that `status` no longer reports it",
+        description="Accepting an operator also accepts everything that they have made.",
+    )
+    accept.add_argument("name", metavar="NAME", help="the removed operator")
+    accept.add_argument(
+        "ids", metavar="ID", nargs="*", help="ids from `operator leftovers` (default: all)"
+    )
+    add_connection(accept)
+    accept.set_defaults(run=_accept)
+
+
+def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]", more: int) -> None:
+    """Print what an operator who was just removed has left; `more`: how many are not listed."""
+    from strongroom.cluster.cli.backup_rights import print_rights
+    from strongroom.cluster.cli.printed_commands import PrintedCommands
+
+    if args.quiet or args.format == "json":
+        warn(f"what {name} made still gives access; see `strongroom operator leftovers {name}`")
+        return
+    say(f"what {name} made still gives access. These commands remove it:")
+    print_rights(args, leftovers)
+    if more:
+        say(f"and {more} more; see `strongroom operator leftovers {name}`")
+    if any(one["kind"] in {"recovery-key", "unlock-key", "manager"} for one in leftovers):
+        comment = "then, because a removed key still opens the root key in an earlier backup"
+        PrintedCommands(args.context).show(["key", "rotate", "--root"], comment)
+    say(f"to retain one instead, run `strongroom operator accept {name} ID`; see {_PAGE}")
+
+
+def warn_of_unknown_origins(name: str, operators: "Sequence[str]") -> None:
+    """Name the operators whom a removed admin may have added."""
+    warn(
+        f"the store has no record of who added {', '.join(operators)}; `strongroom audit query "
+        f"--caller operator/{name} --action operator.add` shows whom {name} added"
+    )
+
+
+def _list(args: Namespace) -> int:
+    from strongroom.cluster.cli.backup_rights import print_rights
+    from strongroom.cluster.protocol.api import rights as api
+
+    leftovers = connect(args).send(api.list_leftovers(operator=args.name or ""))["leftovers"]
+    print_rights(args, leftovers)
+    if not leftovers and not args.quiet:
+        warn("nothing is left to remove or accept")
+    return ExitCode.DONE
+
+
+def _accept(args: Namespace) -> int:
+    from strongroom.cluster.protocol.api import rights as api
+
+    choice = api.LeftoverChoice(operator=args.name, ids=args.ids)
+    response = connect(args).send(api.accept_leftovers(body=choice))
+    line = f"leftovers of {args.name} accepted: {response['accepted']}"
+    print_result(args, response, line, name=response["name"])
+    return ExitCode.DONE

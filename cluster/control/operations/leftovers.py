@@ -1,0 +1,76 @@
+"""Lists and accepts what removed operators made; `control.rules.leftovers` finds it."""
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.policy import Action, Principal, Resource
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
+from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.leftovers import (
+    find_leftovers,
+    get_departure,
+    get_operator_name,
+    list_leftovers,
+    write_departure,
+)
+from strongroom.cluster.protocol.api import rights as api
+from strongroom.cluster.protocol.errors import NotFound
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import DepartureRecord, Kind
+from strongroom.cluster.store.view import View
+
+MAX_AUDITED: Final = 50
+"""Ids that the audit entry of an acceptance names."""
+
+
+class Leftovers:
+    """Operations on the leftovers of removed operators."""
+
+    def __init__(self, requests: Requests) -> None:
+        self._requests = requests
+
+    def list(self, principal: Principal, name: str) -> api.LeftoverList:
+        """Return the leftovers that no admin has accepted; with `name`, those of one operator."""
+        self._requests.check(principal, Action.OPERATOR_LIST, Resource(Kind.OPERATOR.value))
+        view, now_s = self._requests.store.view, self._requests.clock.now_s()
+        view.departures.check()
+        caller = get_operator_name(principal.name)
+        if not name:
+            return {"leftovers": list_leftovers(view, now_s, caller)}
+        return {"leftovers": find_leftovers(view, _require_departure(view, name), now_s, caller)}
+
+    async def accept(
+        self, context: RequestContext, name: str, ids: Sequence[str]
+    ) -> Result[api.AcceptedLeftovers]:
+        """Accept some leftovers of an operator, or without `ids` all. Raises NotFound."""
+
+        def decide(view: View) -> Decision[api.AcceptedLeftovers]:
+            require_format(view, FORMAT_3, "accepting what a removed operator made")
+            departure = _require_departure(view, name)
+            found = find_leftovers(view, departure, self._requests.clock.now_s())
+            listed = {leftover["id"] for leftover in found}
+            if unknown := sorted(set(ids) - listed - set(departure.accepted)):
+                raise NotFound(
+                    f"{unknown[0][:100]!r} is no leftover of {name}; see `strongroom operator "
+                    f"leftovers {name}`"
+                )
+            chosen = sorted(listed.intersection(ids or listed))
+            after = msgspec.structs.replace(departure, accepted=(*departure.accepted, *chosen))
+            detail = f"{len(chosen)} accepted: {' '.join(chosen[:MAX_AUDITED])}"
+            response: api.AcceptedLeftovers = {"name": name, "accepted": len(chosen)}
+            return Decision(write_departure(view, after), response, detail=detail)
+
+        resource = Resource(Kind.OPERATOR.value, name[:64])
+        return await self._requests.run_once(context, Action.OPERATOR_ACCEPT, resource, decide)
+
+
+def _require_departure(view: View, name: str) -> DepartureRecord:
+    view.departures.check_record(name)
+    departure = get_departure(view, name)
+    if departure is None:
+        raise NotFound(
+            f"no operator {name[:64]!r} was removed; see `strongroom operator leftovers`"
+        )
+    return departure

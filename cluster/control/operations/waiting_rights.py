@@ -1,0 +1,153 @@
+"""Admits or discards the rights that `control.rules.waiting_rights` has suspended."""
+
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from strongroom.cluster.control.operations.keys import check_room_for_unlock_key
+from strongroom.cluster.control.operations.operators import operator_removal
+from strongroom.cluster.control.operations.signing_keys import check_room_for_signing_key
+from strongroom.cluster.control.operations.teams import TeamChange, changed_team
+from strongroom.cluster.control.policy import Action, Principal, Resource
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
+from strongroom.cluster.control.rules.leftovers import get_operator_name
+from strongroom.cluster.control.rules.waiting_rights import is_waiting, list_waiting_rights
+from strongroom.cluster.protocol.api import rights as api
+from strongroom.cluster.protocol.errors import Conflict, NotFound
+from strongroom.cluster.store.records import CLUSTER_ID, SIGN_ON_ID, WAITING_SIGN_ON_ID, Level
+from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
+from strongroom.cluster.store.view import View
+
+SIGNATURES_PER_WRITE: Final = 50
+_KIND: Final = "waiting-right"
+
+
+class _Choice(NamedTuple):
+    """An admin's decision about one right."""
+
+    name: str
+    """The right's id without its kind."""
+    admits: bool
+    by: str
+    now_s: float
+
+
+class WaitingRights:
+    """Operations on the rights that wait for admission."""
+
+    def __init__(self, requests: Requests) -> None:
+        self._requests = requests
+
+    def list(self, principal: Principal) -> api.WaitingRightList:
+        """Return the rights that wait."""
+        self._requests.check(principal, Action.RIGHT_LIST, Resource(_KIND))
+        return {"rights": list_waiting_rights(self._requests.store.view)}
+
+    async def decide(
+        self, context: RequestContext, right_id: str, *, admits: bool
+    ) -> Result[api.DecidedRight]:
+        """Admit or discard a right. Raises NotFound, and Conflict if it needs another one first."""
+        kind, _, name = right_id.partition("/")
+
+        def decide(view: View) -> Decision[api.DecidedRight]:
+            right = next((one for one in list_waiting_rights(view) if one["id"] == right_id), None)
+            if right is None:
+                raise NotFound("no such right waits; see `strongroom backup rights ls`")
+            by = get_operator_name(context.principal.name)
+            steps = _DECIDERS[kind](view, _Choice(name, admits, by, self._requests.clock.now_s()))
+            now = steps[:SIGNATURES_PER_WRITE] if kind == "signatures" else steps
+            response: api.DecidedRight = {"id": right_id, "remaining": len(steps) - len(now)}
+            return Decision(now, response, detail=right["description"].partition(";")[0])
+
+        action = Action.RIGHT_ADMIT if admits else Action.RIGHT_DISCARD
+        resource = Resource(_KIND, right_id[:128])
+        return await self._requests.run_once(context, action, resource, decide)
+
+
+def _decide_operator(view: View, choice: _Choice) -> list[Step]:
+    stored = view.operators[choice.name]
+    if choice.admits:
+        verb = "add" if stored.record.person is None else "admit"
+        raise Conflict(
+            f"this operator returns by `strongroom operator {verb}`; `strongroom backup rights ls` "
+            "shows the whole command"
+        )
+    return operator_removal(view, stored, choice.now_s)
+
+
+def _decide_provider(view: View, choice: _Choice) -> list[Step]:
+    stored = view.sign_on[WAITING_SIGN_ON_ID]
+    if not choice.admits:
+        return [Remove(stored)]
+    return [Remove(stored), Create(replace(stored.record, id=SIGN_ON_ID))]
+
+
+def _decide_membership(view: View, choice: _Choice) -> list[Step]:
+    team_name, what, name = choice.name.split("/", 2)
+    stored = view.teams[team_name]
+    is_member = what == "member"
+    waiting = stored.record.waiting_members if is_member else stored.record.waiting_groups
+    levels = {name: waiting[name] if choice.admits else Level.NONE}
+    change = TeamChange(members=levels) if is_member else TeamChange(groups=levels)
+    needed = [_require_operator(view, name)] if is_member and choice.admits else []
+    return [*needed, Replace(stored, changed_team(view, stored.record, change))]
+
+
+def _decide_recovery_key(view: View, choice: _Choice) -> list[Step]:
+    stored = view.recovery_keys[choice.name]
+    admitted = Replace(stored, replace(stored.record, waiting=False))
+    return [admitted if choice.admits else Remove(stored)]
+
+
+def _decide_unlock_key(view: View, choice: _Choice) -> list[Step]:
+    stored = view.cluster[CLUSTER_ID]
+    cluster = stored.record
+    key = next(one for one in cluster.waiting_unlock_keys if one.name == choice.name)
+    others = tuple(one for one in cluster.waiting_unlock_keys if one is not key)
+    after = replace(cluster, waiting_unlock_keys=others)
+    if choice.admits:
+        check_room_for_unlock_key(cluster.unlock_keys)
+        after = replace(after, unlock_keys=(*cluster.unlock_keys, key))
+    return [Replace(stored, after)]
+
+
+def _decide_signing_key(view: View, choice: _Choice) -> list[Step]:
+    operator, _, key_id = choice.name.partition("/")
+    stored = view.signing_keys[key_id]
+    if not choice.admits:
+        return [Replace(stored, replace(stored.record, waiting=False))]
+    check_room_for_signing_key(view, operator)
+    admitted = replace(stored.record, waiting=False, removed_at=None)
+    return [_require_operator(view, operator), Replace(stored, admitted)]
+
+
+def _decide_signatures(view: View, choice: _Choice) -> list[Step]:
+    withdrawal = {} if choice.admits else {"withdrawn_at": choice.now_s, "withdrawn_by": choice.by}
+    return [
+        Replace(stored, replace(stored.record, waiting=False, **withdrawal))
+        for stored in view.image_signatures.values()
+        if stored.record.signer == choice.name and is_waiting(stored.record)
+    ]
+
+
+def _require_operator(view: View, name: str) -> Require:
+    """Return the condition that an operator exists: a name alone could go to somebody else."""
+    stored = view.operators.get(name)
+    if stored is None or stored.record.removed_at is not None:
+        raise Conflict(
+            f"operator {name} has no access yet; add or admit them first, as `strongroom backup "
+            "rights ls` shows"
+        )
+    return Require(stored)
+
+
+_DECIDERS: Final[Mapping[str, Callable[[View, _Choice], list[Step]]]] = {
+    "operator": _decide_operator,
+    "sign-on": _decide_provider,
+    "team": _decide_membership,
+    "recovery-key": _decide_recovery_key,
+    "unlock-key": _decide_unlock_key,
+    "signing-key": _decide_signing_key,
+    "signatures": _decide_signatures,
+}

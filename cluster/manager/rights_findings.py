@@ -1,0 +1,66 @@
+"""The findings of `strongroom status` about rights and keys that need an admin's decision. Pure.
+
+Only admins, auditors and local root get them: they name operators and teams.
+"""
+
+import shlex
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+
+from strongroom.cluster.control.operations.keys import list_self_unlocking
+from strongroom.cluster.control.policy import Principal, Role, sees_all
+from strongroom.cluster.control.rules.leftovers import get_operator_name, list_leftovers
+from strongroom.cluster.control.rules.waiting_rights import list_waiting_rights
+from strongroom.cluster.manager.object_findings import MAX_NAMED
+from strongroom.cluster.protocol.api.rights import Leftover
+from strongroom.cluster.store.view import View
+
+
+def rights_that_wait(view: View, principal: Principal) -> Iterator[str]:
+    """Yield the rights that a restore or a recovery has suspended."""
+    if _sees_rights(principal) and (rights := list_waiting_rights(view)):
+        kinds = Counter(right["kind"] for right in rights)
+        counts = ", ".join(f"{kind}: {number}" for kind, number in kinds.items())
+        yield (
+            f"rights from before the restore or recovery give no access ({counts}); admit or "
+            "discard them: see `strongroom backup rights ls`"
+        )
+
+
+def leftovers(view: View, principal: Principal, now_s: float) -> Iterator[str]:
+    """Yield what removed operators made that still gives access."""
+    if not _sees_rights(principal):
+        return
+    grouped = defaultdict[str, list[Leftover]](list)
+    for leftover in list_leftovers(view, now_s, get_operator_name(principal.name)):
+        grouped[leftover["left_by"]].append(leftover)
+    for name, leftovers in sorted(grouped.items()):
+        for one in leftovers[:MAX_NAMED]:
+            accept = ["operator", "accept", name, one["id"]]
+            commands = dict.fromkeys(shlex.join(words) for words in (one["command"], accept))
+            yield (
+                f"operator {name} was removed, but this still gives access: "
+                f"{one['description'].partition(';')[0]}; run "
+                + " or ".join(f"`strongroom {command}`" for command in commands)
+            )
+        if len(leftovers) > MAX_NAMED:
+            more = ", ".join(one["id"] for one in leftovers[MAX_NAMED : 5 * MAX_NAMED])
+            yield (
+                f"operator {name} left {len(leftovers) - MAX_NAMED} more, such as {more}; see "
+                f"`strongroom operator leftovers {name}`"
+            )
+
+
+def managers_that_would_stay_locked(view: View, principal: Principal) -> Iterator[str]:
+    """Yield the managers that unlock themselves with a key that is no longer valid."""
+    for manager in list_self_unlocking(view) if _sees_rights(principal) else ():
+        if manager["valid"] is False:
+            yield (
+                f"manager {manager['manager']} unlocks itself with key {manager['key_id']}, which "
+                "is not valid, so its next start stays locked; give it a key of `strongroom key "
+                "unlock ls`: see docs/how-to/managers.md#unlock-without-a-person"
+            )
+
+
+def _sees_rights(principal: Principal) -> bool:
+    return sees_all(principal) or principal.role is Role.LOCAL_ROOT

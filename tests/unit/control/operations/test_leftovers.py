@@ -1,0 +1,81 @@
+"""What a removed operator made is listed until it is removed or accepted."""
+
+from datetime import timedelta
+
+import pytest
+
+from strongroom.cluster.control.operations import operators
+from strongroom.cluster.control.operations.leftovers import Leftovers
+from strongroom.cluster.control.policy import Role
+from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied
+from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.records import OperatorRole, TokenRole
+from tests.support.stores import sqlite_lab
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
+
+BOB = operator("bob", Role.ADMIN)
+
+
+async def add_admin(lab, name, by=ADMIN):
+    lab.clock.advance(timedelta(seconds=1))
+    await lab.operators.add(lab.context(by), name, OperatorRole.ADMIN, {})
+    return operator(name, Role.ADMIN)
+
+
+def listed(lab, principal=ADMIN):
+    return {
+        one["id"]: one["command"]
+        for one in Leftovers(lab.requests).list(principal, "")["leftovers"]
+    }
+
+
+@pytest.mark.threat("T-137")
+@pytest.mark.control("T-137", without="cluster/control/rules/leftovers.py::find_leftovers")
+@pytest.mark.parametrize("is_searched", [True, False])
+async def test_a_second_identity_does_not_outlive_the_listed_commands(
+    lab, monkeypatch, is_searched
+):
+    if not is_searched:
+        monkeypatch.setattr(operators, "find_leftovers", lambda *_: [])
+    await add_admin(lab, "second", await add_admin(lab, "first", await add_admin(lab, "bob")))
+    for leftover in (await lab.operators.remove(lab.context(), "bob")).body["leftovers"]:
+        await lab.operators.remove(lab.context(), leftover["command"][-1])
+    assert (lab.view.operators["second"].record.removed_at is not None) is is_searched
+
+
+async def test_a_successor_is_told_to_accept_themselves(lab):
+    carol = await add_admin(lab, "carol", await add_admin(lab, "bob"))
+    await add_admin(lab, "dave", carol)
+    await lab.operators.remove(lab.context(carol), "bob")
+    assert listed(lab, carol) == {"operator/carol": ["operator", "accept", "bob", "operator/carol"]}
+    assert set(listed(lab, AUDITOR)) == {"operator/carol", "operator/dave"}
+    accept = Leftovers(lab.requests).accept
+    with pytest.raises(PermissionDenied):
+        listed(lab, DEPLOYER)
+    with pytest.raises(NotFound, match="no leftover of bob"):
+        await accept(lab.context(carol), "bob", ["operator/ada"])
+    await accept(lab.context(carol), "bob", ["operator/carol"])
+    assert listed(lab) == {}
+
+
+async def test_a_namesake_inherits_no_leftover_and_adds_none(lab):
+    await add_admin(lab, "old", await add_admin(lab, "bob"))
+    await lab.operators.remove(lab.context(), "bob")
+    await add_admin(lab, "new", await add_admin(lab, "bob"))
+    assert set(listed(lab)) == {"operator/old"}
+
+
+async def test_a_store_of_format_2_lists_what_it_knows_and_names_the_rest(tmp_path, seed):
+    async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
+        lab = ControlLab(stores, await stores.open("m1"))
+        await lab.initialise()
+        await add_admin(lab, "earlier", await add_admin(lab, "bob"))
+        for token in lab.view.join_tokens.values():
+            await lab.tokens.remove(lab.context(), token.record.id)
+        await add_admin(lab, "recent", BOB)
+        token = await lab.tokens.create(lab.context(BOB), TokenRole.WORKER, timedelta(days=1))
+        removed = await lab.operators.remove(lab.context(), "bob")
+        assert removed.body["unknown_origin"] == ["earlier"]
+        assert set(listed(lab)) == {"operator/recent", f"token/{token.body['id']}"}
+        with pytest.raises(ClusterError, match="upgrade finish"):
+            await Leftovers(lab.requests).accept(lab.context(), "bob", [])

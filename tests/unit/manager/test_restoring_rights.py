@@ -1,0 +1,98 @@
+"""No key of a backup opens what the restored cluster writes, whatever the store's format."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from strongroom.cluster.backup.creating import Backups
+from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
+from strongroom.cluster.backup.reading import OpenBackup
+from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control.rules.waiting_rights import Suspension
+from strongroom.cluster.manager import suspending
+from strongroom.cluster.protocol.admin import UnlockRequest
+from strongroom.cluster.protocol.errors import OpenFailed, PermissionDenied
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import Keyring
+from strongroom.cluster.store.key_epochs import load_wrapped_keyring
+from strongroom.cluster.store.records import Kind
+from strongroom.cluster.system import Entropy
+from tests.unit.manager.test_restoring import (
+    KNOWN,
+    VECTORS,
+    config,
+    lifecycle,
+    request,
+    restore,
+    send,
+)
+from tests.vectors.test_data_dirs import _unpack
+
+__all__ = ["config"]
+
+GIVE_ACCESS = {
+    Kind.CLUSTER, Kind.MANAGER, Kind.NODE, Kind.OPERATOR, Kind.JOIN_TOKEN, Kind.RECOVERY_KEY,
+    Kind.TEAM, Kind.SIGN_ON, Kind.SIGNING_KEY, Kind.IMAGE_SIGNATURE,
+}  # fmt: skip
+GIVE_NONE_ALONE = {
+    Kind.AUTHORITY, Kind.NODE_STATUS, Kind.SECRET, Kind.SECRET_VALUE, Kind.CONFIG, Kind.SERVICE,
+    Kind.TASK, Kind.TASK_STATUS, Kind.TASK_HISTORY, Kind.RECEIPT, Kind.DELIVERY, Kind.ROLLOUT,
+    Kind.ROTATION, Kind.REQUEST, Kind.NAME, Kind.AUDIT_STREAM, Kind.AUDIT_CHECKPOINT,
+    Kind.AUDIT_SUMMARY, Kind.ROOT_KEY, Kind.PROJECT, Kind.EXPOSED_VALUE, Kind.SIGNING_POLICY,
+    Kind.DEPARTURE,
+}  # fmt: skip
+
+
+def test_every_kind_of_record_was_considered():
+    """A new kind that gives access needs a place in `waiting_rights` and in `leftovers`."""
+    assert set(Kind) == GIVE_ACCESS | GIVE_NONE_ALONE
+
+
+async def create_backup(life, path):
+    serving = life.serving()
+    backups = Backups(serving.cases.requests, serving.seal_file.seal_key, Entropy())
+    path.write_bytes(b"".join([part async for part in await backups.create(LOCAL_ROOT)]))
+    return path
+
+
+@pytest.mark.threat("T-136")
+@pytest.mark.control("T-136", without="cluster/control/rules/waiting_rights.py::suspend_rights")
+async def test_recovery_key_of_a_backup_opens_no_new_one(config, tmp_path, monkeypatch):
+    """The backup has format 2, which cannot retain a suspended key."""
+    key = RecoveryKey.parse(SecretBytes(KNOWN["recovery_key"].encode()))
+    async with lifecycle(config) as life:
+        await send(life)
+        rights = (await restore(life, request())).rights
+        assert life.serving().store.view.format == 2
+        assert [one["command"][:3] for one in rights] == [
+            ["operator", "add", "ada"], ["operator", "add", "eve"], ["backup", "key", "create"],
+        ]  # fmt: skip
+        with pytest.raises(PermissionDenied):
+            OpenBackup.open(await create_backup(life, tmp_path / "new"), key)
+    monkeypatch.setattr(suspending, "suspend_rights", lambda *_: Suspension([], []))
+    (tmp_path / "other").mkdir(mode=0o700)
+    async with lifecycle(replace(config, data_dir=tmp_path / "other")) as life:
+        await send(life)
+        await restore(life, request())
+        assert OpenBackup.open(await create_backup(life, tmp_path / "open"), key)
+
+
+@pytest.mark.threat("T-136")
+async def test_root_key_of_a_backup_opens_no_restored_store_of_format_1(config, tmp_path):
+    text = json.loads((VECTORS / "data_dir_v0_1_0.json").read_text())["unlock_key"]
+    key = UnlockKey.parse(SecretBytes(text.encode()))
+    _unpack("data_dir_v0_1_0", tmp_path / "old")
+    async with lifecycle(replace(config, data_dir=tmp_path / "old")) as life:
+        assert [step async for step in life.unlock(UnlockRequest(text))]
+        backup = await create_backup(life, tmp_path / "backup")
+    async with lifecycle(config) as life:
+        await send(life, backup.read_bytes())
+        await restore(life, request(unlock_key=text))
+        store = life.serving().store
+        assert store.view.format == 1
+        with pytest.raises(OpenFailed):
+            Keyring.unwrap(
+                OpenBackup.open(backup, key).root_key, await load_wrapped_keyring(store.engine)
+            )
+        assert OpenBackup.open(await create_backup(life, tmp_path / "new"), key)
