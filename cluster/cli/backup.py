@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from strongroom.cluster.cli import lost
 from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
@@ -59,13 +60,6 @@ _FILES: Final = (
     ("BYTES", "bytes"),
     ("CONTINUES", "continues"),
     ("PROBLEM", "problem"),
-)
-_LOST: Final = (
-    ("SECRET", "secret"),
-    ("VERSIONS", "versions"),
-    ("NODES", "nodes"),
-    ("OUTCOME", "outcome"),
-    ("NEXT", "detail"),
 )
 _KEYS: Final = (("ID", "id"), ("CREATED", "created_at"), ("BY", "created_by"))
 
@@ -169,21 +163,7 @@ def add_commands(parser: Parser) -> None:
     add_admin_socket(restore)
     restore.set_defaults(run=_restore)
 
-    lost = verbs.add_parser(
-        "lost",
-        help="after a restore, list secrets whose versions on the nodes are missing from the "
-        "backup",
-        description="Nodes report their versions when they connect. A listed secret may have "
-        "changed in the external system, such as a database, since the backup.",
-    )
-    lost.add_argument(
-        "--rotate",
-        action="store_true",
-        help="rotate the listed secrets that have a rotation schedule; the others stay listed "
-        "until you rotate them yourself",
-    )
-    add_connection(lost)
-    lost.set_defaults(run=_lost)
+    lost.add_arguments(verbs.add_parser("lost", help=lost.HELP, description=lost.DESCRIPTION))
 
     add_rights_verbs(verbs)
     _add_key_verbs(verbs)
@@ -625,22 +605,6 @@ def _show_step(step: str) -> None:
         show_progress(step)
     elif step:
         say(step)
-
-
-def _lost(args: Namespace) -> int:
-    connection = connect(args)
-    if args.rotate:
-        answer = connection.write("POST", "/v1/lost-versions/rotate")
-    else:
-        answer = connection.get("/v1/lost-versions")
-    found = answers.rows(answer, "lost")
-    print_rows(args, found, _LOST, "secret")
-    if not found:
-        warn(
-            "no connected node had a version that is missing from the store; other nodes report "
-            "their versions when they connect"
-        )
-    return ExitCode.DONE
 
 
 # --- recovery keys ---

@@ -81,9 +81,9 @@ def _print_node_steps(commands: PrintedCommands, result: answers.Answer) -> None
     if not nodes:
         return
     warn(
-        "admitted nodes receive the values in the backup, including passwords that have been "
-        "revoked since. Before you admit nodes, copy any newer values that only the nodes have, "
-        "and set newer signing policies again"
+        "before you admit nodes, set newer signing policies again, and run `strongroom backup "
+        "lost`: it lists what they have that the backup lacks. They retain those files until you "
+        "replace or discard them; see docs/how-to/restore-running-nodes.md"
     )
     commands.show(["node", "admit", *nodes])
 

@@ -262,7 +262,7 @@ function __strongroom_words
         case 'strongroom backup restore'
             string split -- ' ' '--unlock-key-file --recovery-key-file --new-unlock-key-file --new-authorities --engine --operator --context --admin-socket'
         case 'strongroom backup lost'
-            string split -- ' ' '--rotate --context --format --quiet --verbose'
+            string split -- ' ' '--rotate --discard --discard-all --credentials --revoke --resume --node --context --format --quiet --verbose'
         case 'strongroom backup rights'
             string split -- ' ' 'ls admit discard'
         case 'strongroom backup rights ls'

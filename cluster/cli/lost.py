@@ -1,0 +1,163 @@
+"""`strongroom backup lost`: lists what a restored store lacks, and takes decisions about it."""
+
+from argparse import Namespace
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from strongroom.cluster.cli.arguments import Parser, add_connection
+from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.output import (
+    Columns,
+    ExitCode,
+    cell,
+    print_json,
+    print_result,
+    print_rows,
+    print_table,
+    say,
+    warn,
+)
+from strongroom.cluster.protocol.api import lost as api
+from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
+
+HELP: Final = "after a restore, list what nodes have that the backup lacks, and decide about it"
+DESCRIPTION: Final = (
+    "Nodes report their files when they call a manager, also before they are admitted. A node "
+    "retains a listed file until you replace the secret or discard the file. To store the value "
+    "again, pipe `strongroom-agent export` on the node into `strongroom secret rotate` or `secret "
+    "create`. See docs/how-to/restore-running-nodes.md."
+)
+_HEADINGS: Final = ("SECRET", "VERSIONS", "NODES", "SERVICES", "OUTCOME", "NEXT")
+_NAMES: Final[Columns[api.LostSecret]] = (("SECRET", lambda row: row.get("secret")),)
+_CREDENTIALS: Final[Columns[api.LostCredential]] = (
+    ("ROLE", lambda row: row.get("credential")),
+    ("SECRET", lambda row: row.get("secret")),
+    ("HOOK", lambda row: row.get("hook")),
+    ("NEXT", lambda row: row.get("detail")),
+)
+
+
+def add_arguments(parser: Parser) -> None:
+    """Declare the flags of `backup lost`."""
+    action = parser.add_mutually_exclusive_group()
+    action.add_argument(
+        "--rotate",
+        action="store_true",
+        help="rotate the listed secrets that have a rotation schedule, if an admitted node reports "
+        "them; the others stay listed",
+    )
+    action.add_argument(
+        "--discard",
+        action="append",
+        default=[],
+        metavar="NAME[:VERSION]",
+        help="let the nodes drop the lost versions of this secret or config, and take what the "
+        "store assigns; this may destroy the last copy (repeatable)",
+    )
+    action.add_argument("--discard-all", action="store_true", help="discard all that is listed")
+    action.add_argument(
+        "--credentials",
+        action="store_true",
+        help="list only the PostgreSQL roles that hooks created for lost versions",
+    )
+    action.add_argument(
+        "--revoke",
+        metavar="ROLE",
+        help="revoke one of those roles; refused until every task has a newer version",
+    )
+    action.add_argument(
+        "--resume",
+        action="store_true",
+        help="end the pause of schedules and hooks without waiting for the nodes of the backup; "
+        "never in a drill, as hooks would change the running cluster's passwords",
+    )
+    parser.add_argument("--node", metavar="NAME", default="", help="discard only on this node")
+    add_connection(parser)
+    parser.set_defaults(run=_run)
+
+
+def _run(args: Namespace) -> int:
+    if args.node and not (args.discard or args.discard_all):
+        raise InvalidRequest("--node goes with --discard or --discard-all")
+    connection = connect(args)
+    if args.discard or args.discard_all:
+        _discard(args, connection)
+    elif args.credentials:
+        print_rows(args, connection.send(api.list_lost_credentials())["credentials"], _CREDENTIALS)
+    elif args.revoke is not None:
+        _revoke(args, connection)
+    elif args.resume:
+        resumed = connection.send(api.resume_rotations())
+        line = "schedules and hooks " + ("resume" if resumed["was_paused"] else "were not paused")
+        print_result(args, resumed, line, name="")
+    else:
+        _list(args, connection)
+    return ExitCode.DONE
+
+
+def _list(args: Namespace, connection: Connection) -> None:
+    found = connection.send(api.rotate_lost_versions() if args.rotate else api.list_lost_versions())
+    _print_lost(args, found["lost"])
+    if found.get("restored") and args.format != "json" and not args.quiet:
+        with suppress(PermissionDenied):  # only admins may use hooks
+            if credentials := connection.send(api.list_lost_credentials())["credentials"]:
+                say("")
+                print_rows(args, credentials, _CREDENTIALS)
+    if silent := found.get("not_reported"):
+        warn(
+            f"these nodes have not reported to this manager: {cell(silent)}; they too retain their "
+            "files when they are admitted"
+        )
+    elif not found["lost"]:
+        warn("no node has reported a version that is missing from the store")
+    if incomplete := found.get("incomplete"):
+        warn(f"these nodes may retain more, which is listed after you decide: {cell(incomplete)}")
+    if found.get("paused"):
+        warn(
+            "schedules and hooks are paused until the nodes of the backup are admitted or removed; "
+            "if none of them returns and this is not a drill, pass --resume"
+        )
+
+
+def _print_lost(args: Namespace, rows: Sequence[api.LostSecret]) -> None:
+    """Print a line for each secret and node; JSON has one object for each secret."""
+    if args.quiet or args.format == "json":
+        print_rows(args, rows, _NAMES)
+        return
+    lines = []
+    for row in rows:
+        name = row["secret"] + (" (config)" if row.get("config") else "")
+        places: list[tuple[object, object, object]] = [
+            (
+                one["version"],
+                one["node"] + ("" if one["admitted"] else " (not admitted)"),
+                one["services"],
+            )
+            for one in row.get("held", [])
+        ] or [(row["versions"], row["nodes"], "")]
+        lines += [[name, *map(cell, one), row["outcome"], cell(row["detail"])] for one in places]
+    print_table(_HEADINGS, lines)
+
+
+def _discard(args: Namespace, connection: Connection) -> None:
+    chosen = api.Discard(secrets=args.discard, all=args.discard_all, node=args.node)
+    result = connection.send(api.discard_lost_versions(body=chosen))
+    if args.format == "json":
+        print_json(result)
+        return
+    for row in result["discarded"]:
+        line = f"discarded {row['secret']} {cell(row['versions'])} on {cell(row['nodes'])}"
+        say(row["secret"] if args.quiet else line)
+    if not result["discarded"]:
+        warn("nothing is listed, so nothing was discarded")
+
+
+def _revoke(args: Namespace, connection: Connection) -> None:
+    revoked = connection.send(
+        api.revoke_lost_credential(body=api.Revocation(credential=args.revoke))
+    )
+    role = revoked["credential"]
+    print_result(args, revoked, f"role {role} can no longer log in", name=role)
+    if sessions := revoked.get("open_sessions"):
+        warn(f"{sessions} sessions of this role are still open; end them with pg_terminate_backend")
