@@ -7,6 +7,7 @@ fsync(2), flock(2).
 
 import fcntl
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -92,7 +93,9 @@ class NewFile:
     def close(self) -> None:
         """Delete the file unless it is finished."""
         self.part.unlink(missing_ok=True)
-        self.content.close()
+        # On a full disk the buffer cannot be written. A finished file has none left.
+        with suppress(OSError):
+            self.content.close()
 
 
 def lock(path: Path) -> int:

@@ -7,13 +7,14 @@ a chain also registers it (`AuditStreamRecord`). A chain cannot show that its ne
 removed together with the writes they record. Source: ADR 0011.
 """
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from hashlib import sha256
 from heapq import heapify, heappop, heapreplace
 from typing import Final
 
-from strongroom.cluster.engine.interface import Engine, Entry
+from strongroom.cluster.engine.interface import Engine, Entry, Page
 from strongroom.cluster.protocol.errors import AuditChainBroken, OpenFailed
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.envelope import open_record
@@ -121,13 +122,20 @@ async def read_chain(
 
 
 async def links_in_commit_order(
-    engine: Engine, keyring: Keyring, behind: Mapping[str, int], up_to: int
+    engine: Engine,
+    keyring: Keyring,
+    behind: Mapping[str, int],
+    up_to: int,
+    *,
+    linearizable: bool = True,
 ) -> AsyncIterator[Entry]:
     """Yield the stored links of several streams in the order of their revisions, up to `up_to`.
 
     `behind`: the sequence number to start after, by stream. Keeps few links of each in memory.
+    `linearizable`: False reads this manager's member alone, which needs no quorum.
     """
-    streams = [_stored(engine, keyring, *start, up_to) for start in behind.items()]
+    list_page = partial(engine.list_page, limit=LINKS_AT_ONCE, linearizable=linearizable)
+    streams = [_stored(list_page, keyring, *start, up_to) for start in behind.items()]
     first = [(await anext(stream, None), number) for number, stream in enumerate(streams)]
     heads = [(entry.mod_revision, number, entry) for entry, number in first if entry is not None]
     heapify(heads)
@@ -142,11 +150,15 @@ async def links_in_commit_order(
 
 
 async def _stored(
-    engine: Engine, keyring: Keyring, stream: str, behind: int, up_to: int
+    list_page: Callable[..., Awaitable[Page]],
+    keyring: Keyring,
+    stream: str,
+    behind: int,
+    up_to: int,
 ) -> AsyncGenerator[Entry, None]:
     prefix, after = keyring.stream_prefix(stream), keyring.stream_key(stream, behind)
     while True:
-        page = await engine.list_page(prefix, after=after, limit=LINKS_AT_ONCE)
+        page = await list_page(prefix, after=after)
         for entry in page.entries:
             if entry.mod_revision > up_to:
                 return

@@ -142,9 +142,13 @@ class Ingest:
 
     def generations(self) -> dict[bytes, tuple[Kind, int]]:
         """Return kind and generation of every record in the view, by engine key."""
-        return {
-            key: (kind, self._history.generation(key)) for key, (kind, _, _) in self._known.items()
-        }
+        # Equal pairs are one object: a large store has few different ones.
+        pairs: dict[tuple[Kind, int], tuple[Kind, int]] = {}
+        generations = {}
+        for key, (kind, _, _) in self._known.items():
+            pair = kind, self._history.generation(key)
+            generations[key] = pairs.setdefault(pair, pair)
+        return generations
 
     def kind_of(self, key: bytes) -> Kind | None:
         """Return the kind whose keyspace a key lies in."""

@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -42,11 +43,15 @@ YIELD_LINKS: Final = 50
 """Links that are opened without yielding to other tasks, because opening them uses the CPU."""
 
 
-class KeyHistory(msgspec.Struct, gc=False):
+class KeyHistory(msgspec.Struct, frozen=True, gc=False):
     """What the audit chains record about one key."""
 
     highest: int = 0
     removed: bool = False
+
+
+_share_history: Final = lru_cache(maxsize=1_024)(KeyHistory)
+"""Most records have one of a few histories, and a store may have hundreds of thousands."""
 
 
 @dataclass(slots=True)
@@ -59,7 +64,8 @@ class ChainSummary:
     present: dict[bytes, tuple[Kind, int]]
     heads: dict[str, ChainHead] = field(default_factory=dict)
     """The head of each chain at the revision, by stream."""
-    histories: dict[bytes, KeyHistory] = field(default_factory=dict)
+    histories: dict[bytes, KeyHistory | None] = field(default_factory=dict)
+    """By engine key; None for a present record that no link has recorded so far."""
     links: int = 0
     wrong: list[tuple[str, str]] = field(default_factory=list)
     """Kind and description of every contradiction."""
@@ -68,14 +74,14 @@ class ChainSummary:
 
     def take(self, writes: Iterable[tuple[bytes, int]]) -> None:
         """Add (blinded key, generation) of recorded writes."""
+        if not self.histories:
+            # The keys of present records are in memory already; those from links would be copies.
+            self.histories = dict.fromkeys(self.present)
         for key, generation in writes:
-            history = self.histories.get(key)
-            if history is None:
-                history = self.histories[key] = KeyHistory()
-            if generation == 0:
-                history.removed = True
-            elif generation > history.highest:
-                history.highest = generation
+            before = self.histories.get(key) or _share_history()
+            self.histories[key] = _share_history(
+                max(before.highest, generation), before.removed or generation == 0
+            )
 
     def take_link(self, keyring: Keyring, stream: str, link: AuditRecord) -> None:
         """Add the writes of a verified link."""
@@ -96,11 +102,11 @@ class ChainSummary:
             if what is not None:
                 self._wrong_keys[len(self.wrong)] = key
                 self.wrong.append((present[0], what))
-        for key in self.histories.keys() - self.present.keys():
-            kind = kind_of(key)
+        for key, history in self.histories.items():
+            kind = None if key in self.present else kind_of(key)
             if kind is None:
                 continue
-            what = contradiction(kind, None, self.histories[key], whole=whole)
+            what = contradiction(kind, None, history, whole=whole)
             if what is not None:
                 self._wrong_keys[len(self.wrong)] = key
                 self.wrong.append((kind, what))
