@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
 
+from strongroom.cluster.client.checkouts import warn_if_in_checkout
 from strongroom.cluster.client.output import ExitCode, print_json, say, warn
 from strongroom.cluster.durable import flush_directory
 from strongroom.cluster.protocol.answers import Answer
@@ -224,6 +225,7 @@ class ReservedFile:
         os.fsync(self._descriptor)
         flush_directory(self._path.parent)
         self._written = True
+        warn_if_in_checkout(self._path)
 
     def __exit__(self, *_error: object) -> None:
         os.close(self._descriptor)
