@@ -53,6 +53,9 @@ START: Final = "start of a manager, 100000 secrets"
 DEV_READY: Final = "strongroom dev, ready"
 BACKUP: Final = "backup of 100000 secrets"
 RESTORE: Final = "restore of 100000 secrets"
+RESTORE_MEMORY: Final = "restore of 100000 secrets, memory beyond the running manager's"
+RESTORE_ON_ETCD: Final = "restore of 100000 secrets onto etcd"
+RESTORE_ON_ETCD_MEMORY: Final = f"{RESTORE_ON_ETCD}, memory beyond the running manager's"
 DELIVERY: Final = "cost per delivery, 1000 agents"
 DELIVERY_OF_MANY: Final = "cost per delivery, 5000 agents"
 SECRETS_GROWTH: Final = "cost per delivery, 100000 secrets over 100"
@@ -65,6 +68,9 @@ _TARGETS: Final[dict[str, Target]] = {
     ISSUE: Target(AT_LEAST, 1_000),  # each of 1,000 connected nodes asks one manager for one in 1 s
     BACKUP: Target(AT_MOST, 30),
     RESTORE: Target(AT_MOST, 90),
+    RESTORE_MEMORY: Target(AT_MOST, 100),
+    RESTORE_ON_ETCD: Target(AT_MOST, 90),
+    RESTORE_ON_ETCD_MEMORY: Target(AT_MOST, 100),
     TO_FILE: Target(AT_MOST, 15),
     TO_FILE_P99: Target(AT_MOST, 50),
     FIRST_WRITE: Target(AT_MOST, 0.8),
