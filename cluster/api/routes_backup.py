@@ -1,28 +1,16 @@
-"""`/v1/backup`: sends a backup as one file. Also recovery keys, and nodes after a restore."""
+"""Recovery keys, and what operators decide after a restore."""
 
-from collections.abc import AsyncGenerator
 from typing import Annotated, Final
 
 import msgspec
-import structlog
 from fastapi import Query, Request
 from starlette.responses import Response
 
 from strongroom.cluster.api.application import Router
 from strongroom.cluster.api.edge import Edge, decoded
-from strongroom.cluster.api.routes_events import HeldStream
-from strongroom.cluster.backup.creating import Backups, Base, RecoveryKeys
-from strongroom.cluster.control.fair_slots import FairSlots
+from strongroom.cluster.backup.creating import RecoveryKeys
 from strongroom.cluster.control.operations.enrolment import Enrolment
-from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.protocol.ids import Revision
 
-log = structlog.get_logger(__name__)
-
-MAX_CONCURRENT: Final = 3
-"""Backups at the same time on one manager, one for each caller; each uses the CPU."""
-RESERVED: Final = 1
-"""Of them, reserved for admins."""
 CALL_WAIT_S: Final = 20.0
 
 
@@ -38,33 +26,11 @@ class RecoveryKeyDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 def routes(
     edge: Edge,
-    backups: Backups,
     recovery_keys: RecoveryKeys,
     enrolment: Enrolment,
 ) -> Router:
     """Return the routes of backups."""
     router = Router(prefix="/v1", tags=["backup"])
-    places = FairSlots(MAX_CONCURRENT, RESERVED, each=1)
-
-    @router.get("/backup")
-    async def create_backup(
-        request: Request,
-        since: Annotated[str | None, Query(max_length=100)] = None,
-        base: Annotated[str, Query(pattern="^[0-9a-f]{64}$")] = "0" * 64,
-    ) -> Response:
-        """Return a backup of the whole store at one revision: a file of ciphertext. With the
-        revision `since` and the last 32 bytes `base` (in hex) of an earlier one, return an
-        increment of that. The request is audited. An incomplete file lacks its digest."""
-        principal = await edge.principal(request)
-        continued = None if since is None else Base(Revision.parse(since), base)
-        busy = "other backups are being created on this manager; try again later"
-        give_back = places.acquire(principal, busy)
-        try:
-            parts = await backups.create(principal, base=continued)
-        except BaseException:
-            give_back()
-            raise
-        return HeldStream(_noted(parts), parts, give_back, "application/octet-stream")
 
     @router.get("/recovery-keys")
     async def list_recovery_keys(request: Request) -> Response:
@@ -97,13 +63,3 @@ def routes(
         return edge.answer(await enrolment.admit_node(context, name))
 
     return router
-
-
-async def _noted(parts: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
-    """Pass the parts on; an error ends the response early, because the status is sent already."""
-    try:
-        async for part in parts:
-            yield part
-    except ClusterError as error:
-        log.warning("backup.ended", code=error.code, reason=error.message)
-        raise

@@ -3,22 +3,29 @@
 A backup has the state of one revision, taken from this manager's view in one step, so neither later
 writes nor the engine's short history matter. Only audit links are read from the engine: they are
 never changed, and deleted only when the audit is trimmed, which is noticed. Records are sealed
-again one by one while the file is sent, and secret values stay sealed. Source: ADR 0018.
+again one by one while the file is sent, and secret values stay sealed. The audit exports follow
+as they are on this manager's disk. Source: ADR 0018.
 """
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
 import msgspec
+import structlog
 
 from strongroom import __version__
+from strongroom.cluster.backup import due
+from strongroom.cluster.backup.audit_exports import Export, find_first_gap, list_exports
+from strongroom.cluster.backup.export_copies import ExportCopies, stream_pieces
 from strongroom.cluster.backup.file import INCREMENT, LISTED_AT_ONCE, WHOLE, BackupWriter, Head
 from strongroom.cluster.backup.keys import check_public_key, recovery_key_id, seal_root_key
+from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.keys import half_of
-from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
+from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
 from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.root_key import expose_root_key
@@ -26,16 +33,19 @@ from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
     InvalidRequest,
+    NoQuorum,
     NotFound,
+    StorageFull,
     Unavailable,
 )
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.seal import aead
 from strongroom.cluster.seal.envelope import seal_record
-from strongroom.cluster.seal.keyring import FORMAT_2, Keyring
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3, Keyring
 from strongroom.cluster.seal.unlock import SealKey
 from strongroom.cluster.store.audit_chain import links_in_commit_order
 from strongroom.cluster.store.records import (
+    CHECKPOINT_ID,
     AuditCheckpointRecord,
     Kind,
     Record,
@@ -50,6 +60,8 @@ from strongroom.cluster.store.tables import SealedRow, Stored
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Entropy, iso_time
 
+log = structlog.get_logger(__name__)
+
 CHUNK_BYTES: Final = 64 * 1024
 """Sealed without yielding to other tasks."""
 MOST_KEYS: Final = 8
@@ -63,6 +75,8 @@ class Base:
     revision: Revision
     digest: str
     """The SHA-256 at its end, in hex."""
+    exported: int | None = None
+    """The field of its head; None if the caller does not say."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +90,8 @@ class _Snapshot:
     chains: dict[str, int]
     """The last trimmed link of each audit chain; 0 if none was."""
     checkpoint: AuditCheckpointRecord | None
+    trimmed_in: int
+    """The revision at which the checkpoint was written."""
 
     @classmethod
     def of(cls, store: SealedStore) -> "_Snapshot":
@@ -93,7 +109,20 @@ class _Snapshot:
             values=list(view.secret_values.rows.items()),
             chains={chain: trimmed.get(chain, 0) for chain in view.audit_streams},
             checkpoint=checkpoint,
+            trimmed_in=view.audit_checkpoints[CHECKPOINT_ID].mod_revision if checkpoint else 0,
         )
+
+    @property
+    def trimmed(self) -> int:
+        """How often the audit was trimmed."""
+        return 0 if self.checkpoint is None else self.checkpoint.number
+
+    def find_last_write(self) -> int:
+        """Return the revision of the newest record.
+
+        A copy of an engine counts on by itself, so later revisions may not be the cluster's.
+        """
+        return max(stored.mod_revision for stored in self.records)
 
     def recovery_keys(self) -> Iterator[RecoveryKeyRecord]:
         """Yield the recovery keys that are in force."""
@@ -136,12 +165,15 @@ class _Snapshot:
 
 
 class Backups:
-    """Creates backups for operators."""
+    """Creates backups for operators, and for this manager's schedule."""
 
-    def __init__(self, requests: Requests, seal_key: SealKey, entropy: Entropy) -> None:
+    def __init__(
+        self, requests: Requests, seal_key: SealKey, entropy: Entropy, exports: ExportCopies
+    ) -> None:
         self._requests = requests
         self._seal_key = seal_key
         self._entropy = entropy
+        self._exports = exports
 
     async def create(
         self,
@@ -157,21 +189,48 @@ class Backups:
         """
         self._requests.check(principal, action, _STORE)
         if base is not None:
-            await self._requests.store.catch_up(base.revision)
-            if base.revision.incarnation != self._requests.store.incarnation:
-                raise Conflict(
-                    "the store began a new incarnation after that backup, by a restore, a recovery "
-                    "or a migration, or it is of another cluster; create a whole backup"
-                )
-            if self._has_former_root_key(base.revision.number):
-                raise Conflict(
-                    "the root key was replaced after that backup, so nearly every record is new; "
-                    "create a whole backup"
-                )
+            await self._check_base(base)
+        await self._exports.catch_up()
         now = self._requests.clock.now()
         entry = authorize(principal, action, _STORE, now)
-        await self._requests.store.commit(Write((), (entry,)))
-        return self._parts(_Snapshot.of(self._requests.store), now.timestamp(), base)
+        is_confirmed = True
+        try:
+            await self._requests.store.commit(Write((), (entry,)))
+        except Unavailable as error:
+            require_local_caller(principal, error)
+            is_confirmed = False
+            # That queue is committed as soon as the store accepts writes again.
+            self._requests.refusals.note(msgspec.structs.replace(entry, detail="without a quorum"))
+            log.warning("backup.without_quorum", caller=principal.name, code=error.code)
+        return await self._start(now.timestamp(), base, is_confirmed=is_confirmed)
+
+    async def create_from_copy(self) -> AsyncGenerator[bytes, None]:
+        """Return a backup of a store that is a temporary copy of this manager's data."""
+        log.warning("backup.without_quorum", caller=LOCAL_ROOT.name)
+        return await self._start(self._requests.clock.now_s(), None, is_confirmed=False)
+
+    async def record_stored(self, principal: Principal, keys: str) -> list[str]:
+        """Record that the caller has stored a backup with this digest of keys.
+
+        Returns the types of keys for which a backup is still due. Raises PermissionDenied.
+        """
+        entry = self._requests.check(principal, Action.BACKUP_CREATE, _STORE)
+        store = self._requests.store
+        await due.record_backup(store, keys, (msgspec.structs.replace(entry, detail="stored"),))
+        return due.list_changed_keys(store)
+
+    async def _check_base(self, base: Base) -> None:
+        await self._requests.store.catch_up(base.revision)
+        if base.revision.incarnation != self._requests.store.incarnation:
+            raise Conflict(
+                "the store began a new incarnation after that backup, by a restore, a recovery "
+                "or a migration, or it is of another cluster; create a whole backup"
+            )
+        if self._has_former_root_key(base.revision.number):
+            raise Conflict(
+                "the root key was replaced after that backup, so nearly every record is new; "
+                "create a whole backup"
+            )
 
     def _has_former_root_key(self, revision: int) -> bool:
         """Return whether a backup of this revision may have another root key than a new one."""
@@ -180,45 +239,73 @@ class Backups:
         resealing = rotation is not None and rotation.step is RootKeyStep.RESEAL
         return resealing or revision < cluster.root_key_since
 
-    async def _parts(
-        self, snapshot: _Snapshot, at: float, base: Base | None
+    async def _start(
+        self, at: float, base: Base | None, *, is_confirmed: bool
     ) -> AsyncGenerator[bytes, None]:
-        waiting: list[bytes] = []
-        size = 0
-        async for part in self._encoded(snapshot, at, base):
-            waiting.append(part)
-            size += len(part)
-            if size >= CHUNK_BYTES:
-                yield b"".join(waiting)
-                waiting, size = [], 0
-                await asyncio.sleep(0)
-        yield b"".join(waiting)
-
-    async def _encoded(
-        self, snapshot: _Snapshot, at: float, base: Base | None
-    ) -> AsyncGenerator[bytes, None]:
+        """Take the state, and with it the keys that open it; return the file's parts."""
         store = self._requests.store
-        since = 0 if base is None else base.revision.number
+        snapshot = _Snapshot.of(store)
+        cluster, root_key = store.cluster, store.root_key
+        keys, is_due = due.digest_keys(store), bool(due.list_changed_keys(store))
+        exports, exported = await self._select_exports(snapshot, base)
         count = len(snapshot.records) + len(snapshot.values)
-        writer = BackupWriter(snapshot.keyring, self._entropy)
+        revision = snapshot.revision if is_confirmed else snapshot.find_last_write()
         head = msgspec.json.encode(
             Head(
-                cluster_id=store.cluster.cluster_id,
-                trust_domain=store.cluster.trust_domain,
-                revision=str(store.revision(snapshot.revision)),
+                cluster_id=cluster.cluster_id,
+                trust_domain=cluster.trust_domain,
+                revision=str(Revision(cluster.incarnation, revision)),
                 at=at,
-                records=count if base is None else snapshot.changed_since(since),
+                records=count if base is None else snapshot.changed_since(base.revision.number),
                 release=__version__,
                 base="" if base is None else base.digest,
                 listed=0 if base is None else count,
+                keys=keys,
+                due=is_due and is_confirmed,
+                without_quorum=not is_confirmed,
+                trimmed=snapshot.trimmed,
+                exported=exported,
+                exports=len(exports),
+                export_bytes=sum(export.size for export in exports),
             )
         )
-        keys = [half_of(key) for key in store.cluster.unlock_keys]
-        slots = seal_root_key(
-            store.root_key, keys or self._seal_key, snapshot.recovery_keys(), head, self._entropy
-        )
-        file_format = WHOLE if base is None else INCREMENT
-        yield writer.head(head, slots, store.wrap(snapshot.keyring), file_format)
+        unlock_keys = [half_of(key) for key in cluster.unlock_keys] or self._seal_key
+        slots = seal_root_key(root_key, unlock_keys, snapshot.recovery_keys(), head, self._entropy)
+        writer = BackupWriter(snapshot.keyring, self._entropy)
+        wrapped = snapshot.keyring.wrap(root_key, self._entropy)
+        beginning = writer.head(head, slots, wrapped, WHOLE if base is None else INCREMENT)
+        rest = self._encode(writer, snapshot, base, exports, is_confirmed=is_confirmed)
+        return _join_parts(beginning, rest)
+
+    async def _select_exports(
+        self, snapshot: _Snapshot, base: Base | None
+    ) -> tuple[list[Export], int]:
+        """Return the audit exports that a backup carries, and `Head.exported`."""
+        if snapshot.keyring.format < FORMAT_3 or not snapshot.trimmed:
+            return [], 0
+        after = 0 if base is None else base.exported
+        if after is None:
+            # The command of release 0.2.0 does not say which exports the base has.
+            if base is not None and snapshot.trimmed_in <= base.revision.number:
+                return [], 0
+            after = 0
+        is_complete = self._exports.complete_through >= snapshot.trimmed
+        found = await asyncio.to_thread(list_exports, self._exports.directory)
+        exports = [export for export in found if after < export.number <= snapshot.trimmed]
+        return exports, snapshot.trimmed if is_complete else find_first_gap(exports, after) - 1
+
+    async def _encode(
+        self,
+        writer: BackupWriter,
+        snapshot: _Snapshot,
+        base: Base | None,
+        exports: list[Export],
+        *,
+        is_confirmed: bool,
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield the parts after the file's beginning."""
+        store = self._requests.store
+        since = 0 if base is None else base.revision.number
         if base is not None:
             listed = snapshot.listed()
             while some := tuple(islice(listed, LISTED_AT_ONCE)):
@@ -226,16 +313,54 @@ class Backups:
         for key, sealed in snapshot.entries(self._entropy, since):
             yield writer.record(key, sealed)
         links = links_in_commit_order(
-            store.engine, snapshot.keyring, snapshot.chains, snapshot.revision
+            store.engine,
+            snapshot.keyring,
+            snapshot.chains,
+            snapshot.revision,
+            linearizable=is_confirmed,
         )
         async for link in links:
             if link.mod_revision > since:
                 yield writer.link(link.key, link.value)
         # Links are deleted only after a checkpoint is committed, so a barrier shows a new one.
-        await store.barrier()
+        if is_confirmed:
+            await store.barrier()
         if checkpoint_of(store) != snapshot.checkpoint:
             raise Unavailable("the audit was trimmed while it was read; create the backup again")
+        async for piece in stream_pieces(self._exports.directory, exports):
+            yield writer.export(piece)
         yield writer.end()
+
+
+def require_local_caller(principal: Principal, error: Unavailable) -> None:
+    """Raise Unavailable unless the caller may have a backup that cannot be audited first.
+
+    The other managers may have removed an operator, and their unlock key, without this one knowing.
+    Root on this machine can read the manager's memory anyway.
+    """
+    if principal.role not in {Role.LOCAL_ROOT, Role.MANAGER}:
+        is_full = isinstance(error, StorageFull)
+        cause = "the storage engine is full" if is_full else "no majority of managers responds"
+        raise (StorageFull if is_full else NoQuorum)(
+            f"no backup was created, because {cause}; to save what one manager has, run "
+            "`strongroom backup create DIRECTORY --admin-socket` as root on it"
+        )
+
+
+async def _join_parts(
+    beginning: bytes, rest: AsyncGenerator[bytes, None]
+) -> AsyncGenerator[bytes, None]:
+    """Yield a file in chunks, and let other tasks run between them."""
+    waiting, size = [beginning], len(beginning)
+    async with aclosing(rest):
+        async for part in rest:
+            waiting.append(part)
+            size += len(part)
+            if size >= CHUNK_BYTES:
+                yield b"".join(waiting)
+                waiting, size = [], 0
+                await asyncio.sleep(0)
+    yield b"".join(waiting)
 
 
 class RecoveryKeys:

@@ -12,6 +12,10 @@ Records and audit links are sealed as in the engine (`seal.envelope`).
     5 link    engine key 24 | sealed audit link, many, in commit order
     6 end     sealed number of links, bound to the SHA-256 of all before
     7 list    engine key 48 | generation u64, many in a part; before the records
+    5 export  24 zero bytes | msgpack: a piece of an audit export, many; after the links
+
+A piece of an export has the type of a link, because `backup create` of release 0.2.0 refuses to
+store unknown types. Only backups of store format 3 have them, which that release cannot open.
 
 Format 1 is a whole backup. Format 2 is an increment: it lists all records, and has only those
 records and links that are newer than its base, which the head names by the SHA-256 at its end.
@@ -24,7 +28,7 @@ import hashlib
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -42,8 +46,13 @@ LISTED_AT_ONCE: Final = 1_000
 """Records in one part of the list."""
 MAX_PART_BYTES: Final = 2_000_000
 END_KIND: Final = "backup-end"
+EXPORT_NAME: Final = r"\A[0-9]{20}-[a-z2-7]{26}\.links\Z"
+_EXPORT_KEY: Final = bytes(STREAM_KEY_SIZE)
 _FRAME: Final = struct.Struct(">IB")
 _LISTED: Final = struct.Struct(f">{ENGINE_KEY_SIZE}sQ")
+
+Time = Annotated[float, msgspec.Meta(ge=0, lt=2**37)]
+"""Unix seconds that can be shown as a date."""
 
 
 class PartType(IntEnum):
@@ -56,6 +65,8 @@ class PartType(IntEnum):
     LINK = 5
     END = 6
     LIST = 7
+    EXPORT = -1
+    """Written as LINK."""
 
 
 _TYPES: Final = {int(one): one for one in PartType}
@@ -82,7 +93,7 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     trust_domain: str
     revision: str
     """With the incarnation, as clients get it."""
-    at: float
+    at: Time
     records: int
     """The records in this file, without audit links."""
     release: str
@@ -91,6 +102,28 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """For an increment: the SHA-256 at the end of the backup that it continues, in hex."""
     listed: int = 0
     """For an increment: the number of all records at its time."""
+    keys: str = ""
+    """A digest of the cluster's keys and authorities (`backup.due`)."""
+    due: bool = False
+    """Whether the cluster asks for this backup, and wants to know once it is stored."""
+    without_quorum: bool = False
+    """Whether the manager could not confirm that its data were the newest."""
+    trimmed: int = 0
+    """How often the audit was trimmed; each time one manager wrote an export."""
+    exported: int = 0
+    """Up to which trim this file and its bases have every export that a manager still had."""
+    exports: int = 0
+    """The audit exports in this file."""
+    export_bytes: int = 0
+
+
+class ExportPiece(msgspec.Struct, frozen=True, array_like=True):
+    """The next bytes of an audit export."""
+
+    name: Annotated[str, msgspec.Meta(pattern=EXPORT_NAME)]
+    """The file's name, which a restore writes to."""
+    modified_at: Time
+    content: bytes
 
 
 class KeySlot(msgspec.Struct, frozen=True):
@@ -148,6 +181,10 @@ class BackupWriter:
         self._links += 1
         return self._part(PartType.LINK, key + sealed)
 
+    def export(self, piece: ExportPiece) -> bytes:
+        """Return a piece of an audit export; they all come after the links."""
+        return self._part(PartType.LINK, _EXPORT_KEY + msgspec.msgpack.encode(piece))
+
     def end(self) -> bytes:
         """Return the file's end."""
         sealed = seal_record(
@@ -189,7 +226,7 @@ def read_parts(read: Callable[[int], bytes]) -> Iterator[Part]:
     digest = hashlib.sha256(start)
     last = 0
     # A large backup has hundreds of thousands of parts, and looking up members of an enum is slow.
-    types, end = _TYPES, int(PartType.END)
+    types, end, link = _TYPES, int(PartType.END), int(PartType.LINK)
     while last != end:
         frame = _read(read, _FRAME.size)
         size, number = _FRAME.unpack(frame)
@@ -201,7 +238,8 @@ def read_parts(read: Callable[[int], bytes]) -> Iterator[Part]:
         digest.update(frame + content)
         if number == end and (_read(read, aead.DIGEST_SIZE) != digest.digest() or read(1)):
             raise _damaged()
-        yield Part(types[number], content, before)
+        is_export = number == link and content.startswith(_EXPORT_KEY)
+        yield Part(PartType.EXPORT if is_export else types[number], content, before)
 
 
 def decode_head(content: bytes) -> Head:
@@ -216,6 +254,14 @@ def decode_slots(content: bytes) -> tuple[KeySlot, ...]:
     """Return the key slots in their part. Raises IntegrityError."""
     try:
         return msgspec.msgpack.decode(content, type=tuple[KeySlot, ...])
+    except UNDECODABLE:
+        raise _damaged() from None
+
+
+def decode_export_piece(part: Part) -> ExportPiece:
+    """Return the piece of an audit export in its part. Raises IntegrityError."""
+    try:
+        return msgspec.msgpack.decode(part.content[len(_EXPORT_KEY) :], type=ExportPiece)
     except UNDECODABLE:
         raise _damaged() from None
 

@@ -7,17 +7,19 @@ manager does when it starts: a backup that passes can be restored. Changes nothi
 import os
 from collections import Counter
 from collections.abc import Generator, Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.backup.file import (
+    ExportPiece,
     Head,
     KeySlot,
     Part,
     PartType,
     check_end,
+    decode_export_piece,
     decode_head,
     decode_slots,
     entry_of,
@@ -30,6 +32,7 @@ from strongroom.cluster.protocol.errors import (
     IntegrityError,
     InvalidRequest,
     OpenFailed,
+    PermissionDenied,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead
@@ -82,14 +85,19 @@ def read_covers(paths: Sequence[Path]) -> tuple[Cover, ...]:
 
     Raises InvalidRequest if they do not continue each other, and as `read_cover`.
     """
-    covers = tuple(read_cover(path) for path in paths)
+    covers = []
+    for path in paths:
+        with _name_file(path, paths):
+            covers.append(read_cover(path))
     names = {digest_of(path): path.name for path in paths}
     expected = ""
     for path, cover in zip(paths, covers, strict=True):
         base = cover.head.base
-        if cover.head.cluster_id != covers[0].head.cluster_id:
-            raise InvalidRequest(f"{path.name} is of another cluster than {paths[0].name}")
-        if base != expected:
+        is_foreign = cover.head.cluster_id != covers[0].head.cluster_id
+        if is_foreign or base != expected:
+            check_files(paths)  # a damaged file does not fit the others either
+            if is_foreign:
+                raise InvalidRequest(f"{path.name} is of another cluster than {paths[0].name}")
             if not base:
                 raise InvalidRequest(f"{path.name} is a whole backup; name it alone, or first")
             if base in names:
@@ -101,7 +109,7 @@ def read_covers(paths: Sequence[Path]) -> tuple[Cover, ...]:
                 "it; see `strongroom backup ls`"
             )
         expected = digest_of(path)
-    return covers
+    return tuple(covers)
 
 
 def digest_of(path: Path) -> str:
@@ -119,6 +127,23 @@ def check_file(path: Path) -> int:
     with path.open("rb") as file:
         entries = (PartType.RECORD, PartType.LINK)
         return sum(part.type in entries for part in read_parts(file.read))
+
+
+def check_files(paths: Sequence[Path]) -> None:
+    """Do as `check_file` for each file; if there are several, the error names the damaged one."""
+    for path in paths:
+        with _name_file(path, paths):
+            check_file(path)
+
+
+@contextmanager
+def _name_file(path: Path, paths: Sequence[Path]) -> Iterator[None]:
+    try:
+        yield
+    except (IntegrityError, InvalidRequest) as error:
+        if len(paths) == 1:
+            raise
+        raise type(error)(f"{path.name}: {error.message}") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +166,11 @@ class OpenBackup:
         """
         paths = path, *increments
         last = read_covers(paths)[-1]
-        return cls.with_root_key(paths, open_root_key(key, last.slots, last.encoded_head))
+        try:
+            return cls.with_root_key(paths, open_root_key(key, last.slots, last.encoded_head))
+        except (PermissionDenied, OpenFailed):
+            check_files(paths)  # the right key does not open a damaged beginning either
+            raise
 
     @classmethod
     def with_root_key(cls, paths: tuple[Path, ...], root_key: SecretBytes) -> "OpenBackup":
@@ -211,7 +240,15 @@ class OpenBackup:
             yield from self._joined()
             return
         for part in self._parts(0):
-            yield self._sealed(part)
+            if part.type is not PartType.EXPORT:
+                yield self._sealed(part)
+
+    def export_pieces(self) -> Iterator[ExportPiece]:
+        """Yield the audit exports of all files. Raises IntegrityError as `entries` does."""
+        for number, cover in enumerate(self.covers):
+            for part in self._parts(number) if cover.head.exports else ():
+                if part.type is PartType.EXPORT:
+                    yield decode_export_piece(part)
 
     def _joined(self) -> Generator[Sealed, None, None]:
         """Yield the content of several files, each of which is read twice."""
@@ -227,15 +264,17 @@ class OpenBackup:
                     case _:
                         pass
             yield sealed
-        # Links that were trimmed after the file was created are left out, and removed chains.
+        # Links that were trimmed after the file was created are left out, and removed chains. So
+        # are repeated links, which an increment of a backup without a quorum may have.
         behind = {self.keyring.stream_prefix(one): trimmed.get(one, 0) for one in streams}
         for number in range(len(self.paths)):
             for part in self._parts(number):
                 if part.type is not PartType.LINK:
                     continue
                 key, _sealed = entry_of(part)
-                after = behind.get(key[:PREFIX_SIZE])
-                if after is not None and int.from_bytes(key[PREFIX_SIZE:]) > after:
+                prefix, sequence = key[:PREFIX_SIZE], int.from_bytes(key[PREFIX_SIZE:])
+                if sequence > behind.get(prefix, sequence):
+                    behind[prefix] = sequence
                     yield self._sealed(part)
 
     def _newest_records(self) -> Generator[Sealed, None, None]:
@@ -276,7 +315,7 @@ class OpenBackup:
         """Yield the parts of one file between its beginning and its end, which is checked."""
         count: Counter[PartType] = Counter()
         cover = self.covers[number]
-        with self.paths[number].open("rb") as file:
+        with self.paths[number].open("rb") as file, _name_file(self.paths[number], self.paths):
             parts = read_parts(file.read)
             if _cover(parts) != cover:
                 raise IntegrityError("the backup was replaced while it was read; try again")
@@ -305,6 +344,8 @@ class Verification:
         self.links = 0
         self.checkpoint: AuditCheckpointRecord | None = None
         """Where the audit was trimmed: earlier links are in export files."""
+        self.exports: set[str] = set()
+        """The names of the export files that the backup has."""
         self.nodes: list[dict[str, object]] = []
         """Name and labels of the nodes that are not evicted."""
         self.operators: list[dict[str, object]] = []
@@ -329,6 +370,8 @@ class Verification:
                 yield number
         self._check_chains()
         self.links = self._chains.links
+        for piece in self._backup.export_pieces():
+            self.exports.add(piece.name)
 
     def _take_record(self, kind: Kind, sealed: Sealed) -> None:
         opened = self._backup.open_entry(sealed)

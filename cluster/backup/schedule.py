@@ -1,34 +1,42 @@
 """Creates backups by schedule, on each manager whose configuration has one.
 
 A backup gets its name only after it was verified as before a restore, with the root key that the
-manager has anyway. Then the oldest ones are deleted, and a command may store the new one elsewhere.
+manager has anyway. Then the oldest ones are deleted (`retention`), and a command may store the new
+one elsewhere. After a change of keys or authorities (`due`) the next backup is written at once.
+
 The manager's record has the time of the last good backup and the reason of a failure, so that every
 manager reports them, and a restarted one continues the schedule. Source: docs/how-to/backup.md.
 """
 
 import asyncio
-import os
 import re
 import shutil
 from collections.abc import Iterator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
+from datetime import timedelta
+from itertools import count
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 import structlog
 from msgspec.structs import replace
 
+from strongroom.cluster.backup import due
 from strongroom.cluster.backup.creating import Backups
-from strongroom.cluster.backup.reading import OpenBackup, Verification, read_cover
+from strongroom.cluster.backup.file import Head
+from strongroom.cluster.backup.output import BackupOutput
+from strongroom.cluster.backup.reading import OpenBackup, Verification, digest_of, read_cover
+from strongroom.cluster.backup.retention import StoredBackup, load_bases, select_expired
 from strongroom.cluster.config import Config
+from strongroom.cluster.control.duties.reconcile_loop import Pause, ReconcileLoop, changes_of
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, Requests
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.durable import PART, NewFile
+from strongroom.cluster.durable import PART
 from strongroom.cluster.hook import launch
 from strongroom.cluster.hook.program import check_directory, check_owned, run_on_file
-from strongroom.cluster.protocol.errors import ClusterError, HookFailed, StorageFull
+from strongroom.cluster.protocol.errors import ClusterError, HookFailed, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import BackupStatus, Kind, ManagerState
@@ -38,10 +46,13 @@ from strongroom.cluster.store.view import View
 log = structlog.get_logger(__name__)
 
 POLL_S: Final = 30.0
+SETTLE_S: Final = 1.0
+"""After a change of keys, so that one backup has the changes of a script."""
 RETRY_S: Final = 600.0
 """The time between two attempts after a failure."""
 LEFT_BYTES: Final = 64 * 1024 * 1024
 """Left free on the disk if it has the store too: a full one would stop the cluster."""
+_KEY_KINDS: Final = (Kind.CLUSTER, Kind.AUTHORITY, Kind.RECOVERY_KEY)
 _TIME: Final = "%Y-%m-%dT%H-%M-%SZ"
 _DIGITS: Final = r"\d{4}-\d\d-\d\dT\d\d-\d\d-\d\dZ"
 
@@ -69,13 +80,6 @@ class Schedule:
         )  # fmt: skip
 
 
-class _Made(NamedTuple):
-    """A backup in the directory."""
-
-    at: float
-    path: Path
-
-
 @dataclass(slots=True)
 class ScheduledBackups:
     """The scheduled backups of this manager."""
@@ -88,26 +92,50 @@ class ScheduledBackups:
     manager_id: ManagerId
     _tried_s: float | None = field(default=None, init=False)
     """When the last attempt began, on the monotonic clock."""
-    _unsent: _Made | None = field(default=None, init=False)
+    _has_failed: bool = field(default=False, init=False)
+    _unsent: StoredBackup | None = field(default=None, init=False)
     """The last backup until the command has stored it."""
+    _keys: str = field(default="", init=False)
+    """The digest of the keys in the last good backup."""
+    _without_quorum: tuple[int, StoredBackup] | None = field(default=None, init=False)
+    """The view's revision at the last backup without a quorum, and that backup."""
 
     async def run(self) -> None:
         """Create every backup when it is due; returns soon if there is no schedule."""
-        while True:
-            if self.schedule is None:
-                if await self._record(None):
-                    return
-            elif self.is_due(self.schedule):
-                await self.attempt(self.schedule)
-            await asyncio.sleep(POLL_S)
+        schedule = self.schedule
+        if schedule is None:
+            while not await self._record(None):  # noqa: ASYNC110  # the store is unavailable
+                await asyncio.sleep(POLL_S)
+            return
+
+        async def reconcile() -> Pause:
+            if self.is_due(schedule):
+                await self.attempt(schedule)
+            return Pause(POLL_S, SETTLE_S)
+
+        await self.load_keys(schedule)
+        await ReconcileLoop(self.requests.store.view, changes_of(*_KEY_KINDS), reconcile).run()
+
+    async def load_keys(self, schedule: Schedule) -> None:
+        """Learn which keys the last backup has: they may have changed since this manager ran."""
+        self._keys = due.digest_keys(self.requests.store)
+        with suppress(OSError):  # the next attempt reports it
+            newest = await asyncio.to_thread(max, self._list_own(schedule, ""), default=None)
+            if newest is not None and newest.keys:
+                self._keys = newest.keys
 
     def is_due(self, schedule: Schedule) -> bool:
-        """Return whether a backup is due, and no attempt was made just now."""
+        """Return whether a backup is due, and no attempt has failed just now."""
         now_s = self.requests.clock.monotonic_s()
-        if self._tried_s is not None and now_s - self._tried_s < RETRY_S:
+        has_just_tried = self._tried_s is not None and now_s - self._tried_s < RETRY_S
+        if has_just_tried and self._has_failed:
             return False
+        if self._have_keys_changed():
+            return True
         status = self._status()
-        return status is None or not self._is_recent(status.good_at, schedule)
+        return not has_just_tried and (
+            status is None or bool(status.error) or not self._is_recent(status.good_at, schedule)
+        )
 
     async def attempt(self, schedule: Schedule) -> None:
         """Create a backup, or send the last one again, and record the result."""
@@ -122,7 +150,14 @@ class ScheduledBackups:
             error = f"{schedule.directory}: {failure.strerror}"
         if error:
             log.warning("backup.failed", why=error)
+        self._has_failed = bool(error)
         await self._record(BackupStatus(schedule.every_s, good_at, error))
+
+    def _have_keys_changed(self) -> bool:
+        store = self.requests.store
+        if due.is_replacing_root_key(store):
+            return False
+        return self._keys not in {"", due.digest_keys(store)} or bool(due.list_changed_keys(store))
 
     def _status(self) -> BackupStatus | None:
         stored = self.requests.store.view.managers.get(self.manager_id)
@@ -134,56 +169,88 @@ class ScheduledBackups:
 
     async def _back_up(self, schedule: Schedule) -> float:
         """Return as of when the stored backup is."""
-        made = self._unsent
+        store, made = self.requests.store, self._unsent
         if (
             made is None
             or not self._is_recent(made.at, schedule)
+            or made.keys != due.digest_keys(store)
             or not await asyncio.to_thread(made.path.exists)
         ):
-            require_format(self.requests.store.view, FORMAT_2, "a schedule of backups")
-            made = self._unsent = await self._create(schedule)
-            await asyncio.to_thread(self._delete_old, schedule, made)
+            made = self._unsent = await self._create_and_delete_old(schedule)
         if schedule.command:
             await send(schedule.command, made.path)
-        self._unsent = None
         log.info("backup.created", file=made.path.name)
+        if self._without_quorum is not None:
+            self._unsent = None
+            raise self._explain_lost_quorum(made)
+        await due.record_backup(store, made.keys)
+        self._unsent, self._keys = None, made.keys
         return made.at
 
-    async def _create(self, schedule: Schedule) -> _Made:
+    async def _create_and_delete_old(self, schedule: Schedule) -> StoredBackup:
+        """Without a quorum, write one backup of each state and delete nothing."""
+        view = self.requests.store.view
+        require_format(view, FORMAT_2, "a schedule of backups")
+        revision = view.revision
+        if self._without_quorum is not None and self._without_quorum[0] == revision:
+            raise self._explain_lost_quorum(self._without_quorum[1])
+        made, head = await self._create(schedule)
+        self._without_quorum = (revision, made) if head.without_quorum else None
+        if not head.without_quorum:
+            await asyncio.to_thread(self._delete_old, schedule, made)
+        return made
+
+    @staticmethod
+    def _explain_lost_quorum(made: StoredBackup) -> Unavailable:
+        return Unavailable(f"the store accepts no writes; {made.path.name} has this manager's data")
+
+    async def _create(self, schedule: Schedule) -> tuple[StoredBackup, Head]:
         """Write a new backup, verify it, and give it its name."""
         await asyncio.to_thread(self._delete_incomplete, schedule)
-        moment = self.requests.clock.now().strftime(_TIME)
-        path = schedule.directory / f"strongroom-{schedule.manager}-{moment}.backup"
-        file = await asyncio.to_thread(_NewBackup, path, schedule.data_dir)
-        try:
-            parts = await self.backups.create(self.own, Action.BACKUP_SCHEDULED)
-            async with aclosing(parts):
+        path = await asyncio.to_thread(self._choose_path, schedule)
+        parts = await self.backups.create(self.own, Action.BACKUP_SCHEDULED)
+        root_key = self.requests.store.root_key
+        async with aclosing(parts):
+            file = await asyncio.to_thread(BackupOutput, path, schedule.data_dir, LEFT_BYTES)
+            try:
                 async for some in parts:
                     await asyncio.to_thread(file.write, some)
-            await asyncio.to_thread(file.flush)
-            root_key = self.requests.store.root_key
-            backup = await asyncio.to_thread(OpenBackup.with_root_key, (file.part,), root_key)
-            steps = Verification(backup).run()
-            while await asyncio.to_thread(next, steps, None) is not None:
-                pass
-            await asyncio.to_thread(file.finish)
-        finally:
-            await asyncio.to_thread(file.close)
-        return _Made(backup.cover.head.at, path)
+                await asyncio.to_thread(file.flush)
+                backup = await asyncio.to_thread(OpenBackup.with_root_key, (file.part,), root_key)
+                steps = Verification(backup).run()
+                while await asyncio.to_thread(next, steps, None) is not None:
+                    pass
+                await asyncio.to_thread(file.finish)
+            finally:
+                await asyncio.to_thread(file.close)
+        head = backup.cover.head
+        return StoredBackup(head.at, path, head.keys), head
 
-    def _delete_old(self, schedule: Schedule, newest: _Made) -> None:
-        """Delete the oldest backups of this manager."""
-        others = sorted(made for made in self._made(schedule, "") if made.path != newest.path)
-        for made in others[: max(0, len(others) + 1 - schedule.keep)]:
-            made.path.unlink(missing_ok=True)
-            log.info("backup.removed", file=made.path.name)
+    def _choose_path(self, schedule: Schedule) -> Path:
+        """Return a new name. It has whole seconds, and an increment may continue the last file."""
+        now = self.requests.clock.now()
+        times = ((now + timedelta(seconds=later)).strftime(_TIME) for later in count())
+        paths = (schedule.directory / f"strongroom-{schedule.manager}-{at}.backup" for at in times)
+        return next(path for path in paths if not path.exists())
+
+    def _delete_old(self, schedule: Schedule, newest: StoredBackup) -> None:
+        """Delete the oldest backups of this manager, unless increments continue them."""
+        others = [made for made in self._list_own(schedule, "") if made.path != newest.path]
+        expired = select_expired(newest, others, schedule.keep, schedule.every_s)
+        bases = load_bases(schedule.directory) if expired else set()
+        for made in expired:
+            if digest_of(made.path) in bases:
+                log.info("backup.retained_for_increments", file=made.path.name)
+            else:
+                made.path.unlink(missing_ok=True)
+                log.info("backup.removed", file=made.path.name)
 
     def _delete_incomplete(self, schedule: Schedule) -> None:
         """Delete what a killed manager left."""
-        for made in self._made(schedule, PART):
+        for made in self._list_own(schedule, PART):
             made.path.unlink(missing_ok=True)
 
-    def _made(self, schedule: Schedule, suffix: str) -> Iterator[_Made]:
+    def _list_own(self, schedule: Schedule, suffix: str) -> Iterator[StoredBackup]:
         """Yield this manager's files in the directory, which other clusters may use too."""
         name = re.compile(rf"strongroom-{re.escape(schedule.manager)}-{_DIGITS}\.backup{suffix}")
         for path in schedule.directory.iterdir():
@@ -194,7 +261,7 @@ class ScheduledBackups:
             except ClusterError:
                 continue  # not a backup that this manager wrote
             if head.cluster_id == self.requests.store.cluster.cluster_id:
-                yield _Made(head.at, path)
+                yield StoredBackup(head.at, path, head.keys)
 
     async def _record(self, status: BackupStatus | None) -> bool:
         """Write the result into this manager's record; return whether it is there."""
@@ -217,27 +284,6 @@ class ScheduledBackups:
             log.warning("backup.not_recorded", code=error.code, reason=error.message)
             return False
         return True
-
-
-class _NewBackup(NewFile):
-    """A backup being written, which leaves room for the store. Blocking: use it in threads."""
-
-    def __init__(self, path: Path, data_dir: Path) -> None:
-        super().__init__(path)
-        self._data_dir = data_dir
-        beside = os.fstat(self.content.fileno()).st_dev == data_dir.stat().st_dev
-        self._least_left = LEFT_BYTES if beside else 0
-
-    def write(self, some: bytes) -> None:
-        """Write the next part. Raises StorageFull if the store needs the rest of the disk, and
-        OSError."""
-        disk = os.fstatvfs(self.content.fileno())
-        if disk.f_bavail * disk.f_frsize < self._least_left:
-            raise StorageFull(
-                f"the disk of {self.path.parent} is almost full, and {self._data_dir} is on it; "
-                "free space, or put backups on another disk"
-            )
-        self.content.write(some)
 
 
 # The command that gets each new backup, such as restic, rclone or ssh. It runs as a hook does:

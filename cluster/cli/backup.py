@@ -5,13 +5,10 @@ A backup is a file of ciphertext. Verifying needs no manager: this machine opens
 the unlock key or a recovery key.
 """
 
-import io
-import sys
 from argparse import Namespace
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import TYPE_CHECKING, Final
 
 from strongroom.cluster.cli import lost
 from strongroom.cluster.cli.arguments import (
@@ -22,6 +19,7 @@ from strongroom.cluster.cli.arguments import (
     add_connection_or_admin_socket,
     verbs_of,
 )
+from strongroom.cluster.cli.backup_advice import ask_for_backup
 from strongroom.cluster.cli.backup_rights import add_rights_verbs
 from strongroom.cluster.client.connection import connect, path_of
 from strongroom.cluster.client.output import (
@@ -36,22 +34,15 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
     ClusterError,
-    IntegrityError,
     InvalidRequest,
-    Unavailable,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 if TYPE_CHECKING:
-    from strongroom.cluster.backup.file import Head, Part
+    from strongroom.cluster.backup.file import Head
     from strongroom.cluster.backup.keys import OpeningKey
 
-TIMEOUT_S: Final = 60.0
-"""The longest time without any data from the manager."""
-SHOWN_EVERY: Final = 1_000
-SENT_AT_ONCE: Final = 1024 * 1024
 _FILES: Final = (
     ("FILE", "file"),
     ("AS OF", "as_of"),
@@ -71,9 +62,11 @@ def add_commands(parser: Parser) -> None:
         "create",
         help="write a backup of the whole cluster to a new file",
         description="Works through any manager, without downtime. The backup is an encrypted "
-        "snapshot of all secrets, nodes, services and the audit log. Any unlock key "
+        "snapshot of all secrets, nodes, services and the audit log with its exports. "
+        "Any unlock key "
         "or recovery key that exists when the backup is created can decrypt it. "
-        "Operators with the role backup may use this command.",
+        "Operators with the role backup may use this command. Without a quorum, run it as root "
+        "on a manager with --admin-socket: the backup then has what that manager has.",
     )
     create.add_argument(
         "file",
@@ -278,117 +271,21 @@ def _add_files(parser: Parser) -> None:
 
 
 def _create(args: Namespace) -> int:
-    from strongroom.cluster.backup.file import PartType, decode_head, read_parts
+    from strongroom.cluster.cli.backup_create import create_backup
 
-    path = "/v1/backup" if args.since is None else f"/v1/backup?{_continuing(args.since)}"
-    connection = connect(args)
-    with (
-        _new_file(args.file) as (file, name),
-        connection.stream(path, timeout_s=TIMEOUT_S) as answer,
-    ):
-        received = io.BufferedReader(_Received(answer.chunks(), file))
-        records = links = 0
-        for part in _complete(read_parts(received.read)):
-            if part.type is PartType.HEAD:
-                head = decode_head(part.content)
-            records += part.type is PartType.RECORD
-            links += part.type is PartType.LINK
-            if (records + links) % SHOWN_EVERY == 0:
-                show_progress(f"{records} of {head.records} records, {links} audit links")
-        clear_progress()
-    shown = {**_shown(head), "file": name, "links": links}
-    what = f"{records} records, {links} audit links"
+    head, name, links = create_backup(args)
+    shown = {**_shown(head), "file": name, "links": links, "audit_exports": head.exports}
+    what = f"{head.records} records, {links} audit links"
     if head.base:
-        what = f"{records} of {head.listed} records, {links} new audit links"
+        what = f"{head.records} of {head.listed} records, {links} new audit links"
+    if head.exports:
+        what += f", {head.exports} audit export{'s' * (head.exports > 1)}"
     kind = "increment" if head.base else "backup"
     if name == "-":
         warn(f"{kind} of {shown['as_of']} written: {what}")
     else:
         print_result(args, shown, f"{name}: {kind} of {shown['as_of']}, {what}", "file")
     return ExitCode.DONE
-
-
-def _continuing(name: str) -> str:
-    """Return the query for an increment of a backup. Raises IntegrityError if it is damaged."""
-    from urllib.parse import urlencode
-
-    from strongroom.cluster.backup.reading import check_file, digest_of, read_cover
-    from strongroom.cluster.cli.backup_input import backup_files
-
-    with backup_files([name]) as (base,):
-        check_file(base)
-        return urlencode({"since": read_cover(base).head.revision, "base": digest_of(base)})
-
-
-def _complete(parts: Iterator["Part"]) -> Iterator["Part"]:
-    """Yield the parts; the advice for a damaged file does not fit one that is being written."""
-    try:
-        yield from parts
-    except (IntegrityError, InvalidRequest):
-        raise Unavailable(
-            "the backup was not received completely; see the manager's log, or run the command "
-            "again"
-        ) from None
-
-
-class _Received(io.RawIOBase):
-    """Reads an answer like a file, and writes everything to another file on the way."""
-
-    def __init__(self, chunks: Iterator[bytes], copy: BinaryIO) -> None:
-        self._chunks = (chunk for chunk in chunks if chunk)
-        self._copy = copy
-        self._rest = memoryview(b"")
-
-    def readable(self) -> bool:
-        """Return True."""
-        return True
-
-    def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]  # BufferedReader passes one
-        """Fill the buffer with what has arrived; wait if that is nothing."""
-        if not self._rest:
-            self._rest = memoryview(next(self._chunks, b""))
-            self._copy.write(self._rest)
-        size = min(len(buffer), len(self._rest))
-        buffer[:size] = self._rest[:size]
-        self._rest = self._rest[size:]
-        return size
-
-
-@contextmanager
-def _new_file(name: str) -> Iterator[tuple[BinaryIO, str]]:
-    """Give a new file of mode 0600 and its name; - is standard output.
-
-    It has a temporary name until the end of the block, and is deleted after an error.
-    """
-    from strongroom.cluster.durable import NewFile
-
-    if name == "-":
-        if sys.stdout.isatty():
-            raise InvalidRequest(
-                "a backup is binary data; name a file, or redirect standard output"
-            )
-        yield sys.stdout.buffer, name
-        sys.stdout.buffer.flush()
-        return
-    path = Path(name)
-    if name.endswith("/") and not path.is_dir():
-        raise InvalidRequest(f"there is no directory {name}; create or mount it first")
-    if path.is_dir():
-        path /= f"strongroom-{_timestamp()}.backup"
-    if path.exists():
-        raise AlreadyExists(f"{path} exists already; name a new file")
-    new = NewFile(path)
-    try:
-        yield new.content, str(path)
-        new.finish()
-    finally:
-        new.close()
-
-
-def _timestamp() -> str:
-    from strongroom.cluster.system import Clock
-
-    return Clock().now().strftime("%Y-%m-%dT%H-%M-%SZ")
 
 
 # --- verifying and listing ---
@@ -419,7 +316,7 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
     from strongroom.cluster.backup.reading import (
         OpenBackup,
         Verification,
-        check_file,
+        check_files,
         read_covers,
     )
 
@@ -427,8 +324,7 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
     cover = read_covers(paths)[-1]
     shown = {**_shown(cover.head), "opened_by": opened_by(cover.slots), "verified": key is not None}
     if key is None:
-        for path in paths:
-            check_file(path)
+        check_files(paths)
     else:
         verification = Verification(OpenBackup.open(paths[0], key, *paths[1:]))
         count = cover.head.listed or cover.head.records
@@ -438,6 +334,8 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
         checkpoint = verification.checkpoint
         shown["contains"] = {**verification.records, "audit-link": verification.links}
         shown["audit_trimmed_at"] = None if checkpoint is None else _time(checkpoint.at)
+        if checkpoint is not None:
+            shown["audit_exports"] = len(verification.exports)
         if args.format == "json":
             # Whom a restore lists; too long for people.
             shown |= {"nodes": verification.nodes, "operators": verification.operators}
@@ -451,36 +349,17 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
 
 
 def _list(args: Namespace) -> int:
-    from strongroom.cluster.backup.file import MAGIC
-    from strongroom.cluster.backup.reading import digest_of, read_cover
-    from strongroom.cluster.durable import PART
+    from strongroom.cluster.backup.listing import list_backups
 
     rows: list[dict[str, object]] = []
-    names: dict[str, str] = {}
-    """File names by digest."""
-    for path in Path(args.directory).iterdir():
-        if not path.is_file():
-            continue
-        with path.open("rb") as file:
-            if file.read(len(MAGIC)) != MAGIC:
-                continue
-        row: dict[str, object] = {"file": path.name, "bytes": path.stat().st_size}
-        try:
-            head = read_cover(path).head
-        except ClusterError as error:
-            row["problem"] = error.message
-        else:
-            row |= _shown(head)
-            names[digest_of(path)] = path.name
-            row["continues"] = head.base or None
-        if path.suffix == PART:
-            row["problem"] = "it is incomplete; delete it unless it is being written"
+    for listed in list_backups(Path(args.directory)):
+        row: dict[str, object] = {"file": listed.path.name, "bytes": listed.size}
+        if listed.head is not None:
+            row |= _shown(listed.head)
+            row["continues"] = None if listed.base is None else listed.base.path.name
+        if listed.problem:
+            row["problem"] = listed.problem
         rows.append(row)
-    for row in rows:
-        if base := row.get("continues"):
-            row["continues"] = names.get(str(base))
-            if row["continues"] is None:
-                row["problem"] = "the backup that this increment continues is not here"
     rows.sort(key=lambda row: str(row.get("as_of", "")), reverse=True)
     print_rows(args, rows, _FILES, "file")
     return ExitCode.DONE
@@ -494,6 +373,7 @@ def _shown(head: "Head") -> dict[str, object]:
         "revision": head.revision,
         "records": head.records,
         "release": head.release,
+        **({"without_quorum": True} if head.without_quorum else {}),
     }
 
 
@@ -510,6 +390,7 @@ def _restore(args: Namespace) -> int:
     from contextlib import nullcontext
 
     from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
+    from strongroom.cluster.cli.backup_sending import remove_unused_key, send_backup
     from strongroom.cluster.cli.restore_report import choose_context_name, print_restore_report
     from strongroom.cluster.client import admin_socket
     from strongroom.cluster.client.context_files import ContextFiles, read_settings
@@ -542,7 +423,7 @@ def _restore(args: Namespace) -> int:
         keys[field] = read_unlock_key(args.unlock_key_file)
     with ReservedFile(args.new_unlock_key_file) if has_new_key else nullcontext() as reserved:
         with backup_files(args.files) as paths:
-            _send(args.admin_socket, paths)
+            send_backup(args.admin_socket, paths, args.engine)
         if reserved is not None:
             path = f"/admin/unlock-key?engine={args.engine}"
             answer = admin_socket.call(args.admin_socket, "POST", path)
@@ -560,13 +441,9 @@ def _restore(args: Namespace) -> int:
                 keep(files, name, answers.nested(line, "reply"), key_pem)
             else:
                 _show_step(str(line.get("step", "")))
-    except ClusterError:
+    except ClusterError as error:
         if has_new_key:
-            warn(
-                f"if `strongroom status --admin-socket {args.admin_socket}` still shows the state "
-                f"empty, the key in {args.new_unlock_key_file} is not in use: delete the file "
-                "before you try again"
-            )
+            remove_unused_key(args.admin_socket, args.new_unlock_key_file, error)
         raise
     clear_progress()
     as_of = found.get("as_of")
@@ -580,23 +457,6 @@ def _restoring(socket_path: str, body: SecretBytes) -> Iterator[answers.Answer]:
 
     with admin_socket.stream(socket_path, "POST", "/admin/restore", body) as answer:
         yield from admin_socket.contents(answer, socket_path)
-
-
-def _send(socket_path: str, paths: list[Path]) -> None:
-    """Send a backup to the local manager, which may not see these files."""
-    from strongroom.cluster.backup.reading import read_covers
-    from strongroom.cluster.client import admin_socket
-
-    read_covers(paths)  # refuses other files at once
-    for number, path in enumerate(paths):
-        size, at = path.stat().st_size, 0
-        with path.open("rb") as file:
-            while content := file.read(SENT_AT_ONCE):
-                place = f"/admin/backup?at={at}&number={number}"
-                answer = admin_socket.call(socket_path, "POST", place, SecretBytes(content))
-                at = answers.number(answer, "size")
-                show_progress(f"sent {at} of {size} bytes of {path.name} to the manager")
-    clear_progress()
 
 
 def _show_step(step: str) -> None:
@@ -629,6 +489,7 @@ def _create_key(args: Namespace) -> int:
         print_result(args, answer, line, "id")
     else:
         warn(f"this is recovery key {answer.get('id')}; it opens all backups from now on")
+    ask_for_backup(args, connection)
     return ExitCode.DONE
 
 
@@ -639,6 +500,8 @@ def _list_keys(args: Namespace) -> int:
 
 
 def _remove_key(args: Namespace) -> int:
-    answer = connect(args).write("DELETE", path_of("recovery-keys", args.id))
+    connection = connect(args)
+    answer = connection.write("DELETE", path_of("recovery-keys", args.id))
     print_result(args, answer, f"recovery key {args.id} removed", "id")
+    ask_for_backup(args, connection)
     return ExitCode.DONE

@@ -5,6 +5,7 @@ from argparse import Namespace
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
+from strongroom.cluster.cli.backup_advice import ask_for_backup
 from strongroom.cluster.client.connection import Connection, connect, path_of
 from strongroom.cluster.client.output import (
     ExitCode,
@@ -92,6 +93,7 @@ def _rotate(args: Namespace) -> int:
         print_result(
             args, answer, "the managers are replacing the authority; see `strongroom ca ls`", "id"
         )
+        ask_for_backup(args, connection, is_finished=False)
         return ExitCode.DONE
     tells = args.format == "table" and not args.quiet
     if tells and not answer.get("started"):
@@ -105,6 +107,7 @@ def _rotate(args: Namespace) -> int:
         )
     done = f"the new {args.authority} authority alone is trusted; the old one's key is deleted"
     print_result(args, answer, done, "id")
+    ask_for_backup(args, connection)
     return ExitCode.DONE
 
 

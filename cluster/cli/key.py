@@ -13,6 +13,7 @@ from strongroom.cluster.cli.arguments import (
     add_connection_or_admin_socket,
     verbs_of,
 )
+from strongroom.cluster.cli.backup_advice import ask_for_backup, fetch_ready_managers
 from strongroom.cluster.client.connection import Connection, connect, path_of
 from strongroom.cluster.client.output import (
     ExitCode,
@@ -29,6 +30,7 @@ from strongroom.cluster.client.output import (
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer, rows, texts
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Unavailable
+from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
 
 _STEPS: Final = (
     "every manager gets the new root key",
@@ -78,9 +80,11 @@ def _rotate(args: Namespace) -> int:
         return _rotate_root(args)
     if args.again or args.detach:
         raise InvalidRequest("--again and --detach go with --root")
-    answer = connect(args).write("POST", "/v1/keys/rotate")
+    connection = connect(args)
+    answer = connection.write("POST", "/v1/keys/rotate")
     line = f"key epoch {answer.get('epoch')}; {answer.get('resealed')} records sealed again"
     print_result(args, answer, line, "epoch")
+    ask_for_backup(args, connection)
     return ExitCode.DONE
 
 
@@ -104,6 +108,7 @@ def _rotate_root(args: Namespace) -> int:
             "is waiting for"
         )
         print_result(args, answer, line, "replaced_at")
+        ask_for_backup(args, connection, is_finished=False)
         return ExitCode.DONE
     try:
         found = _follow(connection, tells=tells)
@@ -119,6 +124,7 @@ def _rotate_root(args: Namespace) -> int:
     print_result(args, found, line, "replaced_at")
     if tells:
         _print_remaining_keys(found)
+    ask_for_backup(args, connection)
     return ExitCode.DONE
 
 
@@ -154,10 +160,9 @@ def _follow(connection: Connection, *, tells: bool) -> answers.Answer:
                 say(f"step {number} of {len(_STEPS)}: {_STEPS[number - 1]}")
         elif waiting and not named:
             named = True  # at the second look: managers that run need less than a second
-            warn(
-                f"waiting for {waiting}: start and unlock them, or remove them with `strongroom "
-                "manager rm`; the old root key stays in use until then"
-            )
+            running = {str(one.get("name")) for one in fetch_ready_managers(connection)}
+            advice = advise_on_root_key(answers.texts(found, "waiting"), running)
+            warn(f"waiting for {advice}; the old root key stays in use until then")
         elif step == len(_STEPS) and not named and clock.monotonic_s() - since_s > LONG_S:
             named = True
             warn("the audit cannot be exported; `strongroom status` or a manager's log says why")
@@ -325,6 +330,7 @@ def _report(
     if leaver:
         for part in LEAVER:
             say(part)
+    ask_for_backup(args, connection)
 
 
 def _warn_of_self_unlocking(keys: Answer, *, was_removed: bool) -> None:

@@ -249,6 +249,7 @@ class Action(StrEnum):
     CLUSTER_ALIVE = "cluster.alive"
     AUDIT_TRIM = "audit.trim"
     AUDIT_EXPIRE = "audit.expire"
+    AUDIT_COPY = "audit.copy"
     KEY_DROP = "key.drop"
 
 
@@ -462,6 +463,7 @@ _DUTIES = (
     Action.CLUSTER_ALIVE,
     Action.AUDIT_TRIM,
     Action.AUDIT_EXPIRE,
+    Action.AUDIT_COPY,
     Action.KEY_DROP,
     Action.BACKUP_SCHEDULED,
 )

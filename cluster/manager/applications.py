@@ -9,6 +9,7 @@ from strongroom.cluster.api import (
     routes_agent,
     routes_audit,
     routes_backup,
+    routes_backup_files,
     routes_cluster,
     routes_events,
     routes_join,
@@ -28,6 +29,7 @@ from strongroom.cluster.api.docker.routes import DockerCases
 from strongroom.cluster.api.edge import Edge, LocalEdge
 from strongroom.cluster.api.routes_join import Membership
 from strongroom.cluster.backup.creating import Backups, RecoveryKeys
+from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.backup.lost import LostVersions
 from strongroom.cluster.backup.lost_credentials import LostCredentials
 from strongroom.cluster.control.issuing import trust_bundle
@@ -53,6 +55,7 @@ class Applications:
     membership: Membership
     member_removal: MemberRemoval
     backups: Backups
+    export_copies: ExportCopies
     audit_statements: Callable[[], AuditStatements]
     read_metrics: Callable[[], Awaitable[bytes]]
     health: Callable[[], tuple[bool, str]]
@@ -86,6 +89,7 @@ class Applications:
             routes_cluster.unlock_key_routes(edge, UnlockKeys(cases.requests)),
             routes_events.routes(edge, cases.events, event_places),
             routes_audit.checkpoint_routes(edge, self.audit_statements),
+            routes_backup_files.export_routes(edge, self.export_copies),
             routes_metrics.routes(edge, cases.requests, self.read_metrics),
             routes_teams.team_routes(edge, Teams(cases.requests)),
             routes_teams.project_routes(edge, Projects(cases.requests)),
@@ -130,9 +134,9 @@ class Applications:
             routes_sign_on.routes(edge, cases.sign_on),
             routes_rights.routes(edge, WaitingRights(cases.requests), Leftovers(cases.requests)),
             routes_audit.routes(edge, cases.audit),
+            routes_backup_files.backup_routes(edge, self.backups),
             routes_backup.routes(
                 edge,
-                self.backups,
                 RecoveryKeys(cases.requests),
                 cases.enrolment,
             ),

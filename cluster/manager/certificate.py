@@ -39,12 +39,19 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.seal.unlock import SealFileContents
 from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
 
 POLL_S: Final = 30.0
 RETRY_S: Final = 10.0
+
+
+def create_client_context(contents: SealFileContents, view: View) -> ssl.SSLContext:
+    """Return a context for this manager's requests to the API of other managers."""
+    chain, key = contents.tls_certificate_chain, contents.tls_key.reveal()
+    return client_context(trust_bundle(view).control, chain, key)
 
 
 @dataclass(slots=True)

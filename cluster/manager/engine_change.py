@@ -8,6 +8,7 @@ steps are in `cluster.manager.migration` and `cluster.manager.quorum_recovery`.
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -15,7 +16,17 @@ import msgspec
 from strongroom.cluster.config import Config
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.migration import Migration, require_migratable, run_migration
-from strongroom.cluster.manager.quorum_recovery import Recovery, inspect_loss, run_recovery
+from strongroom.cluster.manager.quorum_recovery import (
+    Recovery,
+    RecoveryDirectory,
+    inspect_loss,
+    run_recovery,
+)
+from strongroom.cluster.manager.space_estimates import (
+    estimate_engine_bytes,
+    measure_content,
+    require_free_space,
+)
 from strongroom.cluster.protocol.admin import MigrateRequest, RecoverRequest, State, Step
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey
@@ -122,7 +133,9 @@ class EngineChanges:
                 report(Step("rights are suspended", review=recovery.review))
             return following, failure
 
-        await self._change(State.RECOVERING, change, report)
+        await self._change(
+            State.RECOVERING, change, report, RecoveryDirectory(self.config).require_space
+        )
 
     async def _migrate(self, report: ReportProgress) -> None:
         source = await require_migratable(self.config, self.life.engine())
@@ -132,14 +145,18 @@ class EngineChanges:
             migration = Migration(self.config, contents, source, self.clock, self.entropy)
             return await run_migration(migration, old, report)
 
-        await self._change(State.MIGRATING, change, report)
+        needed = estimate_engine_bytes("etcd", await measure_content(source))
+        require_space = partial(require_free_space, "the migration", needed, self.config.engine_dir)
+        await self._change(State.MIGRATING, change, report, require_space)
 
     async def _change(
         self,
         state: State,
         change: Callable[[SealFileContents, SealKey, StartedEngine], Awaitable[Changed]],
         report: ReportProgress,
+        require_space: Callable[[], None],
     ) -> None:
+        await asyncio.to_thread(require_space)
         started = self.life.engine()
         report("stopping the listeners")
         contents, seal_key = await self.life.pause(state)
@@ -153,4 +170,6 @@ class EngineChanges:
             self.life.give_up()
             raise
         if failure is not None:
+            # Each engine fails in its own way if something else has filled the disk meanwhile.
+            await asyncio.to_thread(require_space)
             raise failure

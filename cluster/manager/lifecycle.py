@@ -15,7 +15,7 @@ around both. Source: ADR 0010.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Final
 
 import structlog
@@ -26,6 +26,7 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.measured import measured
 from strongroom.cluster.engine.sqlite_file import is_corrupt
+from strongroom.cluster.manager.backup_while_waiting import BackupWhileWaiting
 from strongroom.cluster.manager.engine_change import EngineChanges
 from strongroom.cluster.manager.engine_start import (
     UNREADABLE_KEYRING,
@@ -49,7 +50,8 @@ from strongroom.cluster.manager.migration import check_migrated_to, settle_impor
 from strongroom.cluster.manager.new_authorities import RekeyedBackup
 from strongroom.cluster.manager.new_cluster import DataDirectory, create_store
 from strongroom.cluster.manager.quorum_recovery import RecoveryDirectory
-from strongroom.cluster.manager.restoring import ReceivedBackup, RestoredStore, Restorer
+from strongroom.cluster.manager.received_backup import ReceivedBackup, RestoreSize
+from strongroom.cluster.manager.restoring import RestoredStore, Restorer
 from strongroom.cluster.manager.serving import UnlockedManager
 from strongroom.cluster.manager.unlocking import KeySource, SealFile, key_source, protection
 from strongroom.cluster.metrics import Metrics
@@ -188,14 +190,20 @@ class Lifecycle:
             await self._until_serving()
         return founded.founding.reply
 
-    async def receive_backup(self, at: int, content: bytes, number: int = 0) -> dict[str, object]:
+    async def receive_backup(
+        self, at: int, content: bytes, number: int = 0, size: RestoreSize | None = None
+    ) -> dict[str, object]:
         """Take a part of the backup to restore, which begins at byte `at`; return the size.
 
-        `number`: 0 for the whole backup, then its increments.
+        `number`: 0 for the whole backup, then its increments. `size`: of all that will be sent.
         """
         async with self._changing:
             self._require_empty()
-            return {"size": await asyncio.to_thread(self._received.add, at, content, number)}
+            return {"size": await asyncio.to_thread(self._received.add, at, content, number, size)}
+
+    async def create_backup_while_waiting(self) -> AsyncGenerator[bytes, None]:
+        """Return a backup of the data of this manager, which waits for a quorum."""
+        return await BackupWhileWaiting(self, self._changing).create()
 
     async def restore(self, request: RestoreRequest) -> AsyncIterator[Step | Restored]:
         """Restore the backup that was received; yield the steps, and the result before the last."""
@@ -209,9 +217,11 @@ class Lifecycle:
                 self.config, self.clock, self.entropy, unlock_key, request.operator, request.csr,
                 self._measured,
             )  # fmt: skip
+            size = None
             try:
                 await self.check_engine(request.engine)
                 backup = await asyncio.to_thread(self._received.open, key)
+                size = await asyncio.to_thread(self._received.unpack, backup, request.engine)
                 if request.new_authorities:
                     yield Step("verifying the backup and replacing its keys")
                     backup = await asyncio.to_thread(
@@ -226,6 +236,10 @@ class Lifecycle:
                             yield step.answer
                         else:
                             yield Step(step)
+            except (ClusterError, OSError) as error:
+                if size is None:
+                    raise
+                raise await asyncio.to_thread(self._received.explain, error, size) from None
             finally:
                 self._received.remove()
             yield Step("opening the store")

@@ -32,6 +32,7 @@ import asyncio
 import os
 import shutil
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -55,6 +56,7 @@ from strongroom.cluster.manager.engine_start import (
     start_private,
 )
 from strongroom.cluster.manager.migration import NewIncarnation
+from strongroom.cluster.manager.space_estimates import require_free_space
 from strongroom.cluster.manager.suspending import commit_in_batches, suspend_and_list_rights
 from strongroom.cluster.protocol.admin import Review
 from strongroom.cluster.protocol.errors import (
@@ -77,7 +79,8 @@ from strongroom.cluster.system import Clock, Entropy
 log = structlog.get_logger(__name__)
 
 _BLOCK: Final = 512
-_MIB: Final = 1024**2
+SPARE_BYTES: Final = 80 * 1024**2
+"""For the next file of a log, which etcd allocates ahead, and for the member's own restart."""
 COPIES: Final = 2
 """Besides the data themselves: `survivor` and `recovered`."""
 
@@ -115,15 +118,13 @@ class RecoveryDirectory:
         """The old data, after the recovery was committed."""
         return self.config.engine_dir / "given-up"
 
-    def require_space(self) -> None:
-        """Raise Conflict if the disk is too small for the copies."""
-        needed = COPIES * sum(path.lstat().st_blocks * _BLOCK for path in self.member.rglob("*"))
-        free = shutil.disk_usage(self.config.engine_dir).free
-        if free < needed:
-            raise Conflict(
-                f"the recovery copies the engine's data, which takes {needed // _MIB} MiB in "
-                f"{self.config.engine_dir}, and {free // _MIB} MiB are free; free disk space first"
-            )
+    def require_space(self, what: str = "the recovery", copies: int = COPIES) -> None:
+        """Raise Conflict if the disk is too small for copies of the member's data."""
+        member_bytes = 0
+        for path in self.member.rglob("*"):
+            with suppress(FileNotFoundError):  # a running member deletes old logs
+                member_bytes += path.lstat().st_blocks * _BLOCK
+        require_free_space(what, copies * member_bytes + SPARE_BYTES, self.config.engine_dir)
 
     def begin(self) -> None:
         """Copy the member's data. The caller has stopped the member."""
@@ -291,12 +292,11 @@ class Recovery:
     async def run(self) -> AsyncIterator[str]:
         """Recover and yield the steps. The survivor's old data stay in use until the last one.
 
-        Raises the engines' errors; Conflict if the disk is too small, this manager was being
+        Raises the engines' errors; Conflict if this manager was being
         removed or the others came back; IntegrityError if the copy differs or does not match its
         audit.
         """
         yield "copying the engine's data"
-        await asyncio.to_thread(self.place.require_space)
         await _uninterrupted(self.place.begin)
         yield "opening the copy without the other managers"
         source = await self._start(self.place.survivor.name, alone=True)

@@ -17,18 +17,14 @@ opens the backup may have been removed since.
 """
 
 import asyncio
-import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
-from itertools import count, takewhile
-from pathlib import Path
 from typing import Final
 
 import msgspec
 import structlog
 
 from strongroom.cluster.backup.authorities import load_signing_authority
-from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
@@ -52,7 +48,6 @@ from strongroom.cluster.manager.new_cluster import DataDirectory, Founder
 from strongroom.cluster.manager.suspending import commit_in_batches, suspend_and_list_rights
 from strongroom.cluster.protocol.admin import Restored
 from strongroom.cluster.protocol.api.rights import Right
-from strongroom.cluster.protocol.errors import Conflict, StorageFull
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, root_key_id
@@ -85,55 +80,6 @@ log = structlog.get_logger(__name__)
 
 Described = tuple[dict[str, object], ...]
 _RENAMED: Final = frozenset({Kind.MANAGER, Kind.OPERATOR})
-
-
-@dataclass(frozen=True, slots=True)
-class ReceivedBackup:
-    """The files that a client sends in parts: the admin socket limits the size of a request.
-
-    Blocking: run it in a thread.
-    """
-
-    config: Config
-
-    def path(self, number: int) -> Path:
-        """Where a file lies until the restore ends; 0 is the whole backup, then increments."""
-        return self.config.data_dir / f"restoring.backup{f'.{number}' if number else ''}"
-
-    def add(self, at: int, content: bytes, number: int = 0) -> int:
-        """Write a part that begins at byte `at` of a file, and return the file's size.
-
-        The first part of the first file begins again. Raises Conflict for a part in the wrong
-        place, StorageFull.
-        """
-        if not (number or at):
-            self.remove()
-        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_APPEND
-        try:
-            descriptor = os.open(self.path(number), flags | (0 if at else os.O_TRUNC), 0o600)
-            with os.fdopen(descriptor, "ab") as file:
-                if file.tell() != at:
-                    raise Conflict("another restore sends a backup to this manager; try again")
-                file.write(content)
-                return file.tell()
-        except OSError as error:
-            self.remove()
-            raise StorageFull(
-                f"the backup cannot be stored in {self.config.data_dir} ({error.strerror}); a "
-                "restore needs three times its size there"
-            ) from None
-
-    def open(self, key: OpeningKey) -> OpenBackup:
-        """Open the backup. Raises Conflict if there is none, and as `OpenBackup.open`."""
-        paths = list(takewhile(Path.exists, map(self.path, count())))
-        if not paths:
-            raise Conflict("no backup was sent to this manager; run `strongroom backup restore`")
-        return OpenBackup.open(paths[0], key, *paths[1:])
-
-    def remove(self) -> None:
-        """Delete the files."""
-        for path in self.config.data_dir.glob(f"{self.path(0).name}*"):
-            path.unlink(missing_ok=True)
 
 
 @dataclass(frozen=True, slots=True)

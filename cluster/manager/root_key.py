@@ -94,7 +94,7 @@ class RootKeyShares:
         try:
             await self.look()
         except (ClusterError, OSError) as error:
-            log.warning("root_key.postponed", error=type(error).__name__)
+            log.warning("root_key.postponed", error=type(error).__name__, reason=_reason(error))
             return Pause(RETRY_S)
         return Pause(RECHECK_S)
 
@@ -213,7 +213,7 @@ class RootKeyDuty:
             if isinstance(error, Conflict) and not isinstance(error, StaleVersion | AlreadyExists):
                 raise
             # Also for a record that fails its check: the other duties go on without this one.
-            log.warning("root_key.again", error=type(error).__name__)
+            log.warning("root_key.again", error=type(error).__name__, reason=_reason(error))
             return Pause(RETRY_S)
 
     async def round(self) -> float:
@@ -304,6 +304,10 @@ class RootKeyDuty:
 
     def _write(self, steps: Iterable[Step], detail: str) -> Write:
         return self._holder.write(steps, Action.ROOT_KEY_STEP, RESOURCE, detail)
+
+
+def _reason(error: ClusterError | OSError) -> str | None:
+    return error.message if isinstance(error, ClusterError) else error.strerror
 
 
 def _detail(rotation: RootKeyRotation) -> str:

@@ -16,7 +16,9 @@ from starlette.responses import Response, StreamingResponse
 from strongroom.cluster.api.application import Router
 from strongroom.cluster.api.edge import decoded
 from strongroom.cluster.api.error_map import json_response
+from strongroom.cluster.api.routes_backup_files import send_file
 from strongroom.cluster.doctor.members import MemberChecks
+from strongroom.cluster.manager.received_backup import RestoreSize
 from strongroom.cluster.protocol.admin import (
     InitRequest,
     JoinRequest,
@@ -28,6 +30,7 @@ from strongroom.cluster.protocol.admin import (
     Step,
     UnlockRequest,
 )
+from strongroom.cluster.protocol.api import backup_files
 from strongroom.cluster.protocol.errors import ClusterError
 
 if TYPE_CHECKING:
@@ -38,6 +41,7 @@ log = structlog.get_logger(__name__)
 
 MOST_FILES: Final = 10_000
 """Increments that one restore takes."""
+MOST_BYTES: Final = 2**50
 
 
 def doctor_routes(members: Callable[[], MemberChecks]) -> Router:
@@ -69,13 +73,26 @@ def routes(admin: "Lifecycle") -> Router:
         """Create a cluster with this manager as its first."""
         return json_response(await admin.init(await decoded(request, InitRequest)))
 
+    @router.file(backup_files.create_backup_while_waiting)
+    async def create_backup_while_waiting(_request: Request) -> Response:
+        return send_file(await admin.create_backup_while_waiting())
+
     @router.post("/backup")
     async def receive_backup(
-        request: Request, at: int, number: Annotated[int, Query(ge=0, le=MOST_FILES)] = 0
+        request: Request,
+        *,
+        at: int,
+        number: Annotated[int, Query(ge=0, le=MOST_FILES)] = 0,
+        engine: str = "sqlite",
+        file_bytes: Annotated[int, Query(ge=0, le=MOST_BYTES)] = 0,
+        export_bytes: Annotated[int, Query(ge=0, le=MOST_BYTES)] = 0,
     ) -> Response:
         """Take a part of a backup, which begins at byte `at`, at most 1 MiB; `restore` reads
-        them. `number`: 0 for a whole backup, then its increments in order."""
-        return json_response(await admin.receive_backup(at, await request.body(), number))
+        them. `number`: 0 for a whole backup, then its increments in order. `file_bytes`: the size
+        of all files, `export_bytes`: of the audit exports in them; with these, the first part is
+        refused if a restore onto `engine` does not fit on the disk."""
+        size = RestoreSize(engine, file_bytes, export_bytes) if file_bytes else None
+        return json_response(await admin.receive_backup(at, await request.body(), number, size))
 
     @router.post("/restore")
     async def restore(request: Request) -> Response:

@@ -20,6 +20,8 @@ from starlette.types import ASGIApp
 from strongroom.cluster.api.listener import Listener
 from strongroom.cluster.api.routes_join import Membership
 from strongroom.cluster.backup.creating import Backups
+from strongroom.cluster.backup.due import record_first_keys
+from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.backup.schedule import Schedule, ScheduledBackups
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.operations.audit import AuditArchives, AuditStatements
@@ -28,7 +30,7 @@ from strongroom.cluster.doctor.members import MemberChecks
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.admission import ManagerAdmission, MemberRemoval, NoAdmission
 from strongroom.cluster.manager.applications import Applications
-from strongroom.cluster.manager.certificate import ManagerCertificate
+from strongroom.cluster.manager.certificate import ManagerCertificate, create_client_context
 from strongroom.cluster.manager.damage import DamageAnnouncer
 from strongroom.cluster.manager.duties import Duties, Writability
 from strongroom.cluster.manager.engine_start import StartedEngine
@@ -110,12 +112,20 @@ class UnlockedManager:
             presence=cases.presence,
             why_unwritable=lambda: self.writability.reason,
         )
+        export_copies = ExportCopies(
+            requests=cases.requests,
+            directory=self._audit_exports,
+            manager_id=cases.manager_id,
+            create_context=lambda: create_client_context(self.contents, self.store.view),
+            keep_s=self.config.audit_keep_s,
+        )
         self.applications = Applications(
             cases=cases,
             status=self.status,
             membership=self._create_membership(),
             member_removal=self._create_member_removal(),
-            backups=Backups(cases.requests, self.seal_file.seal_key, self.entropy),
+            backups=Backups(cases.requests, self.seal_file.seal_key, self.entropy, export_copies),
+            export_copies=export_copies,
             audit_statements=self._create_audit_statements,
             read_metrics=self.read_metrics,
             health=self.health,
@@ -241,7 +251,9 @@ class UnlockedManager:
             "member-removal": self.applications.member_removal.run,
             "writability": self.writability.run,
             "archives": self.archives.run,
+            "export-copies": self.applications.export_copies.run,
             "backups": backups.run,
+            "first-keys": lambda: record_first_keys(self.store),
         }
 
     def _create_certificate(self) -> ManagerCertificate:

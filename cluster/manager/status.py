@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from strongroom.cluster.backup import lost
+from strongroom.cluster.backup import due, lost
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.keys import managers_without_new_key, rotation_of
@@ -48,6 +48,7 @@ from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.etcd_findings import version_findings
 from strongroom.cluster.manager.unlocking import KeySource, key_source, protection
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
+from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
 from strongroom.cluster.seal.keyring import FORMAT_2, NEWEST_FORMAT
 from strongroom.cluster.store.records import ManagerRecord, ManagerState, NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -219,6 +220,7 @@ class ClusterStatus:
             map(_unhealthy, damage_findings(view, principal, holders, self.presence.manager_id)),
             self._managers_found(live_managers(holders), engine.kind),
             self._backups(),
+            map(_weak, due.findings(self.store)),
             self._engine_found(engine, etcd_version),
             self._unlocked_from_disk(),
             map(_unhealthy, rights_findings.managers_that_would_stay_locked(view, principal)),
@@ -229,7 +231,7 @@ class ClusterStatus:
             self._rotating(),
             rotation_report.findings(view, principal, self.requests.clock.now_s()),
             self._replacing_authority(),
-            self._replacing_root_key(),
+            self._replacing_root_key(live_managers(holders)),
             map(_unhealthy, object_findings.nodes_down(view, principal)),
             map(_unhealthy, unacknowledged.findings(view, self.presence.acks)),
             map(_unhealthy, object_findings.failing_services(view, principal)),
@@ -365,15 +367,13 @@ class ClusterStatus:
                     "trusted; see `strongroom ca ls`"
                 )
 
-    def _replacing_root_key(self) -> Iterable[dict[str, JSON]]:
+    def _replacing_root_key(self, alive: frozenset[str]) -> Iterable[dict[str, JSON]]:
         if rotation_of(self.store.view) is not None:
             waiting = managers_without_new_key(self.store.view)
             then = "`strongroom key rotate --root` shows how far it is"
             if waiting:
-                then = (
-                    f"it waits for {', '.join(waiting)}: start and unlock them, or remove them "
-                    "with `strongroom manager rm`"
-                )
+                running = {record.name for record in self._records() if record.id in alive}
+                then = f"it waits for {advise_on_root_key(waiting, running)}"
             yield _weak(f"the root key is being replaced; {then}")
 
     def _short(self, principal: Principal) -> Iterable[dict[str, JSON]]:

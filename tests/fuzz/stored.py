@@ -19,6 +19,7 @@ from strongroom.agent.mounts.table import read_manifest
 from strongroom.agent.plugin import volumes
 from strongroom.agent.plugin.image_rules import Clearance
 from strongroom.agent.plugin.state_files import load_state
+from strongroom.cluster.backup.file import ExportPiece, Part, PartType, decode_export_piece
 from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.cli import main as operator_command
 from strongroom.cluster.cli.arguments import Parser
@@ -33,7 +34,7 @@ from strongroom.cluster.protocol.identity import SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead
 from strongroom.cluster.seal.envelope import open_record, seal_record
-from strongroom.cluster.seal.keyring import Keyring, new_keyring
+from strongroom.cluster.seal.keyring import STREAM_KEY_SIZE, Keyring, new_keyring
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.audit_export import ExportReader
 from strongroom.cluster.store.records import AuditRecord, Kind, codec
@@ -124,6 +125,10 @@ def _increment(path: Path) -> None:
     backup = OpenBackup.open(VECTORS / "backup_v2_whole.bin", INCREMENT_KEY, path)
     for _done in Verification(backup).run():
         pass
+
+
+def _export_piece(data: bytes) -> None:
+    decode_export_piece(Part(PartType.EXPORT, bytes(STREAM_KEY_SIZE) + data, b""))
 
 
 def _audit_export(path: Path) -> None:
@@ -271,6 +276,11 @@ TARGETS: Final = (
     ),
     Target("backup", on_file(_backup), ((VECTORS / "backup_v1.bin").read_bytes(),)),
     Target("increment", on_file(_increment), ((VECTORS / "backup_v2.bin").read_bytes(),)),
+    Target(
+        "export-piece",
+        _export_piece,
+        (msgspec.msgpack.encode(ExportPiece(f"{1:020}-{'a' * 26}.links", 1.0, CANARY)),),
+    ),
     Target("audit-export", on_file(_audit_export), (bytes.fromhex(EXPORT["file"]),)),
     Target("manifest", _manifest, (filled(wire.ServiceAssignment),)),
     # What follows is root's or the operator's own, and may be named to them.

@@ -38,6 +38,7 @@ WITHOUT: Final = {
     "agent/identity.py::AgentIdentity.validity": "the own leaf, which `own-leaf` took",
     "cluster/api/docker/routes.py::_Reading.encoded": "the time of an event of our own",
     "cluster/api/routes_audit.py::checkpoint_routes.<locals>.sign_checkpoint": "signed here",
+    "cluster/backup/export_copies.py::_Peer.list_exports": MANAGER,
     "cluster/cli/audit.py::_prove": "what `context` took",
     "cluster/cli/config.py::_content": MANAGER,
     "cluster/client/connection.py::Connection._tls": "what `context` took",

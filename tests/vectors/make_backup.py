@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from strongroom.cluster.backup.creating import Backups, Base, RecoveryKeys
+from strongroom.cluster.backup.creating import Base, RecoveryKeys
 from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.backup.reading import digest_of, read_cover
 from strongroom.cluster.manager.lifecycle import Lifecycle
@@ -36,7 +36,7 @@ async def make(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
         key = RecoveryKey.generate(entropy)
         requests = manager.cases.requests
         await RecoveryKeys(requests).create(maker.context(), key.public_key, key.proof_key.reveal())
-        backups = Backups(requests, manager.seal_file.seal_key, entropy)
+        backups = manager.applications.backups
         ada = maker.context().principal
         whole = b"".join([part async for part in await backups.create(ada)])
         await manager.cases.secrets.remove(maker.context(), "token")

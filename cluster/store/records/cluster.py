@@ -115,6 +115,8 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """When the last rotation of the root key ended."""
     root_key_since: int = 0
     """A revision from which on the present root key opens the keyring; 0: from the first."""
+    backed_up_keys: dict[str, str] = msgspec.field(default_factory=dict)
+    """A digest of each type of key as of the last stored backup (`cluster.backup.due`)."""
     root_key_fresh: bool = False
     """Whether no key, operator or manager was removed since the last rotation of the root key
     began. Format 3."""

@@ -158,6 +158,7 @@ NEW_IN_2: Final = frozenset(
 fields are declared with `omit_defaults=True`, so that defaults are not written either."""
 NEW_IN_3: Final = frozenset(
     {
+        "cluster.backed_up_keys",
         "cluster.former_authorities",
         "cluster.root_key_fresh",
         "cluster.waiting_unlock_keys",

@@ -2,15 +2,22 @@
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
-from strongroom.cluster.backup.creating import Backups, RecoveryKeys
+from strongroom.cluster.backup.creating import Backups, Base, RecoveryKeys
+from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.backup.keys import OpeningKey, RecoveryKey
-from strongroom.cluster.backup.reading import OpenBackup, Verification
+from strongroom.cluster.backup.reading import OpenBackup, Verification, digest_of, read_cover
+from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.audit_trim import AuditTrim
+from strongroom.cluster.store.records import AuditEntry
 from tests.unit.manager.founded import TRUST_DOMAIN, Founded
 
 
@@ -33,11 +40,33 @@ class BackupLab:
     @property
     def backups(self) -> Backups:
         founded = self.founded
-        return Backups(
-            founded.cases.requests,
-            founded.seal_key,
-            founded.entropy,
+        return Backups(founded.cases.requests, founded.seal_key, founded.entropy, self.exports)
+
+    @cached_property
+    def exports(self) -> ExportCopies:
+        return ExportCopies(
+            requests=self.founded.cases.requests,
+            directory=self.directory / "audit",
+            manager_id=self.founded.cases.manager_id,
+            create_context=lambda: client_context(trust_bundle(self.founded.store.view).control),
         )
+
+    async def trim_audit(self) -> Path:
+        """Move the audit to an export file, and return that."""
+        founded = self.founded
+        trim = AuditTrim(
+            founded.store, founded.clock, founded.entropy, self.exports.directory,
+            founded.cases.manager_id,
+        )  # fmt: skip
+        entry = AuditEntry(at=0.0, caller="c", action="audit.trim", resource="audit", allowed=True)
+        checkpoint = await trim.trim((), lambda _detail: entry)
+        return self.exports.directory / checkpoint.export
+
+    async def create_increment(self, base: Path, name: str) -> Path:
+        """Write an increment, as the command requests it."""
+        head = read_cover(base).head
+        continued = Base(Revision.parse(head.revision), digest_of(base), head.exported)
+        return await self.write(await self.backups.create(ADA, base=continued), name)
 
     @property
     def recovery_keys(self) -> RecoveryKeys:

@@ -138,7 +138,9 @@ async def test_full_disk_is_told_and_keeps_the_last_good_backup(lab: BackupLab) 
         assert files(schedule) == [good]
         status = recorded(lab)
         assert status is not None
-        assert status.error == f"{directory}: No space left on device"
+        assert status.error.startswith(
+            f"the backup needs 1 MiB of disk space in {directory}, and 0"
+        )
         found = await findings(lab)
         assert f"m1 created no backup: {status.error}; the last good one is of 2026" in found
         assert not backups.is_due(schedule)
@@ -158,7 +160,7 @@ async def test_backup_leaves_space_for_the_store(
     await scheduled(lab, schedule).attempt(schedule)
     status = recorded(lab)
     assert status is not None
-    assert "is almost full" in status.error
+    assert "includes a reserve for the store" in status.error
     assert status.is_overdue(lab.founded.clock.now_s())
     assert not files(schedule)
 

@@ -13,6 +13,7 @@ from strongroom.cluster.backup.reading import digest_of, read_cover
 from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.support.authority import ClusterAuthority
+from tests.support.mounts import mount_filesystem, mounts_taken_away
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run, context_for
 
@@ -62,7 +63,8 @@ def test_increment_names_its_base(run: Run, manager: Canned, tmp_path: Path) -> 
     assert (done.code, done.err) == (0, "")
     assert "increment of 2025-01-01T00:00:03Z, 5 of 46 records, 3 new audit links" in done.out
     asked = parse_qs(urlsplit(manager.only().path).query)
-    assert asked == {"since": [read_cover(WHOLE).head.revision], "base": [digest_of(WHOLE)]}
+    base = {"since": [read_cover(WHOLE).head.revision], "base": [digest_of(WHOLE)]}
+    assert asked == {**base, "exported": ["0"]}
     (tmp_path / "damaged").write_bytes(WHOLE.read_bytes()[:-9])
     refused = run("backup", "create", "--since", str(tmp_path / "damaged"), str(tmp_path / "c"))
     assert "cut off" in refused.err
@@ -157,12 +159,83 @@ def test_recovery_key_is_written_before_the_cluster_has_it(
     assert done.code == 0
     assert "recovery key abc" in done.out
     text = SecretBytes(path.read_bytes())
-    assert manager.only().json == RecoveryKey.parse(text).for_cluster()
+    assert "run `strongroom backup create DIRECTORY`" in done.err
+    assert manager.asked[0].json == RecoveryKey.parse(text).for_cluster()
     assert path.read_text().strip() not in done.out + done.err
     assert run("backup", "key", "create", "--output", "-").out.startswith("SRRECV-1-")
     assert run("backup", "key", "create", "--output", f"{path}2", "-q").out == "abc\n"
     shown = run("backup", "key", "create", "--output", f"{path}3", "--format", "json").out
     assert json.loads(shown) == {"id": "abc"}
+
+
+def test_key_in_a_git_checkout_is_warned_of(run: Run, manager: Canned, tmp_path: Path) -> None:
+    manager.on("POST /v1/recovery-keys", (201, {"id": "abc"}))
+    for directory in ("checkout/.git", "checkout/keys"):
+        (tmp_path / directory).mkdir(parents=True)
+    (tmp_path / "link").symlink_to("checkout/keys")
+    inside = run("backup", "key", "create", "--output", str(tmp_path / "link/key"))
+    assert (inside.code, f"in the git checkout {tmp_path}/checkout;" in inside.err) == (0, True)
+    assert "checkout;" not in run("backup", "key", "create", "--output", str(tmp_path / "key")).err
+
+
+def test_schedule_is_named_in_place_of_the_command(run: Run, manager: Canned) -> None:
+    manager.on("DELETE /v1/recovery-keys/abc", (200, {"id": "abc"}))
+    managers = [
+        {"name": "m1", "state": "ready", "backup": {"error": ""}},
+        {"name": "m2", "state": "ready", "backup": {"error": "the disk is full"}},
+        {"name": "m3", "state": "down or locked", "backup": {"error": ""}},
+    ]
+    manager.on("GET /v1/managers", (200, {"managers": managers}))
+    assert "the schedule of m1 creates it" in run("backup", "key", "rm", "abc").err
+
+
+def test_full_disk_is_refused_with_the_space_needed(
+    run: Run, manager: Canned, tmp_path: Path
+) -> None:
+    manager.on("GET /v1/backup", (200, CONTENT))
+    with mounts_taken_away(tmp_path / "mounts") as mounts:
+        disk = mount_filesystem(mounts / "small", "tmpfs", "size=64k")
+        (disk / "other").write_bytes(bytes(60_000))
+        refused = run("backup", "create", str(disk / "today"))
+        assert refused.code == 1
+        assert f"the backup needs 1 MiB of disk space in {disk}, and 0 MiB are free" in refused.err
+        (disk / "other").unlink()
+        assert list(disk.iterdir()) == []
+        assert run("backup", "create", str(disk / "today")).code == 0
+        assert (disk / "today").read_bytes() == CONTENT
+
+
+def test_increment_of_a_broken_chain_is_warned_of(
+    run: Run, manager: Canned, tmp_path: Path
+) -> None:
+    manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
+    orphan = shutil.copy(INCREMENT, tmp_path)
+    done = run("backup", "create", "--since", orphan, str(tmp_path / "next"))
+    assert "the new increment cannot be restored: create a full backup" in done.err
+
+
+@pytest.mark.needs_root
+def test_schedule_can_see_the_increments_of_its_backups(
+    run: Run, manager: Canned, tmp_path: Path
+) -> None:
+    manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
+    base = shutil.copy(WHOLE, tmp_path / "strongroom-m1-2025-01-01T00-00-00Z.backup")
+    shutil.chown(base, 20_001)
+    assert run("backup", "create", "--since", str(base), str(tmp_path / "beside")).err == ""
+    assert (tmp_path / "beside").stat().st_uid == 20_001
+    (tmp_path / "elsewhere").mkdir()
+    done = run("backup", "create", "--since", str(base), str(tmp_path / "elsewhere"))
+    assert f"the schedule deletes {base.name} unless" in done.err
+
+
+def test_damage_is_not_taken_for_a_wrong_key_or_a_missing_file(run: Run, tmp_path: Path) -> None:
+    key, damaged = tmp_path / "key", tmp_path / "damaged"
+    key.write_text(KNOWN["unlock_key"])
+    damaged.write_bytes(CONTENT.replace(b'"records":44', b'"records":45'))
+    assert "was changed" in run("backup", "verify", str(damaged), "--unlock-key-file", str(key)).err
+    damaged.write_bytes(WHOLE.read_bytes()[:-9])
+    refused = run("backup", "verify", str(damaged), str(INCREMENT))
+    assert "damaged: the backup is cut off" in refused.err
 
 
 def test_recovery_keys_are_listed_and_removed(run: Run, manager: Canned) -> None:

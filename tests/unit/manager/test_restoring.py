@@ -16,7 +16,7 @@ import pytest
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import principal_of
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.manager import restoring
+from strongroom.cluster.manager import received_backup, restoring
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.migration import after_lost
 from strongroom.cluster.pki.csr import make_csr, new_key
@@ -190,7 +190,7 @@ async def test_interruption_at_every_step_leaves_an_empty_manager_or_a_whole_one
 
     for owner, name in (
         (restoring.DataDirectory, "remove_unfounded"),
-        (restoring.ReceivedBackup, "remove"),
+        (received_backup.ReceivedBackup, "remove"),
     ):
         monkeypatch.setattr(owner, name, unless_dying(getattr(owner, name)))
     said: list[str] = []
@@ -288,8 +288,8 @@ async def test_full_disk_and_mixed_parts_are_told(
         def full(*_asked: object) -> int:
             raise OSError(28, "No space left on device")
 
-        monkeypatch.setattr(restoring.os, "open", full)
-        with pytest.raises(StorageFull, match="three times its size"):
+        monkeypatch.setattr(os, "open", full)
+        with pytest.raises(StorageFull, match="does not fit"):
             await life.receive_backup(3, b"two")
         monkeypatch.undo()
         assert list(config.data_dir.iterdir()) == []

@@ -1,0 +1,94 @@
+"""`/v1/backup`: sends a backup as one file. `/v1/audit-exports`: for other managers' copies."""
+
+from collections.abc import AsyncGenerator
+from typing import Final
+
+import structlog
+from fastapi import Request
+from starlette.responses import Response
+
+from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.api.router import Router, Stream
+from strongroom.cluster.backup.creating import Backups, Base
+from strongroom.cluster.backup.export_copies import ExportCopies
+from strongroom.cluster.control.fair_slots import FairSlots
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.protocol.api import backup_files as api
+from strongroom.cluster.protocol.api.declaration import BYTES_TYPE
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.ids import Revision
+
+log = structlog.get_logger(__name__)
+
+MAX_CONCURRENT: Final = 3
+"""Backups at the same time on one manager, one for each caller; each uses the CPU."""
+RESERVED: Final = 1
+"""Of them, reserved for admins."""
+
+
+def backup_routes(edge: Edge, backups: Backups) -> Router:
+    """Return the routes that create backups."""
+    router = Router(edge, tags=["backup"])
+    slots = FairSlots(MAX_CONCURRENT, RESERVED, each=1)
+
+    @router.file(api.create_backup)
+    async def create_backup(
+        request: Request,
+        *,
+        since: str | None = None,
+        base: str = "0" * 64,
+        exported: int | None = None,
+    ) -> Response:
+        principal = await edge.principal(request)
+        continued = None if since is None else Base(Revision.parse(since), base, exported)
+        busy = "other backups are being created on this manager; try again later"
+        release = slots.acquire(principal, busy)
+        try:
+            parts = await backups.create(principal, base=continued)
+        except BaseException:
+            release()
+            raise
+
+        async def end() -> None:
+            release()
+            await parts.aclose()
+
+        return Stream(_log_failure(parts), BYTES_TYPE, end)
+
+    @router.read(api.record_stored_backup)
+    async def record_stored_backup(
+        principal: Principal, *, body: api.StoredBackup
+    ) -> api.BackupsDue:
+        return {"changed": await backups.record_stored(principal, body.keys)}
+
+    return router
+
+
+def export_routes(edge: Edge, copies: ExportCopies) -> Router:
+    """Return the routes by which other managers copy this one's audit exports."""
+    router = Router(edge, tags=["audit"])
+
+    @router.read(api.list_audit_exports)
+    async def list_audit_exports(principal: Principal) -> api.AuditExportList:
+        return {"exports": await copies.list_for(principal)}
+
+    @router.file(api.get_audit_export)
+    async def get_audit_export(request: Request, name: str) -> Response:
+        return send_file(await copies.read_for(await edge.principal(request), name))
+
+    return router
+
+
+def send_file(parts: AsyncGenerator[bytes, None]) -> Response:
+    """Return a response that sends a file in parts."""
+    return Stream(_log_failure(parts), BYTES_TYPE, parts.aclose)
+
+
+async def _log_failure(parts: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    """Pass the parts on; an error ends the response early, because the status is sent already."""
+    try:
+        async for part in parts:
+            yield part
+    except ClusterError as error:
+        log.warning("backup.ended", code=error.code, reason=error.message)
+        raise

@@ -1,0 +1,83 @@
+"""The audit exports in a backup: reads them from a manager's directory, and writes them back.
+
+A backup carries each file as it is: it is ciphertext already (`store.audit_export`), and the store
+retains every root key that opens one. Its time of modification comes along, because
+`audit_keep_days` goes by it.
+"""
+
+import os
+import re
+from collections.abc import Generator, Iterable
+from contextlib import suppress
+from itertools import groupby
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.backup.file import EXPORT_NAME, ExportPiece, Time
+from strongroom.cluster.durable import NewFile
+from strongroom.cluster.store.audit_export import archive_paths
+
+PIECE_BYTES: Final = 256 * 1024
+
+
+class Export(msgspec.Struct, frozen=True):
+    """An export file on a manager's disk."""
+
+    name: str
+    size: int
+    modified_at: Time
+
+    @property
+    def number(self) -> int:
+        """The number of the checkpoint at its end; they count from 1."""
+        return int(self.name.partition("-")[0])
+
+
+def is_export_name(name: str) -> bool:
+    """Return whether a manager gives its exports such names."""
+    return re.search(EXPORT_NAME, name) is not None
+
+
+def list_exports(directory: Path) -> list[Export]:
+    """Return the exports in a directory, the oldest first. Blocking."""
+    found = []
+    for path in archive_paths(directory):
+        with suppress(FileNotFoundError):  # it has just expired
+            status = path.stat()
+            if is_export_name(path.name):
+                found.append(Export(path.name, status.st_size, status.st_mtime))
+    return found
+
+
+def find_first_gap(exports: Iterable[Export], after: int = 0) -> int:
+    """Return the lowest number above `after` that no export has."""
+    numbers = {export.number for export in exports}
+    number = after + 1
+    while number in numbers:
+        number += 1
+    return number
+
+
+def read_pieces(directory: Path, exports: Iterable[Export]) -> Generator[ExportPiece, None, None]:
+    """Yield the content of exports. Blocking; raises OSError."""
+    for export in exports:
+        with (directory / export.name).open("rb") as file:
+            while content := file.read(PIECE_BYTES):
+                yield ExportPiece(export.name, export.modified_at, content)
+
+
+def write_pieces(directory: Path, pieces: Iterable[ExportPiece]) -> None:
+    """Write exports durably, replacing files of the same name. Blocking; raises OSError."""
+    for (name, modified_at), of_file in groupby(pieces, lambda one: (one.name, one.modified_at)):
+        directory.mkdir(mode=0o700, exist_ok=True)
+        file = NewFile(directory / name)
+        try:
+            for piece in of_file:
+                file.content.write(piece.content)
+            file.content.flush()
+            os.utime(file.part, (modified_at, modified_at))
+            file.finish()
+        finally:
+            file.close()

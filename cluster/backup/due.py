@@ -1,0 +1,124 @@
+"""Decides whether a backup is due because keys or authorities have changed.
+
+An earlier backup is opened by keys that were removed since, and not by new ones. Nodes do not trust
+a cluster that is restored with a replaced authority. So the store has a digest of each type of key
+as of the last stored backup (store format 3), and each backup has one digest of them all. Code that
+changes a key does not have to report it.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.seal import aead
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import CLUSTER_ID, AuditEntry, ManagerState, RootKeyStep
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Replace, Write
+from strongroom.cluster.store.view import View
+
+POLL_S: Final = 30.0
+_DIGEST_BYTES: Final = 8
+
+
+def digest_keys_by_type(store: SealedStore) -> dict[str, str]:
+    """Return a digest of the present keys of each type. The names are stored, and shown."""
+    cluster, view = store.cluster, store.view
+    verifiers = [key.verifier for key in cluster.unlock_keys] or [cluster.unlock_verifier]
+    authorities = (stored.record for stored in view.authorities.values())
+    recovery_keys = (stored.record for stored in view.recovery_keys.values())
+    return {
+        "root key": _digest([str(cluster.root_key_at)]),
+        "record key": _digest([str(store.keyring.current)]),
+        "unlock keys": _digest(verifier.hex() for verifier in verifiers),
+        "recovery keys": _digest(key.id for key in recovery_keys if not key.waiting),
+        "certificate authorities": _digest(f"{one.id} {one.active}" for one in authorities),
+    }
+
+
+def digest_keys(store: SealedStore) -> str:
+    """Return one digest of all present keys, as the head of a backup has it."""
+    return _combine(digest_keys_by_type(store))
+
+
+def is_replacing_root_key(store: SealedStore) -> bool:
+    """Return whether keys are about to change again, so that a backup would be outdated at once."""
+    rotation = store.cluster.root_rotation
+    return rotation is not None and rotation.step is not RootKeyStep.SHARE
+
+
+def list_changed_keys(store: SealedStore) -> list[str]:
+    """Return the types of keys that changed since the last backup; none before store format 3."""
+    saved = store.cluster.backed_up_keys
+    if is_replacing_root_key(store):
+        return []
+    present = digest_keys_by_type(store)
+    return [name for name, digest in present.items() if saved.get(name, digest) != digest]
+
+
+def findings(store: SealedStore) -> Iterator[str]:
+    """Yield the finding of `status` while a backup is due."""
+    changed = list_changed_keys(store)
+    if not changed:
+        return
+    then = "create one with `strongroom backup create DIRECTORY`"
+    for stored in store.view.managers.values():
+        manager = stored.record
+        if manager.state is ManagerState.ACTIVE and manager.backup and not manager.backup.error:
+            then = f"manager {manager.name} creates one by its schedule, if it is running"
+    yield f"a backup is due, because these changed since the last one: {', '.join(changed)}; {then}"
+
+
+async def record_backup(store: SealedStore, keys: str, audit: tuple[AuditEntry, ...] = ()) -> None:
+    """Record that a backup is stored whose head has the digest `keys`.
+
+    Writes nothing if keys have changed again since. Raises the store's errors.
+    """
+
+    def decide(view: View) -> Write | None:
+        present = digest_keys_by_type(store)
+        return _save(view, present, audit) if _combine(present) == keys else None
+
+    await store.update(decide)
+
+
+async def record_first_keys(store: SealedStore) -> None:
+    """Record the keys of a new or upgraded store, from which changes count; returns after that."""
+    upgraded = asyncio.Event()
+
+    def decide(view: View) -> Write | None:
+        return None if store.cluster.backed_up_keys else _save(view, digest_keys_by_type(store), ())
+
+    unsubscribe = store.view.subscribe(
+        lambda _change: upgraded.set() if store.view.format >= FORMAT_3 else None
+    )
+    try:
+        if store.view.format < FORMAT_3:
+            await upgraded.wait()
+    finally:
+        unsubscribe()
+    while True:
+        with suppress(Unavailable):
+            await store.update(decide)
+            return
+        await asyncio.sleep(POLL_S)
+
+
+def _save(view: View, digests: dict[str, str], audit: tuple[AuditEntry, ...]) -> Write | None:
+    stored = view.cluster[CLUSTER_ID]
+    if view.format < FORMAT_3 or stored.record.backed_up_keys == digests:
+        return None
+    saved = msgspec.structs.replace(stored.record, backed_up_keys=digests)
+    return Write((Replace(stored, saved),), audit)
+
+
+def _combine(digests: Mapping[str, str]) -> str:
+    return _digest(f"{name} {digest}" for name, digest in digests.items())
+
+
+def _digest(texts: Iterable[str]) -> str:
+    return aead.digest("\n".join(sorted(texts)).encode())[:_DIGEST_BYTES].hex()

@@ -1,0 +1,78 @@
+"""Writes a backup to a new file; if the disk is too small, says how much space it needs.
+
+A backup is sent while it is encoded, so its size is known only at its end. When the disk is full,
+the file is deleted at once, and the rest is only counted.
+"""
+
+import os
+from pathlib import Path
+
+from strongroom.cluster.durable import PART, NewFile
+from strongroom.cluster.protocol.disk_space import describe_shortage, free_bytes, is_disk_full
+from strongroom.cluster.protocol.errors import Conflict
+
+
+class BackupOutput:
+    """A backup that is being written: `write`, then `finish`, and always `close`. Blocking."""
+
+    def __init__(self, path: Path, data_dir: Path | None = None, left_bytes: int = 0) -> None:
+        """`left_bytes`: left free if the manager's `data_dir` is on the same disk.
+
+        Raises FileExistsError if another one is being written, and OSError.
+        """
+        self.part = path.with_name(path.name + PART)
+        self._size = 0
+        is_beside = data_dir is not None and data_dir.stat().st_dev == path.parent.stat().st_dev
+        self._left_bytes = left_bytes if is_beside else 0
+        self._file: NewFile | None = None
+        try:
+            self._file = NewFile(path)
+        except OSError as error:
+            self._discard_if_full(error)
+
+    def write(self, content: bytes | memoryview) -> None:
+        """Write the next bytes. Raises OSError, but not for a full disk."""
+        self._size += len(content)
+        if self._left_bytes and free_bytes(self.part.parent) < self._left_bytes + len(content):
+            self.close()
+        try:
+            if self._file is not None:
+                self._file.content.write(content)
+        except OSError as error:
+            self._discard_if_full(error)
+
+    def flush(self) -> None:
+        """Make the content durable in `part`. Raises Conflict if it did not fit, and OSError."""
+        try:
+            if self._file is not None:
+                self._file.flush()
+                return
+        except OSError as error:
+            self._discard_if_full(error)
+        shortage = describe_shortage("the backup", self._size + self._left_bytes, self.part.parent)
+        if self._left_bytes:
+            shortage += " (this includes a reserve for the store, which is on the same disk)"
+        raise Conflict(f"{shortage}; free space, or put backups on another disk")
+
+    def give_to_owner_of(self, other: Path) -> None:
+        """As root, let the file belong to the owner of another one. Raises OSError."""
+        if self._file is not None and os.geteuid() == 0:
+            owner = other.stat()
+            os.fchown(self._file.content.fileno(), owner.st_uid, owner.st_gid)
+
+    def finish(self) -> None:
+        """Give the file its name. Raises as `flush`."""
+        self.flush()
+        if self._file is not None:
+            self._file.finish()
+
+    def close(self) -> None:
+        """Delete the file unless it is finished."""
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+
+    def _discard_if_full(self, error: OSError) -> None:
+        if not is_disk_full(error):
+            raise error
+        self.close()

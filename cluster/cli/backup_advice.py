@@ -1,0 +1,39 @@
+"""Asks for a new backup after a command has changed keys or authorities."""
+
+from argparse import Namespace
+from contextlib import suppress
+
+from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.client.output import warn
+from strongroom.cluster.protocol.errors import ClusterError
+
+
+def ask_for_backup(args: Namespace, connection: Connection, *, is_finished: bool = True) -> None:
+    """Say that a backup is due, and who creates it. `is_finished`: False after `--detach`."""
+    if args.format == "json" or args.quiet:
+        return
+    due = "a backup is due now" if is_finished else "a backup is due when this has finished"
+    scheduled = [
+        str(manager.get("name"))
+        for manager in fetch_ready_managers(connection)
+        if isinstance(backup := manager.get("backup"), dict) and not backup.get("error")
+    ]
+    if scheduled:
+        warn(
+            f"{due}, because earlier ones have the old keys; the schedule of "
+            f"{', '.join(scheduled)} creates it: see `strongroom status`"
+        )
+    else:
+        warn(
+            f"{due}, because earlier ones have the old keys: run `strongroom backup create "
+            "DIRECTORY`"
+        )
+
+
+def fetch_ready_managers(connection: Connection) -> list[dict[str, object]]:
+    """Return the managers that are running and unlocked; none if that cannot be learned."""
+    with suppress(ClusterError, TimeoutError):
+        managers = connection.get("/v1/managers").get("managers")
+        if isinstance(managers, list):
+            return [one for one in managers if one.get("state") == "ready"]
+    return []

@@ -1,0 +1,60 @@
+"""The local side of a restore: sends the files to the manager, and cleans up after a refusal."""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster.backup.reading import check_files, read_covers
+from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.output import clear_progress, show_progress, warn
+from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    Conflict,
+    IntegrityError,
+    InvalidRequest,
+    MalformedMessage,
+    PermissionDenied,
+    StorageFull,
+)
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+SENT_AT_ONCE: Final = 1024 * 1024
+_REFUSALS: Final = (Conflict, IntegrityError, InvalidRequest, PermissionDenied, StorageFull)
+"""Errors that the manager reports when it has ended the restore, unlike a lost connection."""
+
+
+def send_backup(socket_path: str, paths: list[Path], engine: str) -> None:
+    """Send a backup to the local manager, which may not see these files.
+
+    Raises StorageFull before anything is sent if the whole restore does not fit on its disk.
+    """
+    covers = read_covers(paths)  # refuses other files at once
+    if len(paths) > 1:
+        check_files(paths)  # the manager could not name the damaged one
+    sizes = [path.stat().st_size for path in paths]
+    export_bytes = min(sum(cover.head.export_bytes for cover in covers), sum(sizes))
+    whole = f"engine={engine}&file_bytes={sum(sizes)}&export_bytes={export_bytes}"
+    for number, (path, size) in enumerate(zip(paths, sizes, strict=True)):
+        at = 0
+        with path.open("rb") as file:
+            while content := file.read(SENT_AT_ONCE):
+                target = f"/admin/backup?at={at}&number={number}&{whole}"
+                response = admin_socket.call(socket_path, "POST", target, SecretBytes(content))
+                at = answers.number(response, "size")
+                show_progress(f"sent {at} of {size} bytes of {path.name} to the manager")
+    clear_progress()
+
+
+def remove_unused_key(socket_path: str, key_file: str, error: ClusterError) -> None:
+    """Delete the new unlock key of a refused restore, so that the same command can run again."""
+    with suppress(ClusterError, OSError):
+        if isinstance(error, _REFUSALS) and not isinstance(error, MalformedMessage):
+            status = admin_socket.call(socket_path, "GET", "/admin/status")
+            if status.get("state") == "empty":
+                Path(key_file).unlink()
+                return
+    warn(
+        f"if `strongroom status --admin-socket {socket_path}` still shows the state empty, the key "
+        f"in {key_file} is not in use: delete the file before you try again"
+    )

@@ -1,0 +1,51 @@
+"""How much disk space a new engine takes while a store is copied into it.
+
+A restore and a migration refuse to begin with less: an engine that finds its disk full stops, and
+so may everything else on that disk. The figures are for the worst mix of large values, small
+records and audit links.
+"""
+
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.protocol.disk_space import MIB, describe_shortage, free_bytes
+from strongroom.cluster.protocol.errors import Conflict
+
+
+class _Need(NamedTuple):
+    factor: float
+    """Of the size of the sealed records."""
+    fixed_bytes: int
+
+
+_NEEDS: Final = {
+    # Indexes, partly filled pages, and the write-ahead log.
+    "sqlite": _Need(2.0, 8 * MIB),
+    # The records are in the database and in the log, whose files of 64 MB are allocated ahead.
+    "etcd": _Need(3.0, 160 * MIB),
+}
+
+
+def estimate_engine_bytes(engine: str, content_bytes: int) -> int:
+    """Return the space for sealed records of this size; for an unknown engine, that of SQLite."""
+    need = _NEEDS.get(engine, _NEEDS["sqlite"])
+    return int(need.factor * content_bytes) + need.fixed_bytes
+
+
+async def measure_content(engine: Engine) -> int:
+    """Return the size of all that an engine stores now; its file may be much larger."""
+    size, after = 0, None
+    while True:
+        page = await engine.list_page(b"", after=after)
+        size += sum(len(entry.key) + len(entry.value) for entry in page.entries)
+        if not page.more:
+            return size
+        after = page.entries[-1].key
+
+
+def require_free_space(what: str, needed_bytes: int, directory: Path) -> None:
+    """Raise Conflict if a directory has less free space than `what` needs. Blocking."""
+    if free_bytes(directory) < needed_bytes:
+        shortage = describe_shortage(what, needed_bytes, directory)
+        raise Conflict(f"{shortage}; nothing was changed: free disk space first")

@@ -1,0 +1,29 @@
+"""Free disk space, and how an error says that there is too little of it."""
+
+import errno
+import shutil
+from pathlib import Path
+from typing import Final
+
+MIB: Final = 1024**2
+
+
+def is_disk_full(error: BaseException) -> bool:
+    """Return whether a write failed because the disk or the user's quota is full."""
+    return isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}
+
+
+def free_bytes(directory: Path) -> int:
+    """Return the space that an ordinary user can fill in a directory."""
+    return shutil.disk_usage(directory).free
+
+
+def format_needed(needed_bytes: int) -> str:
+    """Return a size for people, rounded up."""
+    return f"{-(-needed_bytes // MIB)} MiB"
+
+
+def describe_shortage(what: str, needed_bytes: int, directory: Path) -> str:
+    """Return how much space `what` needs in a directory, and how much is free there."""
+    needed, free = format_needed(needed_bytes), free_bytes(directory) // MIB
+    return f"{what} needs {needed} of disk space in {directory}, and {free} MiB are free"

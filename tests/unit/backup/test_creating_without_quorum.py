@@ -1,0 +1,68 @@
+"""A manager that cannot write still backs up what it has, for root and for its schedule."""
+
+import pytest
+
+from strongroom.cluster.backup import creating
+from strongroom.cluster.backup.reading import read_cover
+from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control.operations.audit import AuditFilter
+from strongroom.cluster.protocol.errors import NoQuorum
+from tests.unit.backup.lab import ADA, BackupLab, verified
+from tests.unit.backup.test_schedule import DAY_S, files, schedule_of, scheduled
+
+
+async def test_root_gets_a_backup_that_is_audited_later(lab: BackupLab) -> None:
+    await lab.add_secret("db")
+    store, cases = lab.founded.store, lab.founded.cases
+    store.is_cut_off = True
+    path = await lab.write(await lab.backups.create(LOCAL_ROOT))
+    assert read_cover(path).head.without_quorum
+    assert verified(path, lab.founded.unlock_key).records["secret"] == 1
+    store.is_cut_off = False
+    await cases.refusals.flush(store)
+    (entry,) = (await cases.audit.read(ADA, AuditFilter(action="backup")))["entries"]
+    assert (entry["caller"], entry["allowed"]) == ("local-root", True)
+    assert entry["detail"] == "without a quorum"
+
+
+async def test_such_a_backup_can_be_continued(lab: BackupLab) -> None:
+    """Its revision is that of its newest record, so the increment repeats a later link."""
+    await lab.add_secret("db")
+    await lab.create()
+    lab.founded.store.is_cut_off = True
+    base = await lab.write(await lab.backups.create(LOCAL_ROOT), "base")
+    lab.founded.store.is_cut_off = False
+    await lab.add_secret("later")
+    found = verified(base, lab.founded.unlock_key, await lab.create_increment(base, "increment"))
+    assert (found.records["secret"], found.links) == (2, 4)
+
+
+@pytest.mark.threat("T-138")
+@pytest.mark.control("T-138", without="cluster/backup/creating.py::require_local_caller")
+async def test_operator_gets_no_backup_that_is_not_audited(
+    lab: BackupLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The majority may have removed this operator."""
+    lab.founded.store.is_cut_off = True
+    with pytest.raises(NoQuorum, match="backup create DIRECTORY --admin-socket"):
+        await lab.create()
+    monkeypatch.setattr(creating, "require_local_caller", lambda *_arguments: None)
+    assert verified(await lab.create(), lab.founded.unlock_key)
+
+
+async def test_schedule_writes_one_and_deletes_nothing(lab: BackupLab) -> None:
+    schedule = schedule_of(lab, keep=1)
+    backups = scheduled(lab, schedule)
+    await backups.attempt(schedule)
+    await lab.add_secret("db")
+    lab.founded.store.is_cut_off = True
+    for _day in range(3):
+        lab.founded.clock.advance(DAY_S)
+        await backups.attempt(schedule)
+    _before, last = files(schedule)
+    assert verified(last, lab.founded.unlock_key).records["secret"] == 1
+    lab.founded.store.is_cut_off = False
+    await lab.founded.cases.refusals.flush(lab.founded.store)
+    await backups.attempt(schedule)
+    (only,) = files(schedule)
+    assert not read_cover(only).head.without_quorum

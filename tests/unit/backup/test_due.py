@@ -1,0 +1,86 @@
+"""A change of keys or authorities makes a backup due, until one is stored."""
+
+import asyncio
+
+import pytest
+
+from strongroom.cluster.backup import due, schedule
+from strongroom.cluster.backup.keys import UnlockKey
+from strongroom.cluster.backup.reading import read_cover
+from strongroom.cluster.control.operations.keys import UnlockKeys
+from tests.unit.backup.lab import ADA, BackupLab, verified
+from tests.unit.backup.test_schedule import DAY_S, files, findings, schedule_of, scheduled
+
+
+async def rotate_record_key(lab: BackupLab) -> None:
+    await lab.founded.cases.keys.rotate(lab.context())
+
+
+async def rotate_unlock_key(lab: BackupLab) -> UnlockKey:
+    key = UnlockKey.generate(lab.founded.entropy)
+    await UnlockKeys(lab.founded.cases.requests).rotate(lab.context(), "first", key.half)
+    return key
+
+
+async def rotate_authority(lab: BackupLab) -> None:
+    await lab.founded.cases.authorities.rotate(lab.context(), "control")
+
+
+CHANGES = {
+    "record key": rotate_record_key,
+    "unlock keys": rotate_unlock_key,
+    "recovery keys": BackupLab.add_recovery_key,
+    "certificate authorities": rotate_authority,
+}
+
+
+async def test_status_asks_for_a_backup_until_one_with_the_new_keys_is_stored(
+    lab: BackupLab,
+) -> None:
+    await due.record_first_keys(lab.founded.store)
+    await lab.add_secret("db")
+    for name, change in CHANGES.items():
+        before = read_cover(await lab.create()).head
+        assert not before.due
+        assert "a backup is due" not in await findings(lab)
+        await change(lab)
+        await due.record_first_keys(lab.founded.store)  # as after a restart
+        asked = f"since the last one: {name}; create one with `strongroom backup create"
+        assert asked in await findings(lab)
+        assert await lab.backups.record_stored(ADA, before.keys) == [name]
+        after = read_cover(await lab.create()).head
+        assert after.due
+        assert asked in await findings(lab), "it was sent, but may not have been stored"
+        assert await lab.backups.record_stored(ADA, after.keys) == []
+    assert "a backup is due" not in await findings(lab)
+
+
+async def test_schedule_writes_one_at_once(lab: BackupLab, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The clock stands still, and only the change wakes the schedule."""
+    monkeypatch.setattr(schedule, "POLL_S", DAY_S)
+    monkeypatch.setattr(schedule, "SETTLE_S", 0.0)
+    await due.record_first_keys(lab.founded.store)
+    daily = schedule_of(lab)
+    backups = scheduled(lab, daily)
+    await backups.attempt(daily)
+    running = asyncio.create_task(backups.run())
+    key = await rotate_unlock_key(lab)
+    async with asyncio.timeout(60):
+        while due.list_changed_keys(lab.founded.store):  # noqa: ASYNC110  # no event
+            await asyncio.sleep(0.01)
+    running.cancel()
+    await asyncio.gather(running, return_exceptions=True)
+    before, after = files(daily)
+    assert verified(before, lab.founded.unlock_key).links < verified(after, key).links
+    assert not backups.is_due(daily)
+
+
+async def test_restarted_schedule_finds_the_change_in_its_last_file(lab: BackupLab) -> None:
+    """Another manager's backup does not replace this one's, and store format 2 has no record."""
+    daily = schedule_of(lab)
+    await scheduled(lab, daily).attempt(daily)
+    await rotate_authority(lab)
+    await lab.backups.record_stored(ADA, read_cover(await lab.create()).head.keys)
+    restarted = scheduled(lab, daily)
+    await restarted.load_keys(daily)
+    assert restarted.is_due(daily)

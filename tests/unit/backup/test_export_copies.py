@@ -1,0 +1,77 @@
+"""A backup carries the audit exports of other managers, or says that it lacks some."""
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strongroom.cluster.backup.audit_exports import list_exports
+from strongroom.cluster.backup.reading import read_cover
+from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.store.records import ManagerRecord, ManagerState
+from strongroom.cluster.store.steps import Create, Write
+from tests.unit.backup.lab import ADA, BackupLab, verified
+from tests.unit.cli.canned import Canned, admin_manager
+
+
+@pytest.fixture
+def other(tmp_path: Path) -> Iterator[Canned]:
+    with admin_manager(tmp_path / "m2") as canned:
+        yield canned
+
+
+async def trim_on_other_manager(lab: BackupLab, other: Canned, *modified_at: float) -> list[Path]:
+    """Trim the audit once for each time, and leave the exports with the other manager only."""
+    manager = ManagerRecord(
+        id="m2", name="m2", state=ManagerState.ACTIVE, api_address=f"unix:{other.endpoint}",
+        join_address="", joined_at=0.0,
+    )  # fmt: skip
+    await lab.founded.store.commit(Write((Create(manager),)))
+    for at in modified_at:
+        os.utime(await lab.trim_audit(), (at, at))
+    elsewhere = lab.exports.directory.rename(lab.directory / "elsewhere")
+    return sorted(elsewhere.iterdir())
+
+
+def offer(other: Canned, paths: list[Path]) -> None:
+    listed = msgspec.to_builtins(list_exports(paths[0].parent))
+    other.on("GET /v1/audit-exports", (200, {"exports": listed}))
+    for path in paths:
+        other.on(f"GET /v1/audit-exports/{path.name}", (200, path.read_bytes()))
+
+
+async def test_increment_adds_what_a_manager_that_was_down_has(
+    lab: BackupLab, other: Canned
+) -> None:
+    paths = await trim_on_other_manager(lab, other, 1e9, 1.1e9)
+    other.on("GET /v1/audit-exports", (503, {}))
+    whole = await lab.create("whole")
+    head = read_cover(whole).head
+    assert (head.exports, head.exported, head.trimmed) == (0, 0, 2)
+    offer(other, paths)
+    increment = await lab.create_increment(whole, "increment")
+    assert read_cover(increment).head.exported == 2
+    assert verified(whole, lab.founded.unlock_key, increment).exports == {one.name for one in paths}
+    assert list_exports(lab.exports.directory) == list_exports(paths[0].parent)
+    other.on("GET /v1/audit-exports", (503, {}))
+    assert read_cover(await lab.create()).head.exports == 2, "the copies outlive that manager"
+
+
+async def test_damaged_and_expired_exports_are_not_copied(lab: BackupLab, other: Canned) -> None:
+    expired, damaged, intact = await trim_on_other_manager(lab, other, 1e9, 1.1e9, 1.1e9)
+    offer(other, [expired, damaged, intact])
+    other.on(f"GET /v1/audit-exports/{damaged.name}", (200, damaged.read_bytes()[:-1]))
+    lab.exports.keep_s = 86_400.0
+    await lab.exports.catch_up()
+    assert [path.name for path in lab.exports.directory.iterdir()] == [intact.name]
+
+
+@pytest.mark.threat("T-139")
+async def test_only_managers_read_exports(lab: BackupLab) -> None:
+    export = await lab.trim_audit()
+    parts = await lab.exports.read_for(lab.founded.cases.own, export.name)
+    assert b"".join([part async for part in parts]) == export.read_bytes()
+    with pytest.raises(PermissionDenied):
+        await lab.exports.read_for(ADA, export.name)

@@ -1,0 +1,55 @@
+"""The schedule deletes no backup that an increment needs, and none because keys were rotated."""
+
+from strongroom.cluster.backup.listing import list_backups
+from tests.unit.backup.lab import BackupLab, verified
+from tests.unit.backup.test_schedule import DAY_S, files, schedule_of, scheduled
+
+
+async def test_base_is_retained_as_long_as_its_increments(lab: BackupLab) -> None:
+    schedule = schedule_of(lab, keep=1)
+
+    async def pass_a_day() -> None:
+        await scheduled(lab, schedule).attempt(schedule)
+        lab.founded.clock.advance(DAY_S)
+
+    await pass_a_day()
+    (base,) = files(schedule)
+    first = await lab.create_increment(base, "backups/a")
+    await lab.add_secret("db")
+    second = await lab.create_increment(first, "backups/b")
+    await pass_a_day()
+    await pass_a_day()
+    assert len(files(schedule)) == 4
+    assert verified(base, lab.founded.unlock_key, first, second).records["secret"] == 1
+    first.unlink()
+    second.unlink()
+    await pass_a_day()
+    assert [path.name for path in files(schedule)] == ["strongroom-m1-2026-01-04T00-00-00Z.backup"]
+
+
+async def test_rotations_do_not_shorten_the_history(lab: BackupLab) -> None:
+    schedule = schedule_of(lab, keep=2)
+    await scheduled(lab, schedule).attempt(schedule)
+    lab.founded.clock.advance(DAY_S)
+    await scheduled(lab, schedule).attempt(schedule)
+    daily = files(schedule)
+    for _ in range(3):
+        lab.founded.clock.advance(60.0)
+        await lab.add_recovery_key()
+        await scheduled(lab, schedule).attempt(schedule)
+    assert files(schedule)[:2] == daily
+    for _ in range(2):
+        lab.founded.clock.advance(DAY_S)
+        await scheduled(lab, schedule).attempt(schedule)
+    assert len(files(schedule)) == 2
+
+
+async def test_every_increment_of_a_broken_chain_is_flagged(lab: BackupLab) -> None:
+    base = await lab.create("base")
+    await lab.create_increment(await lab.create_increment(base, "a"), "b")
+    assert {one.problem for one in list_backups(lab.directory)} == {""}
+    base.unlink()
+    assert {one.path.name: one.problem for one in list_backups(lab.directory)} == {
+        "a": "the backup that this increment continues is not here",
+        "b": "it builds on a, and the backup that this continues is not here",
+    }

@@ -1,0 +1,12 @@
+"""A running manager that cannot save the new root key is not to be started or removed."""
+
+from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
+
+
+def test_advice_depends_on_whether_the_manager_runs() -> None:
+    only = advise_on_root_key(["m1"], {"m1"})
+    assert "disk space" in only
+    assert "manager rm" not in only
+    stopped, running = advise_on_root_key(["m2", "m3"], {"m1", "m3"}).split("; and for ")
+    assert stopped.startswith("m2: start and unlock")
+    assert running.startswith("m3 (running)")
