@@ -1,5 +1,7 @@
 """Routes for agents: the WebSocket `/v1/session` and `POST /v1/issue`."""
 
+from typing import Final
+
 import msgspec
 import structlog
 from fastapi import Request, WebSocket, WebSocketDisconnect
@@ -11,7 +13,7 @@ from strongroom.cluster.api.peer import caller_of
 from strongroom.cluster.control.callers import principal_of, serial_text
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.admission import NodeCertificate
+from strongroom.cluster.control.rules.admission import NodeCertificate, trust_advice
 from strongroom.cluster.dispatcher.issue import Issue
 from strongroom.cluster.dispatcher.sessions import AgentSession, SessionParts
 from strongroom.cluster.pki.node_envelope import ISSUE, Recipient
@@ -26,6 +28,11 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import NodeId
 
 log = structlog.get_logger(__name__)
+
+_NOT_ACCEPTED: Final = (
+    "this node's certificate is not accepted; after a restore, run `strongroom node admit NAME`; "
+    f"otherwise {trust_advice('NAME')}"
+)
 
 
 class IssueRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -87,7 +94,7 @@ def routes(edge: Edge, requests: Requests, parts: SessionParts, issue: Issue) ->
                     parts.renewal.note_waiting(caller.identity.subject, presented, address)
                     waiting = NodeId(caller.identity.subject)
                     await parts.presence.lost.receive_unadmitted(waiting, link)
-                raise
+                raise Unauthenticated(_NOT_ACCEPTED) from None
             node_id = _node(requests, principal, Action.SESSION_OPEN, Resource("session"))
             serial = "" if caller is None else serial_text(caller.serial)
             await AgentSession(parts, node_id, link, address, serial).run()

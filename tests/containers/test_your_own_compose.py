@@ -112,6 +112,17 @@ def test_container_without_root_and_rights_reads_its_file() -> None:
 
 
 @pytest.mark.usefixtures("example")
+def test_agents_container_takes_a_new_key_while_containers_read_on() -> None:
+    agent, old = container("agent", CLUSTER), inside("web", f"cat {SECRET}")
+    started = f"docker inspect --format '{{{{.State.StartedAt}}}}' {agent}"
+    before = ok(started)
+    ok(f"strongroom node trust node1 | docker exec -i {agent} strongroom-agent trust")
+    assert inside("web", f"cat {SECRET}") == old != ""
+    ok("printf trusted | strongroom secret rotate admin-password")
+    assert (inside("web", "cat /run/secrets/admin-password"), ok(started)) == ("trusted", before)
+
+
+@pytest.mark.usefixtures("example")
 def test_containers_read_on_without_the_agent_and_wait_for_it() -> None:
     old = inside("web", f"cat {SECRET}")
     ok("docker compose -p strongroom -f strongroom.yml kill agent\n")

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from strongroom.agent.identity import AgentIdentity, DataDirectory, check_leaf
-from strongroom.agent.joining import _read, _settle
+from strongroom.agent.joining import read_reply, settle
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import ProvenCluster, TrustBundle
@@ -73,7 +73,7 @@ class _Joiner:
         asked = {"token": self._token, "csr": b64encode(pending.csr).decode(), "name": name}
         caller = await self._connected()
         content = await caller.ask(Call("POST", "/v1/join", msgspec.json.encode(asked)))
-        reply, bundle = _read(content)
+        reply, bundle = read_reply(content)
         bundle.verify(self._digest)
         identity = AgentIdentity(
             name=name,
@@ -84,7 +84,7 @@ class _Joiner:
             managers=reply.managers,
             join_addresses=reply.join_addresses,
         )
-        _settle(data, identity)
+        settle(data, identity)
 
     async def _connected(self) -> Caller:
         if self._caller is None or self._left == 0:
