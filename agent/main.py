@@ -465,6 +465,7 @@ class Agent:
             self._table.mounted.values(),
             self._lease_file.load(),
             lambda: self._entropy.uniform(0.0, 1.0),
+            self._policies.list_assigned,
         )
 
     def _plan_renewal(self, not_before: datetime, not_after: datetime) -> datetime:

@@ -17,6 +17,7 @@ from strongroom.agent.plugin.state_files import load_state, save_state
 from strongroom.agent.programs.service_ids import WITHHELD
 from strongroom.cluster.protocol.wire import (
     HealthCheck,
+    HeldPolicy,
     ServiceAssignment,
     SigningPolicy,
     TeamSignatures,
@@ -68,6 +69,14 @@ class SigningPolicies:
     def may_have_policy(self, name: str) -> bool:
         """Return whether a service had a policy when it was last on this node."""
         return self._is_lost or name in self._known or self.applies(name)
+
+    def list_assigned(self) -> list[HeldPolicy]:
+        """Return the policies of the last assignments, which a restored store may lack."""
+        return [
+            HeldPolicy(name, tuple(team.team for team in policy.teams), policy.incarnation)
+            for name, policy in sorted(self._known.items())
+            if policy.incarnation
+        ]
 
     def record(self, services: Iterable[ServiceAssignment]) -> tuple[ServiceAssignment, ...]:
         """Take the policies from all of the node's assignments; return those for the mounts."""

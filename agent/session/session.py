@@ -83,7 +83,9 @@ class Session:
         mounted: Iterable[ServiceAssignment],
         granted: Grant | None,
         draw: Callable[[], float],
+        list_policies: Callable[[], Iterable[wire.HeldPolicy]] = tuple,
     ) -> None:
+        self._list_policies = list_policies
         self._facts = facts
         self._holdings = AssignmentState(highest, mounted, facts.staged_bytes, facts.size_bytes)
         self._failed_since_s: float | None = None
@@ -271,7 +273,7 @@ class Session:
         ]
 
     def _list_files(self, link: Link, _message: wire.InventoryRequest, _now_s: float) -> _Todo:
-        parts = split_inventory(self._holdings.inventory())
+        parts = split_inventory(self._holdings.inventory(), self._list_policies())
         return [effects.Send(link.number, part) for part in parts]
 
     def _managers(self, _link: Link, message: wire.Managers, _now_s: float) -> _Todo:

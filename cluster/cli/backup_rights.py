@@ -1,4 +1,4 @@
-"""`strongroom backup rights`: lists, admits and discards the rights that a restore suspended."""
+"""The verbs that list, admit and discard the rights that a restore has suspended."""
 
 from argparse import Namespace
 from typing import TYPE_CHECKING
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def add_rights_verbs(verbs: Verbs) -> None:
-    """Add `strongroom backup rights`."""
+    """Add the verb `rights`, and the verbs below it."""
     rights = verbs.add_parser(
         "rights", help="admit or discard the rights that wait after a restore or a quorum recovery"
     )

@@ -36,7 +36,6 @@ _COLUMNS = (
     ("SCOPE", "labels"),
     ("ENROLLED", "enrolled"),
     ("CERTIFICATE EXPIRES", "certificate_expires_at"),
-    ("SIGNS ON AT", "provider"),
 )
 
 
@@ -172,7 +171,10 @@ def _add(args: Namespace) -> int:
 
 def _list(args: Namespace) -> int:
     operators = answers.rows(connect(args).get("/v1/operators"), "operators")
-    print_rows(args, operators, _COLUMNS)
+    has_provider = any(operator.get("provider") for operator in operators)
+    print_rows(
+        args, operators, (*_COLUMNS, ("SIGNS ON AT", "provider")) if has_provider else _COLUMNS
+    )
     return ExitCode.DONE
 
 

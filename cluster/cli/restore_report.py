@@ -81,8 +81,8 @@ def _print_node_steps(commands: PrintedCommands, result: answers.Answer) -> None
     if not nodes:
         return
     warn(
-        "before you admit nodes, set newer signing policies again, and run `strongroom backup "
-        "lost`: it lists what they have that the backup lacks. They retain those files until you "
+        "before you admit nodes, run `strongroom backup lost` and `strongroom status`: they list "
+        "the values and signing policies that only the nodes have. Nodes retain those until you "
         "replace or discard them; see docs/how-to/restore-running-nodes.md"
     )
     commands.show(["node", "admit", *nodes])

@@ -47,6 +47,7 @@ async def receive_inventory(
                 if not isinstance(part, wire.Inventory):
                     break
                 _add_part(lost, view, filter(_has_service, part.files), limit)
+                lost.policies.add(view, part.policies)
                 if part.is_last:
                     return lost
     raise SessionExpired("the agent did not list its files")

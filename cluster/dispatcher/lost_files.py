@@ -33,9 +33,10 @@ from strongroom.cluster.control.rules.restored import (
 )
 from strongroom.cluster.control.rules.rotation import latest_rotation
 from strongroom.cluster.dispatcher.assignments import Assignments
+from strongroom.cluster.dispatcher.lost_policies import LostPolicies
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId, SecretId
-from strongroom.cluster.protocol.wire import RETAINED, Ack, FileSpec, HeldFile, ServiceAssignment
+from strongroom.cluster.protocol.wire import RETAINED, FileSpec, HeldFile, ServiceAssignment
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import CLUSTER_ID, LostVersion, SecretVersion
 from strongroom.cluster.store.view import View
@@ -59,6 +60,7 @@ class LostFiles:
     """Whether the report was within the limit."""
     can_retain: bool = True
     """Whether the agent can retain single files."""
+    policies: LostPolicies = field(default_factory=LostPolicies)
 
     def select_retained(self, view: View, assigned: Assignments) -> list[HeldFile]:
         """Return the files without a receipt that are neither replaced nor discarded."""

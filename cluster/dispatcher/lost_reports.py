@@ -81,7 +81,7 @@ class LostReports:
     def note_session(self, lost: LostFiles) -> None:
         """Take the report of a session, which goes on to update it."""
         self._hellos.pop(lost.node_id, None)
-        if lost.files:
+        if lost.files or lost.policies.held:
             self._files[lost.node_id] = lost
         else:
             self._files.pop(lost.node_id, None)
@@ -110,6 +110,16 @@ class LostReports:
                 recorded = statuses[node_id].lost if node_id in statuses else ()
                 reports += (Report(node.record, one) for one in self._select(node_id, recorded))
         return reports
+
+    def collect_policies(self) -> list[tuple[str, wire.HeldPolicy]]:
+        """Return the signing policies that the store lacks, each with the name of its node."""
+        view = self.store.view
+        return [
+            (node.name, policy)
+            for node in (stored.record for stored in view.nodes.intact(frozenset(self._files)))
+            if node.revoked_at is None and (lost := self._get_current(node.id)) is not None
+            for policy in lost.policies.select_missing(view)
+        ]
 
     def with_lost_versions(self, status: NodeStatusRecord, lost: LostFiles) -> NodeStatusRecord:
         """Return a node's status with its lost versions as they are now."""

@@ -544,6 +544,7 @@ class AgentSession:
         assigned = assignments_of(view, self.node_id, self.parts.assigned, without=retained)
         if retained or has_policies(view):
             assigned, retained = self._with_policies(assigned), self._with_policies(retained)
+        assigned = self.lost.policies.enforce(view, assigned)
         adapted = self._abilities.assigned(assigned, self.parts.store.cluster.service_ids)
         capabilities = self._abilities.capabilities
         adapted = self.parts.templates.refuse_unsupported(self.parts.store, adapted, capabilities)

@@ -18,7 +18,7 @@ from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import ServiceAssignment, SigningPolicy, TeamSignatures
-from strongroom.cluster.store.records import SigningPolicyRecord
+from strongroom.cluster.store.records import CLUSTER_ID, SigningPolicyRecord
 from strongroom.cluster.store.signing import (
     has_policies,
     policies_for,
@@ -104,7 +104,8 @@ class SigningAssignments:
             tuple(
                 msgspec.structs.replace(self._get_digests(view, team), is_complete=team in complete)
                 for team in teams
-            )
+            ),
+            incarnation=view.cluster[CLUSTER_ID].record.incarnation_unique,
         )
 
     def _get_digests(self, view: View, team: str) -> TeamSignatures:

@@ -224,6 +224,7 @@ class ClusterStatus:
             self._engine_found(engine, etcd_version),
             self._unlocked_from_disk(),
             map(_unhealthy, rights_findings.managers_that_would_stay_locked(view, principal)),
+            map(_unhealthy, rights_findings.lost_policies(principal, self.presence.lost)),
             map(_weak, rights_findings.rights_that_wait(view, principal)),
             map(_weak, rights_findings.leftovers(view, principal, self.requests.clock.now_s())),
             self._continued_elsewhere(),

@@ -64,10 +64,17 @@ def split_held(held: Iterable[wire.VersionKey], names: Mapping[str, str]) -> lis
     ]
 
 
-def split_inventory(files: Iterable[wire.HeldFile]) -> list[wire.Inventory]:
-    """Return the messages that list a node's files."""
+def split_inventory(
+    files: Iterable[wire.HeldFile], policies: Iterable[wire.HeldPolicy] = ()
+) -> list[wire.Inventory]:
+    """Return the messages that list a node's files and signing policies."""
     *first, last = _group(files, encoded_bytes, _HELD_BYTES)
     return [
+        *(
+            wire.Inventory((), is_last=False, policies=group)
+            for group in _group(policies, encoded_bytes, _HELD_BYTES)
+            if group
+        ),
         *(wire.Inventory(group, is_last=False) for group in first),
         wire.Inventory(last, is_last=True),
     ]

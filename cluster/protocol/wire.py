@@ -139,6 +139,8 @@ class SigningPolicy(msgspec.Struct, frozen=True, array_like=True):
     teams: tuple[TeamSignatures, ...]
     fault: str = ""
     """Why the policy is unknown. Then it admits no image, and takes no files away."""
+    incarnation: str = ""
+    """The unique part of the incarnation whose store had this policy."""
 
 
 class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
@@ -236,11 +238,20 @@ class HeldFile(msgspec.Struct, frozen=True, array_like=True, order=True):
     config: bool
 
 
+class HeldPolicy(msgspec.Struct, frozen=True, array_like=True):
+    """The signing policy that an agent last received for a service, by the service's name."""
+
+    service: str
+    teams: tuple[str, ...]
+    incarnation: str
+
+
 class Inventory(msgspec.Struct, frozen=True, tag="inventory"):
     """Responds to InventoryRequest with the node's mounted files, in one or more messages."""
 
     files: tuple[HeldFile, ...]
     is_last: bool
+    policies: tuple[HeldPolicy, ...] = ()
 
 
 class ServiceResult(msgspec.Struct, frozen=True, array_like=True):

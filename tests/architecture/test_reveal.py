@@ -48,6 +48,7 @@ MAY_REVEAL = {
     "cluster/manager/certificate.py": "hands the TLS key to the listener",
     "cluster/manager/admission.py": "seals the root key to a manager that joins",
     "cluster/manager/new_authorities.py": "puts replaced keys into records that the store seals",
+    "cluster/manager/restoring.py": "puts the backup's root key into a record that the store seals",
     "cluster/manager/root_key.py": "puts a replaced root key into a record that the store seals",
     "cluster/pki/node_envelope.py": "hands values and message keys to the envelope's cipher",
     "cluster/pki/join_token.py": "writes the token for the operator, and its digest for the store",

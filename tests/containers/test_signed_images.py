@@ -183,3 +183,28 @@ def test_neither_a_leaving_signer_nor_a_restore_wipes_a_volume(site: Machine) ->
     assert read(site, "web") == "third"
     assert_refused(site, f"docker run --rm {VOLUME} good true", "good")
     assert read(site, "web") == "third"
+
+
+@pytest.mark.extended
+def test_a_policy_that_the_backup_lacks_holds_on_its_node(site: Machine) -> None:
+    site.ok(
+        "strongroom service update web --signed-by-rm release --yes\n"
+        "strongroom backup create without-policy.backup\n"
+        "strongroom service update web --signed-by release --yes"
+    )
+    wait_until(lambda: site.run(f"docker run --rm {VOLUME} bad true").returncode, "the policy")
+    site.stop_manager()
+    site.ok("find /var/lib/strongroom /var/lib/home -mindepth 1 -delete")
+    site.start_manager()
+    site.ok(
+        "strongroom backup restore without-policy.backup --engine sqlite"
+        f" --unlock-key-file {site.unlock_key}"
+    )
+    wait_until(lambda: "--signed-by release" in site.ok("strongroom status"), "it is reported")
+    site.ok(f"strongroom node admit {NODE}\nprintf later | strongroom secret rotate key -")
+    assert_refused(site, f"docker run --rm {VOLUME} bad true")
+    site.ok(
+        "strongroom service update web --signed-by release --yes\n"
+        "strongroom service update web --signed-by-rm release --yes"
+    )
+    wait_until(lambda: site.run(f"docker run --rm {VOLUME} bad true").returncode == 0, "no policy")

@@ -31,16 +31,17 @@ def listed(lab, principal=ADMIN):
 
 @pytest.mark.threat("T-137")
 @pytest.mark.control("T-137", without="cluster/control/rules/leftovers.py::find_leftovers")
-@pytest.mark.parametrize("is_searched", [True, False])
-async def test_a_second_identity_does_not_outlive_the_listed_commands(
-    lab, monkeypatch, is_searched
-):
-    if not is_searched:
-        monkeypatch.setattr(operators, "find_leftovers", lambda *_: [])
-    await add_admin(lab, "second", await add_admin(lab, "first", await add_admin(lab, "bob")))
-    for leftover in (await lab.operators.remove(lab.context(), "bob")).body["leftovers"]:
-        await lab.operators.remove(lab.context(), leftover["command"][-1])
-    assert (lab.view.operators["second"].record.removed_at is not None) is is_searched
+async def test_a_second_identity_does_not_outlive_the_listed_commands(lab, monkeypatch):
+    async def identity_outlives(leaver):
+        between = await add_admin(lab, f"{leaver}-1", await add_admin(lab, leaver))
+        await add_admin(lab, f"{leaver}-2", between)
+        for leftover in (await lab.operators.remove(lab.context(), leaver)).body["leftovers"]:
+            await lab.operators.remove(lab.context(), leftover["command"][-1])
+        return lab.view.operators[f"{leaver}-2"].record.removed_at is None
+
+    assert not await identity_outlives("bob")
+    monkeypatch.setattr(operators, "find_leftovers", lambda *_: [])
+    assert await identity_outlives("eve")
 
 
 async def test_a_successor_is_told_to_accept_themselves(lab):
