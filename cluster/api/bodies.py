@@ -6,6 +6,7 @@ which may hold a value in the wrong field, so errors here name only the field an
 
 import operator
 import re
+from collections.abc import Mapping, Sequence
 from functools import cache, reduce
 from types import UnionType
 from typing import (
@@ -27,6 +28,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 T = TypeVar("T")
 
+_CONCRETE: Final = {Sequence: list, Mapping: dict}
 _WHERE: Final = re.compile(r" - at `\$([A-Za-z0-9_.\[\]]{0,80})`$")
 """Matches only the end of msgspec's text: the part before may quote the body."""
 _EXPECTED: Final = re.compile(r"Expected (`[a-z| ]+`(?: (?:of length )?[<>=]+ [0-9.]+)?)")
@@ -72,7 +74,7 @@ def validated_type(hint: Any) -> Any:  # noqa: ANN401  # any annotation
         return Annotated[validated_type(arguments[0]), msgspec.Meta(**arguments[1].limits)]
     if origin in {Union, UnionType}:
         return reduce(operator.or_, (validated_type(one) for one in arguments if one is not Unset))
-    return origin[tuple(map(validated_type, arguments))]
+    return _CONCRETE.get(origin, origin)[tuple(map(validated_type, arguments))]
 
 
 @cache

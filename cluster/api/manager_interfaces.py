@@ -3,7 +3,8 @@
 from typing import Protocol
 
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.requests import JSON, Answer, RequestContext, Requests
+from strongroom.cluster.control.requests import JSON, RequestContext, Requests, Result
+from strongroom.cluster.protocol.api.managers import RemovedManager
 
 
 class StatusSource(Protocol):
@@ -30,6 +31,6 @@ class StatusSource(Protocol):
 class ManagerRemover(Protocol):
     """Removes managers from the cluster; see `manager/admission.py`."""
 
-    async def remove(self, context: RequestContext, name: str) -> Answer:
+    async def remove(self, context: RequestContext, name: str) -> Result[RemovedManager]:
         """Record the removal of a manager. Raises NotFound, Conflict."""
         ...

@@ -140,9 +140,14 @@ class Router(APIRouter):
         """Register a handler that gets the authenticated caller and the request's id."""
         return self._register(operation, self._context, self._edge)
 
-    def public(self, operation: Operation[P, R]) -> Register[Request, P, R | Result[R]]:
-        """Register a handler that gets the request itself; nobody is authenticated."""
-        return self._register(operation, _pass_request, None)
+    def public(
+        self, operation: Operation[P, R], *, head: bool = False
+    ) -> Register[Request, P, R | Result[R]]:
+        """Register a handler that gets the request itself; nobody is authenticated.
+
+        `head`: the route also takes HEAD, which some health checks send.
+        """
+        return self._register(operation, _pass_request, None, head=head)
 
     def stream(
         self, operation: Operation[P, Iterator[Line_co]]
@@ -150,9 +155,11 @@ class Router(APIRouter):
         """Register a handler that returns JSON lines; it authenticates the caller itself."""
         return self._register(operation, _pass_request, None)
 
-    def file(self, operation: Operation[P, bytes]) -> Register[Request, P, Response]:
+    def file(
+        self, operation: Operation[P, bytes], *, head: bool = False
+    ) -> Register[Request, P, Response]:
         """Register a handler that returns a file; it authenticates the caller itself."""
-        return self._register(operation, _pass_request, None)
+        return self._register(operation, _pass_request, None, head=head)
 
     def _principal(self, request: Request) -> Awaitable[Principal]:
         return self._require_edge().principal(request)
@@ -170,6 +177,8 @@ class Router(APIRouter):
         operation: Operation[..., object],
         identify: Callable[[Request], Awaitable[object]],
         edge: Edge | None,
+        *,
+        head: bool = False,
     ) -> Callable[[Callable[..., Awaitable[Any]]], None]:
         def register(handler: Callable[..., Awaitable[Any]]) -> None:
             _check_parameters(operation, handler)
@@ -193,6 +202,8 @@ class Router(APIRouter):
             self.add_api_route(
                 path, endpoint, methods=[operation.method], status_code=operation.status
             )
+            if head:
+                self.add_api_route(path, endpoint, methods=["HEAD"], include_in_schema=False)
 
         return register
 

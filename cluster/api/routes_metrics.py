@@ -5,12 +5,13 @@ from collections.abc import Awaitable, Callable
 from fastapi import Request
 from starlette.responses import Response
 
-from strongroom.cluster.api.application import Router
 from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.api.router import Router
 from strongroom.cluster.api.routes_join import Health, add_health
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.metrics import CONTENT_TYPE
+from strongroom.cluster.protocol.api import health as api
 
 Read = Callable[[], Awaitable[bytes]]
 
@@ -19,9 +20,8 @@ def routes(edge: Edge, requests: Requests, read: Read) -> Router:
     """Return the route for callers with a certificate."""
     router = Router()
 
-    @router.get("/metrics", tags=["metrics"])
+    @router.file(api.read_metrics)
     async def read_metrics(request: Request) -> Response:
-        """Show this manager's metrics in Prometheus' text format."""
         principal = await edge.principal(request)
         requests.check(principal, Action.METRICS_READ, Resource("metrics"))
         return _text(await read())
@@ -33,10 +33,8 @@ def local_routes(read: Read, health: Health) -> Router:
     """Return the routes of the loopback listener, which needs no authentication."""
     router = Router()
 
-    @router.head("/metrics", include_in_schema=False)
-    @router.get("/metrics", tags=["metrics"])
-    async def read_metrics() -> Response:
-        """Show this manager's metrics, locked or not."""
+    @router.file(api.read_metrics, head=True)
+    async def read_metrics(_request: Request) -> Response:
         return _text(await read())
 
     add_health(router, health)

@@ -15,7 +15,6 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from strongroom.cluster.control.callers import serial_text
-from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.authorities import (
     CONTROL,
     WORKLOAD,
@@ -25,6 +24,7 @@ from strongroom.cluster.control.rules.authorities import (
 from strongroom.cluster.pki.ca import Authority, issue_leaf
 from strongroom.cluster.pki.csr import check_csr, public_key_digest
 from strongroom.cluster.pki.trust_bundle import TrustBundle
+from strongroom.cluster.protocol.api.enrolment import Bundle, Enrolment
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.store.records import (
@@ -165,21 +165,25 @@ def active_managers(view: View) -> list[ManagerRecord]:
     return sorted((r for r in records if r.state is ManagerState.ACTIVE), key=lambda r: r.id)
 
 
-def enrolment_reply(view: View, chain: Sequence[bytes]) -> dict[str, JSON]:
+def enrolment_reply(view: View, chain: Sequence[bytes]) -> Enrolment:
     """Return the reply to a new member: certificate, trust bundle and managers' addresses."""
     managers = active_managers(view)
-    bundle = trust_bundle(view)
     return {
         "trust_domain": get_cluster(view).trust_domain,
         "certificate_chain": _texts(chain),
-        "bundle": {
-            "format": bundle.format,
-            "roots": _texts(bundle.roots),
-            "control": _texts(bundle.control),
-            "workload": _texts(bundle.workload),
-        },
+        "bundle": bundle_response(trust_bundle(view)),
         "managers": [manager.api_address for manager in managers],
         "join_addresses": [manager.join_address for manager in managers],
+    }
+
+
+def bundle_response(bundle: TrustBundle) -> Bundle:
+    """Return a trust bundle with its certificates in base64."""
+    return {
+        "format": bundle.format,
+        "roots": _texts(bundle.roots),
+        "control": _texts(bundle.control),
+        "workload": _texts(bundle.workload),
     }
 
 

@@ -296,7 +296,7 @@ class Decision(Generic[Response_co]):
     steps: Sequence[Step]
     answer: Response_co
     status: int = 200
-    shown_once: Mapping[str, JSON] = field(default_factory=dict)
+    shown_once: Mapping[str, object] = field(default_factory=dict)
     """Added to the first answer only and never stored: a token's text. A repeat gets null."""
     detail: str = ""
     """For the audit entry, if action and resource do not say what was done."""

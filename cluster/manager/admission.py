@@ -1,6 +1,6 @@
 """The cluster's side of managers that join and leave: admission, learner, voter, removal.
 
-Every step of a join may be repeated, so a joining manager that lost an answer sends its request
+Every step of a join may be repeated, so a joining manager that lost a response sends its request
 again. etcd allows one learner, so joins take turns by a campaign in the engine. A joining manager
 receives the root key and the engine CA's key encrypted (HPKE) to a key that it stored before its
 request, and only while its join is pending.
@@ -13,7 +13,7 @@ Until then the member still votes, so a removal never costs the quorum.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final, NoReturn
 
@@ -30,7 +30,7 @@ from strongroom.cluster.control.operations.managers import (
 )
 from strongroom.cluster.control.operations.upgrade import live_managers
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.requests import Answer, RequestContext
+from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.etcd_membership import EtcdMembership
 from strongroom.cluster.engine.etcd_version import (
@@ -42,7 +42,8 @@ from strongroom.cluster.engine.etcd_version import (
 )
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.pki.join_token import JoinToken
-from strongroom.cluster.protocol.admin import ManagerJoinRequest
+from strongroom.cluster.protocol.api import managers as api
+from strongroom.cluster.protocol.api.enrolment import ManagerEnrolment, ManagerJoinRequest
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -95,8 +96,13 @@ class ManagerAdmission:
     load_cluster_version: Callable[[], Awaitable[Minor | None]]
 
     async def admit(
-        self, asked: ManagerJoinRequest, address: str, *, reads: int = NEWEST_FORMAT, etcd: str = ""
-    ) -> Mapping[str, object]:
+        self,
+        request: ManagerJoinRequest,
+        address: str,
+        *,
+        reads: int = NEWEST_FORMAT,
+        etcd: str = "",
+    ) -> ManagerEnrolment:
         """Admit a manager, and return the reply; it stays the same while the join is pending.
 
         `reads`: the newest store format that the joining manager's release can read. `etcd`: the
@@ -108,7 +114,7 @@ class ManagerAdmission:
                 "with the release that the other managers run"
             )
         # Checked before the token is used up.
-        if not is_unlock_key(self.store.cluster, asked.unlock_verifier):
+        if not is_unlock_key(self.store.cluster, request.unlock_verifier):
             raise PermissionDenied(
                 "the unlock key is not this cluster's; use a key that `strongroom key unlock ls` "
                 "shows"
@@ -134,11 +140,11 @@ class ManagerAdmission:
             return hpke_seal(hpke_key, JOIN_PURPOSE, hpke_key, plaintext)
 
         return await self.managers.join(
-            JoinToken.parse(asked.token),
-            asked.csr,
-            asked.hpke_key,
-            asked.name,
-            ManagerAddresses(asked.api_address, asked.join_address, asked.peer_address),
+            JoinToken.parse(request.token),
+            request.csr,
+            request.hpke_key,
+            request.name,
+            ManagerAddresses(request.api_address, request.join_address, request.peer_address),
             sealed,
             address,
         )
@@ -160,7 +166,7 @@ class ManagerAdmission:
                 f"then join again with the same token; see {UPGRADE_PAGE}"
             )
 
-    async def add_learner(self, principal: Principal, *, fresh: bool) -> dict[str, object]:
+    async def add_learner(self, principal: Principal, *, fresh: bool) -> api.EngineMembers:
         """Add the caller's member as a learner and return the members as `initial_cluster`.
 
         `fresh`: the caller has no engine data. A learner that had started before is then removed
@@ -201,7 +207,7 @@ class ManagerAdmission:
             },
         }
 
-    async def promote(self, principal: Principal) -> dict[str, object]:
+    async def promote(self, principal: Principal) -> api.PromotedManager:
         """Make the caller's member a voter and its record active; may be repeated."""
         joiner = self._joiner(principal)
         for member in await self.engine.membership.members():
@@ -234,7 +240,7 @@ class NoAdmission:
 
     async def admit(
         self,
-        asked: ManagerJoinRequest,  # noqa: ARG002  # signature of the Protocol
+        request: ManagerJoinRequest,  # noqa: ARG002  # signature of the Protocol
         address: str,  # noqa: ARG002  # signature of the Protocol
         *,
         reads: int = NEWEST_FORMAT,  # noqa: ARG002  # signature of the Protocol
@@ -271,7 +277,7 @@ class MemberRemoval:
     own: Principal
     manager_id: ManagerId
 
-    async def remove(self, context: RequestContext, name: str) -> Answer:
+    async def remove(self, context: RequestContext, name: str) -> Result[api.RemovedManager]:
         """Record the removal of a manager; `run` does the rest. Raises NotFound, Conflict."""
         self.removal.check(context.principal, name)
         return await self.removal.begin(context, name, await self._alive())

@@ -20,7 +20,6 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strongroom.cluster.api.routes_join import ETCD_HEADER, FORMAT_HEADER
 from strongroom.cluster.config import Config
 from strongroom.cluster.manager.admission import JOIN_PURPOSE, JoinSecrets
 from strongroom.cluster.manager.engine_start import StartedEngine, has_engine_log, start_engine
@@ -29,6 +28,7 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import TIMEOUT_S, ProvenCluster, TrustBundle
 from strongroom.cluster.protocol.answers import checked, parse
+from strongroom.cluster.protocol.api.enrolment import ETCD_HEADER, FORMAT_HEADER
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,

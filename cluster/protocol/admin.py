@@ -1,4 +1,4 @@
-"""Messages of the admin socket and of a joining manager, and the states of a manager."""
+"""Messages of the admin socket, and the states of a manager."""
 
 from enum import StrEnum
 
@@ -114,22 +114,6 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     detail: str = ""
     done: bool = False
     review: Review | None = None
-
-
-class ManagerJoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Request of a joining manager; secrets in the reply are sealed to `hpke_key`."""
-
-    token: str
-    csr: bytes
-    hpke_key: bytes
-    unlock_verifier: bytes
-    name: str
-    api_address: str
-    join_address: str
-    peer_address: str
-
-    def __repr__(self) -> str:
-        return f"ManagerJoinRequest(name={self.name!r})"
 
 
 class State(StrEnum):

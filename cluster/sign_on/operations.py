@@ -7,7 +7,6 @@ transaction requires the settings with which the token was checked. Source: ADR 
 """
 
 import hmac
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -24,15 +23,15 @@ from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import REPLY_KEPT, same_join
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import (
-    JSON,
-    Answer,
     Decision,
     RequestContext,
     Requests,
+    Result,
     reason_of,
 )
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.leftovers import choose_creator, retain_departure
+from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,
@@ -90,7 +89,9 @@ class SignOn:
         self._issuer = issuer
         self._keys = ProviderKeys(requests.clock)
 
-    async def set(self, context: RequestContext, sign_on: SignOnRecord) -> Answer:
+    async def set(
+        self, context: RequestContext, sign_on: SignOnRecord
+    ) -> Result[api.SignOnSettings]:
         """Connect a provider, or replace the present one, if this manager reaches it."""
         self._requests.check(context.principal, Action.SIGN_ON_SET, _RESOURCE)
         known = self._requests.answered(context)
@@ -103,7 +104,7 @@ class SignOn:
             # A wrong address, more often than an outage: other managers need not be asked too.
             raise InvalidRequest(error.message) from None
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.SignOnSettings]:
             require_format(view, FORMAT_2, "single sign-on")
             before = view.sign_on.get(SIGN_ON_ID)
             creator = choose_creator(view, context.principal.name)
@@ -111,26 +112,26 @@ class SignOn:
             steps: list[Step] = [Create(after) if before is None else Replace(before, after)]
             if (waiting := view.sign_on.get(WAITING_SIGN_ON_ID)) is not None:
                 steps.append(Remove(waiting))
-            return Decision(steps, _shown(view, after))
+            return Decision(steps, _settings_response(view, after))
 
         return await self._requests.run_once(context, Action.SIGN_ON_SET, _RESOURCE, decide)
 
-    async def remove(self, context: RequestContext) -> Answer:
+    async def remove(self, context: RequestContext) -> Result[api.RemovedSignOn]:
         """Disconnect the provider: nobody signs on any more. Certificates stay valid."""
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.RemovedSignOn]:
             stored = view.sign_on.get(WAITING_SIGN_ON_ID) or _get(view)
             return Decision([Remove(stored)], {"issuer": stored.record.issuer})
 
         return await self._requests.run_once(context, Action.SIGN_ON_REMOVE, _RESOURCE, decide)
 
-    def show(self, principal: Principal) -> Mapping[str, JSON]:
+    def show(self, principal: Principal) -> api.SignOnSettings:
         """Return the settings, and the addresses at which people sign on. Raises NotFound."""
         self._requests.check(principal, Action.SIGN_ON_READ, _RESOURCE)
         view = self._requests.store.view
-        return _shown(view, _get(view).record)
+        return _settings_response(view, _get(view).record)
 
-    def offer(self) -> Mapping[str, JSON]:
+    def offer(self) -> api.LoginOffer:
         """Return what a machine needs to sign on; anybody may know it. Raises NotFound."""
         sign_on = _get(self._requests.store.view).record
         return {
@@ -142,14 +143,14 @@ class SignOn:
             "port": sign_on.port,
         }
 
-    async def admit(self, context: RequestContext, name: str) -> Answer:
+    async def admit(self, context: RequestContext, name: str) -> Result[api.AdmittedOperator]:
         """Let a removed operator sign on again, and give up their name until then.
 
         After a restore, a person retains their record, so that nobody else gets their name and the
         memberships that are admitted for it.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.AdmittedOperator]:
             stored = view.operators.get(name)
             if stored is None:
                 raise NotFound(
@@ -169,11 +170,11 @@ class SignOn:
         resource = Resource(Kind.OPERATOR.value, name[:64])
         return await self._requests.run_once(context, Action.OPERATOR_ADMIT, resource, decide)
 
-    async def login(self, id_token: str, csr: bytes, peer_ip: str) -> Mapping[str, JSON]:
+    async def login(self, id_token: str, csr: bytes, peer_ip: str) -> api.LoginEnrolment:
         """Give a certificate to the person whom an ID token names.
 
         A repeated request gets the same reply. Raises PermissionDenied with the reason, which the
-        audit has too, NotFound without a provider, and Unavailable if it does not answer.
+        audit has too, NotFound without a provider, and Unavailable if it does not respond.
         """
         request = Request.of(csr)
         caller, resource = anonymous(peer_ip), Resource(Kind.OPERATOR.value)
@@ -184,7 +185,7 @@ class SignOn:
             self._requests.note_refusal(caller, Action.OPERATOR_LOGIN, resource, reason_of(error))
             raise
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.LoginEnrolment]:
             if _get(view).record != sign_on.record:
                 raise Conflict(
                     "the provider was replaced just now; run `strongroom operator login`"
@@ -201,17 +202,17 @@ class SignOn:
 
     def _admitted(
         self, view: View, sign_on: Stored[SignOnRecord], who: "SignedOn", request: Request
-    ) -> Decision:
+    ) -> Decision[api.LoginEnrolment]:
         now = self._requests.clock.now()
         before = find_operator(view, who)
         token_id = TokenId(who.digest)
         if before is not None:
             earlier = before.record.enrolment
             if earlier is not None and same_join(earlier, token_id, request, now):
-                return Decision((), msgspec.json.decode(earlier.reply, type=dict))
+                return Decision((), msgspec.json.decode(earlier.reply))
         operator = _present(before, who, now.timestamp(), sign_on.record.admin_group)
         issued = self._issuer.operator(view, operator.id, request, sign_on.record.ttl_s)
-        reply = {
+        reply: api.LoginEnrolment = {
             "name": operator.id,
             "role": operator.role.value,
             "groups": list(operator.groups),
@@ -319,12 +320,18 @@ def _check(sign_on: SignOnRecord) -> None:
         raise InvalidRequest("client id, claims and groups are printable text, and not empty")
 
 
-def _shown(view: View, sign_on: SignOnRecord) -> dict[str, JSON]:
+def _settings_response(view: View, sign_on: SignOnRecord) -> api.SignOnSettings:
     digest = trust_bundle(view).root_digest()
-    shown = msgspec.structs.asdict(sign_on)
-    del shown["id"], shown["created_by"]
     managers = active_managers(view)
     return {
-        **shown,
+        "issuer": sign_on.issuer,
+        "client_id": sign_on.client_id,
+        "name_claim": sign_on.name_claim,
+        "groups_claim": sign_on.groups_claim,
+        "admin_group": sign_on.admin_group,
+        "ttl_s": sign_on.ttl_s,
+        "authorities": sign_on.authorities,
+        "device_codes": sign_on.device_codes,
+        "port": sign_on.port,
         "login": [str(LoginAddress(manager.join_address, digest)) for manager in managers],
     }

@@ -1,28 +1,26 @@
 """Decoders of what a server is asked and what it answers: bodies, local sockets, lines of progress,
 and of small files that only their owner writes."""
 
-import ast
 import asyncio
 import contextlib
 import tempfile
-from collections.abc import Coroutine, Iterator
-from importlib import import_module
+from collections.abc import Coroutine
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import h11
 import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
-from starlette.requests import Request
 
-import strongroom.cluster.api
 from strongroom.agent import joining as node_joining
 from strongroom.agent.metrics.listener import MetricsListener
 from strongroom.agent.programs import health_checks, log_keeper, logs
 from strongroom.agent.session.lease import LeaseFile
 from strongroom.agent.workload.spiffe import load_svid
-from strongroom.cluster.api import edge, routes_audit
+from strongroom.cluster.api import routes_audit
+from strongroom.cluster.api.bodies import decode_body, validated_type
+from strongroom.cluster.api.openapi import declared_operations
 from strongroom.cluster.control.rules import versions
 from strongroom.cluster.engine.etcd_membership import voters_in
 from strongroom.cluster.manager import migration
@@ -30,6 +28,7 @@ from strongroom.cluster.pki import audit_statement
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead
 from strongroom.cluster.protocol import answers, templates
 from strongroom.cluster.protocol.addresses import parse_loopback_url
+from strongroom.cluster.protocol.api.declaration import Body
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import Response
 from strongroom.cluster.protocol.identity import Kind
@@ -59,27 +58,11 @@ def finished(work: Coroutine[Any, Any, object]) -> object:
 # --- bodies of requests --------------------------------------------------------------------------
 
 
-class Body:
-    """Stands for a request of which only the body is read."""
-
-    def __init__(self, content: bytes) -> None:
-        self._content = content
-
-    async def body(self) -> bytes:
-        """Return what was sent."""
-        return self._content
-
-
-def shapes() -> Iterator[type[msgspec.Struct]]:
-    """Yield every type that a route decodes its body as."""
-    for path in sorted(Path(strongroom.cluster.api.__file__).parent.glob("routes_*.py")):
-        module = import_module(f"strongroom.cluster.api.{path.stem}")
-        for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.Call) and ast.unparse(node.func) == "decoded":
-                yield getattr(module, ast.unparse(node.args[1]))
-
-
-SHAPES: Final = tuple(dict.fromkeys(shapes()))
+SHAPES: Final = tuple(
+    dict.fromkeys(
+        one.body for one in declared_operations() if Body in getattr(one.body, "__mro__", ())
+    )
+)
 
 
 def _bodies(data: bytes) -> None:
@@ -87,7 +70,7 @@ def _bodies(data: bytes) -> None:
     refused = []
     for shape in SHAPES:
         try:
-            finished(edge.decoded(cast("Request", Body(data)), shape))
+            decode_body(data, shape)
         except ClusterError as error:
             refused.append(error)
     if len(refused) == len(SHAPES):
@@ -194,7 +177,8 @@ _MOUNT: Final = b"\0".join((NODE.chain_pem, NODE.key_pem, _ROOT))
 
 TARGETS: Final = (
     Target(
-        "bodies", _bodies, tuple(msgspec.json.encode(example(shape)) for shape in SHAPES),
+        "bodies", _bodies,
+        tuple(msgspec.json.encode(example(validated_type(shape))) for shape in SHAPES),
         words=_JSON_WORDS,
     ),
     Target("template", templates.parse, (_TEMPLATE,), words=(b"{{", b"}}", b"'", b'"', b"\0")),

@@ -11,6 +11,7 @@ import msgspec
 from tests.fuzz.target import CANARY
 
 _PLAIN: dict[object, object] = {
+    object: "any",
     str: CANARY.decode(),
     bytes: CANARY,
     int: 1,

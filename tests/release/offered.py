@@ -17,6 +17,9 @@ from strongroom.cluster.protocol.errors import ClusterError
 from tools.docs_api import bodies, routes
 from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
 
+_EARLIER_NAMES: Final = {"NodeJoinRequest": "JoinRequest"}
+"""The names of bodies in the references of earlier releases; no request contains them."""
+
 
 class Offered(NamedTuple):
     """One thing that a program may use."""
@@ -51,7 +54,10 @@ def interface() -> Found:
             yield Offered("", f"{method} {route.path}"), False
     for body in (*bodies(), Step):
         for field in msgspec.structs.fields(body):
-            yield Offered(body.__name__, field.encode_name), field.required
+            yield (
+                Offered(_EARLIER_NAMES.get(body.__name__, body.__name__), field.encode_name),
+                field.required,
+            )
 
 
 def settings() -> Found:

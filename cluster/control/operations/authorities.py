@@ -13,7 +13,12 @@ from strongroom.cluster.control.callers import serial_text
 from strongroom.cluster.control.issuing import get_cluster
 from strongroom.cluster.control.operations.upgrade import live_managers
 from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
 from strongroom.cluster.control.rules.authorities import (
     CONTROL,
     STEPS,
@@ -28,6 +33,7 @@ from strongroom.cluster.control.rules.authorities import (
 )
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.pki.ca import Authority, new_intermediate, trust_anchor
+from strongroom.cluster.protocol.api import authorities as api
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import AuthorityRecord, AuthorityStep, Kind, OperatorRecord
@@ -45,14 +51,14 @@ class Authorities:
         self._requests = requests
         self._entropy = entropy
 
-    async def rotate(self, context: RequestContext, role: str) -> Answer:
+    async def rotate(self, context: RequestContext, role: str) -> Result[api.AuthorityRotation]:
         """Add a new authority, which will replace the current one of its role.
 
-        `started` in the answer is False if a rotation runs already. Raises InvalidRequest for
+        `started` in the response is False if a rotation runs already. Raises InvalidRequest for
         another role, and Conflict before the upgrade is finished.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.AuthorityRotation]:
             if role not in _ROTATED:
                 raise InvalidRequest("only the control and the workload authority can be replaced")
             running = find_rotation(view, role)
@@ -69,13 +75,13 @@ class Authorities:
         resource = Resource(Kind.AUTHORITY.value, role[:64])
         return await self._requests.run_once(context, Action.AUTHORITY_ROTATE, resource, decide)
 
-    async def list(self, principal: Principal) -> list[dict[str, JSON]]:
+    async def list(self, principal: Principal) -> list[api.AuthorityState]:
         """Return the authorities, without their keys, and what the rotation of one waits for."""
         self._requests.check(principal, Action.AUTHORITY_LIST, Resource(Kind.AUTHORITY.value))
         alive = live_managers(await self._requests.store.engine.holders())
         view = self._requests.store.view
         return [
-            {**_shown(stored.record), **self._rotation(view, stored.record, alive)}
+            {**_authority_response(stored.record), **self._rotation(view, stored.record, alive)}
             for role in _ROLES
             for stored in authorities_of(view, role)
         ]
@@ -92,7 +98,7 @@ class Authorities:
 
     def _rotation(
         self, view: View, record: AuthorityRecord, alive: frozenset[str]
-    ) -> dict[str, JSON]:
+    ) -> api.AuthorityProgress:
         if record.step is AuthorityStep.NONE:
             return {"step": None}
         now_s = self._requests.clock.now_s()
@@ -131,7 +137,7 @@ class Authorities:
         )
 
 
-def _services(view: View, now_s: float) -> list[JSON]:
+def _services(view: View, now_s: float) -> list[api.AwaitedMember]:
     """Return the nodes with services that have not renewed, and those that await admission."""
     waiting = defaultdict[str, list[str]](list)
     waiting.update({node.name: [] for node in nodes_awaiting_admission(view)})
@@ -145,7 +151,7 @@ def _services(view: View, now_s: float) -> list[JSON]:
     ]
 
 
-def _members(view: View, now_s: float, alive: frozenset[str]) -> list[JSON]:
+def _members(view: View, now_s: float, alive: frozenset[str]) -> list[api.AwaitedMember]:
     """Return the managers, nodes and operators that have not renewed."""
     return [
         {
@@ -156,7 +162,7 @@ def _members(view: View, now_s: float, alive: frozenset[str]) -> list[JSON]:
     ]
 
 
-def _shown(record: AuthorityRecord) -> dict[str, JSON]:
+def _authority_response(record: AuthorityRecord) -> api.AuthoritySummary:
     certificate = x509.load_der_x509_certificate(record.certificate)
     return {
         "id": record.id,

@@ -37,7 +37,12 @@ from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.nodes import get_node
 from strongroom.cluster.control.operations.tokens import find_token, spend, trusted_node_id
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
 from strongroom.cluster.control.rules.admission import (
     NodeCertificate,
     admitted_node,
@@ -56,6 +61,7 @@ from strongroom.cluster.control.rules.authorities import (
 from strongroom.cluster.control.rules.leftovers import choose_creator
 from strongroom.cluster.pki.csr import OldLeaf, verify_return_request
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api import enrolment as api
 from strongroom.cluster.protocol.errors import (
     Conflict,
     Evicted,
@@ -139,7 +145,7 @@ class Enrolment:
                 return
             await asyncio.sleep(_POLL_S)
 
-    async def admit_node(self, context: RequestContext, name: str) -> Answer:
+    async def admit_node(self, context: RequestContext, name: str) -> Result[api.AdmittedNode]:
         """Admit a node after a restore, with the certificate that it presents.
 
         Only that one is accepted: a backup does not have the newest serial, and a copy of an older
@@ -147,12 +153,12 @@ class Enrolment:
         before, has not called this manager, or calls with two certificates or one that is too old.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.AdmittedNode]:
             stored = get_node(view, name)
             node = stored.record
             certificate, address = self._find_admissible(view, node)
-            answer = {"id": node.id, "name": node.name, "address": address}
-            return Decision([Replace(stored, admitted_node(node, certificate))], answer)
+            response: api.AdmittedNode = {"id": node.id, "name": node.name, "address": address}
+            return Decision([Replace(stored, admitted_node(node, certificate))], response)
 
         resource = Resource(Kind.NODE.value, name[:64])
         return await self._requests.run_once(context, Action.NODE_ADMIT, resource, decide)
@@ -189,7 +195,7 @@ class Enrolment:
 
     async def join_node(
         self, token: JoinToken, csr: bytes, name: str, peer_ip: str
-    ) -> Mapping[str, JSON]:
+    ) -> api.NodeEnrolment:
         """Admit a node by its token and return its reply.
 
         `name` may be empty if the token has one. Raises TokenRefused, whatever is wrong with the
@@ -199,7 +205,7 @@ class Enrolment:
         if name:
             check_name(name)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.NodeEnrolment]:
             admitted = find_token(view, token, TokenRole.WORKER)
             if trusted_node_id(admitted.record):
                 raise PermissionDenied(
@@ -208,7 +214,7 @@ class Enrolment:
             now = self._requests.clock.now()
             before = _joined_before(view, token.token_id, request, now)
             if before is not None:
-                return Decision((), msgspec.json.decode(before, type=dict))
+                return Decision((), msgspec.json.decode(before))
             node_name = name or admitted.record.name
             spent = spend(admitted.record, now.timestamp(), node_name, peer_ip)
             check_name(node_name)
@@ -255,7 +261,7 @@ class Enrolment:
 
     async def return_node(
         self, certificate: bytes, csr: bytes, signature: bytes, peer_ip: str
-    ) -> Mapping[str, JSON]:
+    ) -> api.NodeEnrolment:
         """Give a node whose certificate expired a new one, if it still has the old key.
 
         `certificate`: the old leaf (DER); `signature`: over `csr`, by the old key. The serial must
@@ -266,7 +272,7 @@ class Enrolment:
         old = OldLeaf.parse(certificate)
         verify_return_request(old.public_key, csr, signature)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.NodeEnrolment]:
             if not old.signed_by(trust_bundle(view).control):
                 raise PermissionDenied(_NOT_BACK)
             presented = NodeCertificate(old.serial, old.key_digest, old.expired_at.timestamp())
@@ -277,7 +283,7 @@ class Enrolment:
                 raise PermissionDenied(_NOT_BACK)
             issued = self._issuer.node(view, stored.record.id, request)
             after = _with_certificate(stored.record, issued, request.digest, old.serial)
-            reply = {"node_id": after.id, **enrolment_reply(view, issued.chain)}
+            reply: api.NodeEnrolment = {"node_id": after.id, **enrolment_reply(view, issued.chain)}
             return Decision([Replace(stored, after), Require(issued.signer)], reply)
 
         resource = Resource(Kind.NODE.value, old.identity.subject)
@@ -290,10 +296,10 @@ class Enrolment:
         name: str,
         now: datetime,
         token: tuple[Stored[JoinTokenRecord], JoinTokenRecord],
-    ) -> Decision:
+    ) -> Decision[api.NodeEnrolment]:
         node_id = NodeId(self._entropy.id())
         issued = self._issuer.node(view, node_id, request)
-        reply = {"node_id": node_id, **enrolment_reply(view, issued.chain)}
+        reply: api.NodeEnrolment = {"node_id": node_id, **enrolment_reply(view, issued.chain)}
         drained = token[1].drained
         record = NodeRecord(
             id=node_id,
@@ -321,7 +327,7 @@ class Enrolment:
 
 
 def pending_join(
-    token: JoinTokenRecord, request: Request, reply: Mapping[str, JSON], now: datetime
+    token: JoinTokenRecord, request: Request, reply: Mapping[str, object], now: datetime
 ) -> PendingJoin:
     """Return the record by which a repeated join gets the same reply."""
     return PendingJoin(

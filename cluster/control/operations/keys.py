@@ -14,14 +14,21 @@ Source: docs/explanation/keys.md, ADR 0019, ADR 0021.
 
 import hmac
 from collections.abc import Callable, Iterable
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, cast
 
 import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    JSON,
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.root_key import repeats_last_rotation
+from strongroom.cluster.protocol.api import keys as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -63,7 +70,7 @@ class Keys:
         self._requests = requests
         self._entropy = entropy
 
-    async def rotate(self, context: RequestContext) -> dict[str, JSON]:
+    async def rotate(self, context: RequestContext) -> api.KeyEpoch:
         """Start a new key epoch, reseal every record under it, and return their number."""
         store = self._requests.store
         entry = self._requests.check(context.principal, Action.KEY_ROTATE, _KEYRING)
@@ -80,20 +87,20 @@ class RootKey:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def rotate(self, context: RequestContext, *, again: bool) -> Answer:
-        """Start to replace the root key. `started` in the answer is False if this is under way, or
+    async def rotate(self, context: RequestContext, *, again: bool) -> Result[api.RootKeyRotation]:
+        """Start to replace the root key. `started` is False if this is under way, or
         repeats the last rotation and is not wanted `again`.
 
         Raises Conflict before the upgrade is finished.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.RootKeyRotation]:
             stored = view.cluster[CLUSTER_ID]
             if stored.record.root_rotation is not None:
-                return Decision((), {"started": False, **_shown(view)})
+                return Decision((), {"started": False, **_root_key_response(view)})
             require_format(view, FORMAT_2, "a rotation of the root key")
             if repeats_last_rotation(stored.record, self._requests.clock.now_s()) and not again:
-                return Decision((), {"started": False, **_shown(view)})
+                return Decision((), {"started": False, **_root_key_response(view)})
             rotating = msgspec.structs.replace(
                 stored.record,
                 root_rotation=RootKeyRotation(),
@@ -103,11 +110,11 @@ class RootKey:
 
         return await self._requests.run_once(context, Action.ROOT_KEY_ROTATE, RESOURCE, decide)
 
-    def show(self, principal: Principal) -> dict[str, JSON]:
+    def show(self, principal: Principal) -> api.RootKeyState:
         """Return when the root key was replaced, and the step of a rotation with the managers that
         it waits for."""
         self._requests.check(principal, Action.ROOT_KEY_INSPECT, RESOURCE)
-        return _shown(self._requests.store.view)
+        return _root_key_response(self._requests.store.view)
 
 
 def rotation_of(view: View) -> RootKeyRotation | None:
@@ -138,7 +145,7 @@ def managers_without_new_key(view: View) -> list[str]:
     return [record.name for record in records if not has_new_key(record, rotation)]
 
 
-def _shown(view: View) -> dict[str, JSON]:
+def _root_key_response(view: View) -> api.RootKeyState:
     cluster: ClusterRecord = view.cluster[CLUSTER_ID].record
     rotation, steps = cluster.root_rotation, list(RootKeyStep)
     return {
@@ -199,7 +206,9 @@ class UnlockKeys:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def add(self, context: RequestContext, name: str, half: UnlockKeyHalf) -> Answer:
+    async def add(
+        self, context: RequestContext, name: str, half: UnlockKeyHalf
+    ) -> Result[api.ChangedUnlockKey]:
         """Add a key. Raises AlreadyExists for a known name or key, Conflict for too many."""
         check_name(name)
         half.check()
@@ -215,7 +224,9 @@ class UnlockKeys:
 
         return await self._change(context, Action.UNLOCK_KEY_ADD, name, change, half, status=201)
 
-    async def rotate(self, context: RequestContext, name: str, half: UnlockKeyHalf) -> Answer:
+    async def rotate(
+        self, context: RequestContext, name: str, half: UnlockKeyHalf
+    ) -> Result[api.ChangedUnlockKey]:
         """Replace the key of this name by another one. Raises NotFound, AlreadyExists."""
         half.check()
 
@@ -226,7 +237,7 @@ class UnlockKeys:
 
         return await self._change(context, Action.UNLOCK_KEY_ROTATE, name, change, half)
 
-    async def remove(self, context: RequestContext, name: str) -> Answer:
+    async def remove(self, context: RequestContext, name: str) -> Result[api.ChangedUnlockKey]:
         """Remove a key. Raises NotFound, and Conflict for the last one."""
 
         def change(keys: tuple[UnlockKeyEntry, ...]) -> tuple[UnlockKeyEntry, ...]:
@@ -247,18 +258,17 @@ class UnlockKeys:
         A removed key is listed while it opens a manager.
         """
         self._requests.check(principal, Action.UNLOCK_KEY_LIST, Resource(_KIND))
-        return described(self._requests.store.view)
+        return cast("dict[str, JSON]", described(self._requests.store.view))
 
-    def verify(self, principal: Principal, half: UnlockKeyHalf) -> dict[str, JSON]:
+    def verify(self, principal: Principal, half: UnlockKeyHalf) -> api.UnlockKeyVerdict:
         """Return which key this is, from what its owner derives from it; `valid`: whether the
         cluster has it."""
         self._requests.check(principal, Action.UNLOCK_KEY_VERIFY, Resource(_KIND))
         view = self._requests.store.view
-        known = next(
-            (row for row in _rows(view) if row["id"] == half.id), {"name": "", "opens": []}
-        )
+        known = next((row for row in _rows(view) if row["id"] == half.id), None)
+        name, opens = (known["name"], known["opens"]) if known else ("", [])
         valid = is_unlock_key(_cluster(view).record, half.verifier)
-        return {"id": half.id, "name": known["name"], "valid": valid, "opens": known["opens"]}
+        return {"id": half.id, "name": name, "valid": valid, "opens": opens}
 
     def _new(
         self,
@@ -281,17 +291,17 @@ class UnlockKeys:
         half: UnlockKeyHalf | None = None,
         *,
         status: int = 200,
-    ) -> Answer:
-        def decide(view: View) -> Decision:
+    ) -> Result[api.ChangedUnlockKey]:
+        def decide(view: View) -> Decision[api.ChangedUnlockKey]:
             require_format(view, FORMAT_2, "a change of the unlock keys")
             stored = _cluster(view)
             if not stored.record.unlock_keys:
                 raise Unavailable("no manager has recorded the present unlock key yet; try again")
             changed = _with_unlock_keys(stored.record, change(stored.record.unlock_keys))
-            answer: dict[str, JSON] = {"name": name}
+            response: api.ChangedUnlockKey = {"name": name}
             if half is not None:
-                answer["id"] = half.id
-            return Decision([Replace(stored, changed)], answer, status=status)
+                response["id"] = half.id
+            return Decision([Replace(stored, changed)], response, status=status)
 
         return await self._requests.run_once(context, action, Resource(_KIND, name[:64]), decide)
 
@@ -309,7 +319,7 @@ def _with_unlock_keys(cluster: ClusterRecord, keys: tuple[UnlockKeyEntry, ...]) 
     )
 
 
-def list_self_unlocking(view: View) -> list[dict[str, JSON]]:
+def list_self_unlocking(view: View) -> list[api.SelfUnlockingManager]:
     """Return the managers that unlock themselves; `valid` is None if their key is not known."""
     valid = key_names(_cluster(view).record.unlock_keys)
     return [
@@ -323,7 +333,7 @@ def list_self_unlocking(view: View) -> list[dict[str, JSON]]:
     ]
 
 
-def described(view: View) -> dict[str, JSON]:
+def described(view: View) -> api.UnlockKeyList:
     """Return the keys and the managers that wait for the last change, for people."""
     wanted = key_names(_cluster(view).record.unlock_keys)
     waiting = [manager.name for manager in _managers(view) if manager.unlock_keys != wanted]
@@ -334,10 +344,10 @@ def described(view: View) -> dict[str, JSON]:
     }
 
 
-def _rows(view: View) -> list[dict[str, JSON]]:
+def _rows(view: View) -> list[api.UnlockKeyState]:
     cluster = _cluster(view).record
     managers = _managers(view)
-    rows: list[dict[str, JSON]] = [
+    rows: list[api.UnlockKeyState] = [
         {
             "id": half_of(key).id,
             "name": key.name,
@@ -355,7 +365,7 @@ def _rows(view: View) -> list[dict[str, JSON]]:
         for key_id, name in manager.unlock_keys.items()
         if key_id not in valid
     }
-    return rows + [
+    rows += [
         {
             "id": key_id,
             "name": name,
@@ -366,6 +376,7 @@ def _rows(view: View) -> list[dict[str, JSON]]:
         }
         for key_id, name in removed.items()
     ]
+    return rows
 
 
 def key_names(keys: Iterable[UnlockKeyEntry]) -> dict[str, str]:

@@ -33,10 +33,18 @@ from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import pending_join, same_join
 from strongroom.cluster.control.operations.tokens import find_token, spend
 from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    JSON,
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
 from strongroom.cluster.control.rules.leftovers import choose_creator
 from strongroom.cluster.control.rules.root_key import expose_root_key
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api import managers as api
+from strongroom.cluster.protocol.api.enrolment import ManagerEnrolment
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -74,18 +82,18 @@ class ManagerRemoval:
 
     async def begin(
         self, context: RequestContext, name: str, alive: AbstractSet[ManagerId]
-    ) -> Answer:
+    ) -> Result[api.RemovedManager]:
         """Record that a manager is to be removed, by its name or id; may be repeated.
 
         `alive`: the managers with a current liveness record. Raises NotFound, and Conflict if the
         remaining managers have no majority alive.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.RemovedManager]:
             stored = find_manager(view, name)
             staying = [r for r in active_managers(view) if r.id != stored.record.id]
             if stored.record.state is ManagerState.REMOVING:
-                return Decision((), _answer(stored.record, staying))
+                return Decision((), _removal_response(stored.record, staying))
             check_remaining(stored.record, staying, alive)
             leaving = msgspec.structs.replace(
                 stored.record, state=ManagerState.REMOVING, serials=(), pending=None
@@ -93,7 +101,7 @@ class ManagerRemoval:
             # Of two concurrent removals, each would otherwise count the other's manager as staying.
             counted_on = [Require(_get_leaving(view, record.id)) for record in staying]
             steps: list[Step] = [Replace(stored, leaving), *counted_on, *expose_root_key(view)]
-            return Decision(steps, _answer(leaving, staying))
+            return Decision(steps, _removal_response(leaving, staying))
 
         return await self._requests.run_once(
             context, Action.MANAGER_REMOVE, _resource(name), decide
@@ -162,7 +170,7 @@ def _resource(name: str) -> Resource:
     return Resource(Kind.MANAGER.value, name[:MAX_SHOWN_NAME])
 
 
-def _answer(record: ManagerRecord, staying: list[ManagerRecord]) -> dict[str, JSON]:
+def _removal_response(record: ManagerRecord, staying: list[ManagerRecord]) -> api.RemovedManager:
     return {
         "id": record.id,
         "name": record.name,
@@ -220,7 +228,7 @@ class Managers:
         addresses: ManagerAddresses,
         seal: SealForJoiner,
         peer_ip: str,
-    ) -> Mapping[str, JSON]:
+    ) -> ManagerEnrolment:
         """Admit a manager as pending and return the reply; `sealed` in it holds the keys.
 
         Raises TokenRefused, whatever is wrong with the token, and AlreadyExists if the name or the
@@ -230,12 +238,12 @@ class Managers:
         check_name(name)
         addresses.check()
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[ManagerEnrolment]:
             admitted = find_token(view, token, TokenRole.MANAGER)
             now = self._requests.clock.now()
             before = _joined_before(view, token.token_id, request, now)
             if before is not None:
-                return Decision((), msgspec.json.decode(before, type=dict))
+                return Decision((), msgspec.json.decode(before))
             spent = spend(admitted.record, now.timestamp(), name, peer_ip)
             check_name_free(view, Kind.MANAGER, name)
             _check_address_free(view, addresses.peer)
@@ -245,7 +253,7 @@ class Managers:
         resource = Resource(Kind.MANAGER.value, name)
         return await self._requests.admit(anonymous(peer_ip), Action.MANAGER_JOIN, resource, decide)
 
-    async def activate(self, principal: Principal, manager_id: ManagerId) -> Mapping[str, JSON]:
+    async def activate(self, principal: Principal, manager_id: ManagerId) -> Mapping[str, object]:
         """Make a pending manager active once it has caught up, and delete its join's reply."""
 
         def decide(view: View) -> Decision:
@@ -324,11 +332,11 @@ class Managers:
         addresses: ManagerAddresses,
         sealed: bytes,
         token: tuple[Stored[JoinTokenRecord], JoinTokenRecord],
-    ) -> Decision:
+    ) -> Decision[ManagerEnrolment]:
         manager_id = ManagerId(self._entropy.id())
         now = self._requests.clock.now()
         issued = self._issuer.manager(view, manager_id, request, addresses.hosts())
-        reply: dict[str, JSON] = {
+        reply: ManagerEnrolment = {
             "manager_id": manager_id,
             "sealed": base64.b64encode(sealed).decode(),
             "peers": [manager.peer_address for manager in active_managers(view)],

@@ -9,7 +9,7 @@ Whoever has the token can become the node and receive its secrets. So it works o
 day, and a newer token for the node replaces it. Source: docs/how-to/node-trust.md.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
 
@@ -29,10 +29,13 @@ from strongroom.cluster.control.operations.tokens import (
     trusted_node_id,
 )
 from strongroom.cluster.control.policy import Action, Resource
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.admission import NodeCertificate, admitted_node
 from strongroom.cluster.control.rules.leftovers import choose_creator
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api import tokens as api
+from strongroom.cluster.protocol.api.enrolment import TrustEnrolment
+from strongroom.cluster.protocol.api.tokens import OneTimeToken
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, TokenRefused
 from strongroom.cluster.store.records import JoinTokenRecord, Kind, NodeRecord, TokenRole
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
@@ -55,14 +58,14 @@ class NodeTrust:
 
     async def create_token(
         self, context: RequestContext, name: str, ttl_s: float, networks: Sequence[str] = ()
-    ) -> Answer:
+    ) -> Result[api.NewToken]:
         """Create the trust token of a node; only this response has its text.
 
         `networks`: CIDR networks from which it may be used. Raises InvalidRequest, and NodeNotFound
         also for an evicted node.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.NewToken]:
             if not 0 < ttl_s <= MAX_TTL.total_seconds():
                 raise InvalidRequest("a trust token is valid for at most 24 hours")
             node = get_node(view, name)
@@ -81,9 +84,9 @@ class NodeTrust:
             return Decision(
                 # The node is rewritten, so that of two concurrent requests one sees the other.
                 [Create(record), Replace(node, node.record), *map(Remove, earlier)],
-                describe_token(view, record),
+                {**describe_token(view, record), "token": None},
                 status=201,
-                shown_once={"token": token.format()},
+                shown_once=OneTimeToken(token=token.format()),
                 detail=f"token {record.id}",
             )
 
@@ -92,7 +95,7 @@ class NodeTrust:
 
     async def spend_token(
         self, token: JoinToken, csr: bytes, node_id: str, peer_ip: str
-    ) -> Mapping[str, JSON]:
+    ) -> TrustEnrolment:
         """Return the reply to a node that presents its trust token, with a new certificate.
 
         `node_id`: the node that the caller claims to be, so that a token on the wrong machine is
@@ -101,17 +104,17 @@ class NodeTrust:
         """
         request = Request.of(csr)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[TrustEnrolment]:
             now = self._requests.clock.now()
             stored, node = _find_token_and_node(view, token)
             join = node.record.join
             if join is not None and same_join(join, token.token_id, request, now):
-                return Decision((), msgspec.json.decode(join.reply, type=dict))
+                return Decision((), msgspec.json.decode(join.reply))
             spent = spend(stored.record, now.timestamp(), stored.record.name, peer_ip)
             _check_caller(node.record, node_id, request)
             issued = self._issuer.node(view, node_id, request)
             incarnation = get_cluster(view).incarnation
-            reply: dict[str, JSON] = {
+            reply: TrustEnrolment = {
                 "node_id": node_id,
                 "incarnation": [incarnation.counter, incarnation.unique],
                 **enrolment_reply(view, issued.chain),

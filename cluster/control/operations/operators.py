@@ -18,7 +18,12 @@ from strongroom.cluster.control.operations.signing_keys import key_removal, keys
 from strongroom.cluster.control.operations.teams import without_member
 from strongroom.cluster.control.operations.tokens import find_token, new_token, spend
 from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.leftovers import (
     choose_creator,
@@ -30,6 +35,9 @@ from strongroom.cluster.control.rules.leftovers import (
 )
 from strongroom.cluster.control.rules.root_key import expose_root_key
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api import operators as api
+from strongroom.cluster.protocol.api.enrolment import OperatorEnrolment
+from strongroom.cluster.protocol.api.tokens import OneTimeToken
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,
@@ -75,8 +83,8 @@ class Operators:
         role: OperatorRole,
         labels: Mapping[str, str],
         ttl: timedelta = ENROLMENT_TTL,
-    ) -> Answer:
-        """Add an operator and return their one-time enrolment token, shown only in this answer.
+    ) -> Result[api.NewOperator]:
+        """Add an operator and return their one-time enrolment token, shown only in this response.
 
         `labels`: a deployer's scope, which is required; other roles have none.
         """
@@ -86,7 +94,7 @@ class Operators:
         if not timedelta(0) < ttl <= timedelta(days=1):
             raise InvalidRequest("an operator's token is valid for at most 24 hours")
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.NewOperator]:
             check_name_free(view, Kind.OPERATOR, name)
             if role in {OperatorRole.BACKUP, OperatorRole.MEMBER}:
                 require_format(view, FORMAT_2, f"the role `{role.value}`")
@@ -122,19 +130,25 @@ class Operators:
                 Create(token_record),
                 *retain_departure(view, name, now.timestamp()),
             ]
-            answer = {**_shown(record), "token_expires_at": iso_time(token_record.expires_at)}
-            return Decision(steps, answer, status=201, shown_once={"token": token.format()})
+            response: api.NewOperator = {
+                **_operator_response(record),
+                "token_expires_at": iso_time(token_record.expires_at),
+                "token": None,
+            }
+            return Decision(
+                steps, response, status=201, shown_once=OneTimeToken(token=token.format())
+            )
 
         resource = Resource(Kind.OPERATOR.value, name)
         return await self._requests.run_once(context, Action.OPERATOR_ADD, resource, decide)
 
-    async def remove(self, context: RequestContext, name: str) -> Answer:
+    async def remove(self, context: RequestContext, name: str) -> Result[api.RemovedOperator]:
         """Remove an operator: their certificate is refused at once. Raises NotFound.
 
         The response lists what they made that still gives access. It stays, as others may need it.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.RemovedOperator]:
             stored = view.operators.get(name)
             if stored is None or not stored.record.waits:
                 stored = _get(view, name)
@@ -142,10 +156,10 @@ class Operators:
             departure = DepartureRecord(id=name, removed_at=now_s, accepted=())
             caller = get_operator_name(context.principal.name)
             leftovers = find_leftovers(view, departure, now_s, caller)
-            response: dict[str, JSON] = {
+            response: api.RemovedOperator = {
                 "name": name,
                 "tokens": _tokens_by(view, name, now_s),
-                "leftovers": msgspec.to_builtins(leftovers[:MAX_LISTED]),
+                "leftovers": leftovers[:MAX_LISTED],
                 "more_leftovers": len(leftovers[MAX_LISTED:]),
                 "unknown_origin": find_unknown_origins(view, stored.record),
             }
@@ -154,18 +168,18 @@ class Operators:
         resource = Resource(Kind.OPERATOR.value, name[:64])
         return await self._requests.run_once(context, Action.OPERATOR_REMOVE, resource, decide)
 
-    def list(self, principal: Principal) -> list[dict[str, JSON]]:
+    def list(self, principal: Principal) -> list[api.Operator]:
         """Return every operator that is not removed, by name."""
         self._requests.check(principal, Action.OPERATOR_LIST, Resource(Kind.OPERATOR.value))
         records = [stored.record for stored in self._requests.store.view.operators.values()]
         live = (record for record in records if record.removed_at is None)
-        return [_shown(record) for record in sorted(live, key=lambda record: record.id)]
+        return [_operator_response(record) for record in sorted(live, key=lambda record: record.id)]
 
-    async def enrol(self, token: JoinToken, csr: bytes, peer_ip: str) -> Mapping[str, JSON]:
+    async def enrol(self, token: JoinToken, csr: bytes, peer_ip: str) -> OperatorEnrolment:
         """Give an operator their first certificate for a one-time token. Raises TokenRefused."""
         request = Request.of(csr)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[OperatorEnrolment]:
             admitted = find_token(view, token, TokenRole.OPERATOR)
             now = self._requests.clock.now()
             stored = view.operators.get(admitted.record.name)
@@ -173,7 +187,7 @@ class Operators:
                 raise TokenRefused
             before = stored.record.enrolment
             if before is not None and same_join(before, token.token_id, request, now):
-                return Decision((), msgspec.json.decode(before.reply, type=dict))
+                return Decision((), msgspec.json.decode(before.reply))
             spent = spend(admitted.record, now.timestamp(), stored.record.id, peer_ip)
             return self._enrolled(view, stored, request, now, (admitted, spent))
 
@@ -182,20 +196,20 @@ class Operators:
             anonymous(peer_ip), Action.OPERATOR_ENROL, resource, decide
         )
 
-    async def renew(self, principal: Principal, csr: bytes) -> Mapping[str, JSON]:
+    async def renew(self, principal: Principal, csr: bytes) -> OperatorEnrolment:
         """Give an operator their next certificate; the current one has authenticated them."""
         if principal.identity is None:
             raise Unauthenticated
         return await self._renew(principal, principal.identity.subject, csr)
 
-    async def renew_as_root(self, name: str, csr: bytes) -> Mapping[str, JSON]:
+    async def renew_as_root(self, name: str, csr: bytes) -> OperatorEnrolment:
         """Give an operator a certificate at the request of local root. Raises NotFound."""
         return await self._renew(LOCAL_ROOT, check_name(name), csr)
 
-    async def _renew(self, principal: Principal, name: str, csr: bytes) -> Mapping[str, JSON]:
+    async def _renew(self, principal: Principal, name: str, csr: bytes) -> OperatorEnrolment:
         request = Request.of(csr)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[OperatorEnrolment]:
             stored = _get(view, name)
             check_renewable(stored.record)
             issued = self._issuer.operator(view, name, request)
@@ -213,7 +227,7 @@ class Operators:
         request: Request,
         now: datetime,
         token: tuple[Stored[JoinTokenRecord], JoinTokenRecord],
-    ) -> Decision:
+    ) -> Decision[OperatorEnrolment]:
         issued = self._issuer.operator(view, stored.record.id, request)
         reply = _reply(view, stored.record, issued)
         after = msgspec.structs.replace(
@@ -293,7 +307,7 @@ def _tokens_by(view: View, name: str, now_s: float) -> list[str]:
     )
 
 
-def _reply(view: View, operator: OperatorRecord, issued: Issued) -> dict[str, JSON]:
+def _reply(view: View, operator: OperatorRecord, issued: Issued) -> OperatorEnrolment:
     return {
         "name": operator.id,
         "role": operator.role.value,
@@ -302,7 +316,7 @@ def _reply(view: View, operator: OperatorRecord, issued: Issued) -> dict[str, JS
     }
 
 
-def _shown(operator: OperatorRecord) -> dict[str, JSON]:
+def _operator_response(operator: OperatorRecord) -> api.Operator:
     return {
         "name": operator.id,
         "role": operator.role.value,

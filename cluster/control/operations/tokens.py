@@ -1,7 +1,7 @@
 """Join tokens: operators create, list and remove them; joining nodes and managers spend them.
 
 Only a digest of the token's secret is stored; the text is shown once. A refused token gets the same
-answer for every reason. Source: ADR 0007.
+response for every reason. Source: ADR 0007.
 """
 
 import hmac
@@ -14,9 +14,16 @@ import msgspec
 
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api import tokens as api
+from strongroom.cluster.protocol.api.tokens import OneTimeToken
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, NotFound, TokenRefused
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.seal.keyring import FORMAT_2
@@ -61,8 +68,8 @@ class Tokens:
         name: str = "",
         networks: Sequence[str] = (),
         drained: bool = False,
-    ) -> Answer:
-        """Create a token for workers or managers; only this answer has its text.
+    ) -> Result[api.NewToken]:
+        """Create a token for workers or managers; only this response has its text.
 
         `name`: the only name that may join; `networks`: CIDR networks from which it may be used;
         `drained`: its nodes get no tasks until an operator activates them. Raises InvalidRequest,
@@ -82,7 +89,7 @@ class Tokens:
         if name:
             check_name(name)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.NewToken]:
             if drained:
                 require_format(view, FORMAT_2, "a token that admits drained nodes")
             token, record = new_token(
@@ -98,18 +105,18 @@ class Tokens:
             record = msgspec.structs.replace(record, networks=checked, drained=drained)
             return Decision(
                 [Create(record)],
-                describe_token(view, record),
+                {**describe_token(view, record), "token": None},
                 status=201,
-                shown_once={"token": token.format()},
+                shown_once=OneTimeToken(token=token.format()),
             )
 
         resource = Resource(Kind.JOIN_TOKEN.value, role.value)
         return await self._requests.run_once(context, Action.TOKEN_CREATE, resource, decide)
 
-    async def remove(self, context: RequestContext, token_id: str) -> Answer:
+    async def remove(self, context: RequestContext, token_id: str) -> Result[api.RemovedToken]:
         """Remove a token: it is refused from now on. Raises NotFound."""
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.RemovedToken]:
             stored = view.join_tokens.get(token_id)
             if stored is None:
                 raise NotFound("there is no join token with that id; see `strongroom token ls`")
@@ -118,7 +125,7 @@ class Tokens:
         resource = Resource(Kind.JOIN_TOKEN.value, token_id[:64])
         return await self._requests.run_once(context, Action.TOKEN_REMOVE, resource, decide)
 
-    def list(self, principal: Principal) -> list[dict[str, JSON]]:
+    def list(self, principal: Principal) -> list[api.Token]:
         """Return the tokens that are still valid, without their secrets."""
         self._requests.check(principal, Action.TOKEN_LIST, Resource(Kind.JOIN_TOKEN.value))
         now_s = self._requests.clock.now_s()
@@ -223,7 +230,7 @@ def trusted_node_id(record: JoinTokenRecord) -> str:
     return record.name.removeprefix(TRUST_PREFIX) if record.name.startswith(TRUST_PREFIX) else ""
 
 
-def describe_token(view: View, record: JoinTokenRecord) -> dict[str, JSON]:
+def describe_token(view: View, record: JoinTokenRecord) -> api.Token:
     """Return a token for a response, without its secret."""
     node_id = trusted_node_id(record)
     node = view.nodes.get(node_id) if node_id else None

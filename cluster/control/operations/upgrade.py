@@ -11,7 +11,8 @@ from dataclasses import replace
 from typing import Final
 
 from strongroom.cluster.control.policy import Action, Resource
-from strongroom.cluster.control.requests import JSON, RequestContext, Requests
+from strongroom.cluster.control.requests import RequestContext, Requests
+from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
@@ -57,7 +58,7 @@ class Upgrade:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def finish(self, context: RequestContext) -> dict[str, JSON]:
+    async def finish(self, context: RequestContext) -> api.StoreFormat:
         """Give the store the newest format; `changed` says whether it had an older one.
 
         Raises Conflict if a manager may be unable to read it, and StaleVersion if the keyring was

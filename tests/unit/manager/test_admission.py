@@ -21,7 +21,7 @@ from strongroom.cluster.manager.admission import (
     NoAdmission,
 )
 from strongroom.cluster.pki.csr import make_csr, new_key
-from strongroom.cluster.protocol.admin import ManagerJoinRequest
+from strongroom.cluster.protocol.api.enrolment import ManagerJoinRequest
 from strongroom.cluster.protocol.errors import (
     Conflict,
     OpenFailed,
@@ -74,6 +74,10 @@ async def request_of(
     )
 
 
+def changed(request: ManagerJoinRequest, **fields: bytes) -> ManagerJoinRequest:
+    return ManagerJoinRequest(**vars(request) | fields)
+
+
 def admin_of(founded: Founded) -> Principal:
     """Return the first operator."""
     identity = SpiffeId(founded.founding.contents.trust_domain, Kind.OPERATOR, "ada")
@@ -102,7 +106,7 @@ async def test_reply_shows_the_root_key_where_it_is_not_sealed(
     root_key = founded.founding.contents.root_key.reveal()
 
     async def replied(number: int) -> bytes:
-        asked = msgspec.structs.replace(
+        asked = changed(
             await request_of(founded, hpke_keypair().public_key),
             name=f"m{number}",
             api_address=f"127.0.0.{number}:7443",
@@ -126,9 +130,9 @@ async def test_repeated_request_gets_the_same_reply_which_a_thief_cannot_open(
     asked = await request_of(founded, hpke_keypair().public_key)
     first = await admission(founded).admit(asked, "127.0.0.2")
     assert await admission(founded).admit(asked, "127.0.0.2") == first
-    thief = msgspec.structs.replace(asked, hpke_key=hpke_keypair().public_key)
+    thief = changed(asked, hpke_key=hpke_keypair().public_key)
     assert await admission(founded).admit(thief, "127.0.0.2") == first, "sealed to the first key"
-    thief = msgspec.structs.replace(thief, csr=make_csr(new_key()))
+    thief = changed(thief, csr=make_csr(new_key()))
     with pytest.raises(TokenRefused):
         await admission(founded).admit(thief, "127.0.0.2")
 
@@ -139,7 +143,7 @@ async def test_wrong_unlock_key_is_refused_before_the_token_is_used_up(founded: 
     with pytest.raises(PermissionDenied, match="unlock key"):
         await admission(founded).admit(asked, "127.0.0.2")
     verifier = unlock_verifier(founded.unlock_key)
-    right = msgspec.structs.replace(asked, unlock_verifier=verifier)
+    right = changed(asked, unlock_verifier=verifier)
     assert (await admission(founded).admit(right, "127.0.0.2"))["sealed"]
 
 
