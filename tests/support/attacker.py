@@ -20,13 +20,13 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from websockets.exceptions import ConnectionClosed, WebSocketException
 from websockets.sync.client import connect
 
-from strongroom.cluster.api.routes_join import FORMAT_HEADER
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.pki.ca import Authority, issue_leaf
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.pki.node_envelope import NodeKeys, staged
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.enrolment import FORMAT_HEADER
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.identity import SpiffeId
