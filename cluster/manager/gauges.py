@@ -245,7 +245,7 @@ class Gauges:
         view = self.store.view
         yield _one("secrets", "Secrets.", len(view.secrets))
         exposed = sum(bool(must_rotate(stored.record)) for stored in view.secrets.values())
-        yield _one("secrets_exposed", "Secrets to rotate: an evicted node had them.", exposed)
+        yield _one("secrets_exposed", "Secrets to rotate after an eviction or a theft.", exposed)
         yield _one(
             "on_change_failing",
             "Tasks whose programs were not notified of new files.",

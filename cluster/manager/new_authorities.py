@@ -4,13 +4,13 @@ The restore copies this backup like any other, so no old key is ever in force in
 
     in the backup                      in the result
     root, control, workload authority  new ones; the old control certificates verify old checkpoints
-    root key, record keys              new ones; the old root keys open old audit exports
+    record keys                        a new one
     index key                          a new one, so every record and link has a new engine key
     unlock keys, recovery keys         the new unlock key alone
     join tokens, stored responses      none
     versions of secrets                marked as exposed, with the digests of their values
 
-The restore itself creates the engine's authority and the manager's key, and clears all serials.
+Every restore creates a root key, the engine's authority and the manager's key, and clears serials.
 
 Audit links are unchanged, so that their digests still match signed checkpoints. They name records
 by their old engine keys, which the check at a manager's start ignores. So the backup is verified
@@ -26,7 +26,7 @@ from typing import Final, Self
 
 from msgspec.structs import replace
 
-from strongroom.cluster.backup.file import Part
+from strongroom.cluster.backup.file import ExportPiece
 from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.exposed_values import exposed_value_record
@@ -36,7 +36,6 @@ from strongroom.cluster.manager.new_cluster import new_authority_records
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId, SecretId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal import aead
 from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.seal.keyring import Keyring, new_keyring, root_key_id
 from strongroom.cluster.seal.unlock import UnlockKey
@@ -122,7 +121,10 @@ class _Survey:
 
 @dataclass(frozen=True, slots=True)
 class RekeyedBackup(OpenBackup):
-    """A verified backup as it is with new keys: `root_key` and `keyring` are the new ones."""
+    """A verified backup as it is with new keys: `keyring` is the new one.
+
+    `root_key` is still the old one, which the restore retains for the audit exports.
+    """
 
     original: OpenBackup
     cluster: ClusterRecord
@@ -158,10 +160,9 @@ class RekeyedBackup(OpenBackup):
             former_authorities=(*old.former_authorities, _former(backup, old, survey, now_s)),
         )
         authorities = new_authority_records(old.trust_domain, clock, entropy)
-        root_key = SecretBytes(entropy.token(aead.KEY_SIZE))
         kinds = {keyring.kind_prefix(kind.value): kind.value for kind in Kind}
         return cls(
-            backup.paths, backup.covers, root_key, keyring, kinds,
+            backup.paths, backup.covers, backup.root_key, keyring, kinds,
             backup, cluster, authorities, survey, now_s, entropy,
         )  # fmt: skip
 
@@ -180,16 +181,7 @@ class RekeyedBackup(OpenBackup):
         # An old manager's chain counts as finished, so that a later trim removes it.
         head = ChainHead(ManagerId(self.survey.manager_id), self.entropy.id(), 0)
         written: list[tuple[bytes, int]] = []
-        old_root_key = self.original.root_key
-        added = (
-            self.cluster,
-            *self.authorities,
-            RootKeyRecord(
-                id=root_key_id(old_root_key), key=old_root_key.reveal(), replaced_at=self.now_s
-            ),
-            head.registration(self.now_s),
-        )
-        for record in added:
+        for record in (self.cluster, *self.authorities, head.registration(self.now_s)):
             yield self._seal_record(record, 1, written)
         for sealed in self.original.entries():
             opened = self.original.open_entry(sealed)
@@ -204,9 +196,9 @@ class RekeyedBackup(OpenBackup):
             head = head.after(link)
             yield self._seal_link(link)
 
-    def _parts(self, number: int) -> Iterator[Part]:
-        """Yield the parts of a file, whose end only the old keys can check."""
-        return OpenBackup._parts(self.original, number)  # noqa: SLF001  # of the base class
+    def export_pieces(self) -> Iterator[ExportPiece]:
+        """Yield the audit exports as they are; the old root keys open them."""
+        return self.original.export_pieces()
 
     def _replace_record(self, record: Record) -> Iterator[Record]:
         """Yield the records that take the place of one record of the backup."""
@@ -226,8 +218,6 @@ class RekeyedBackup(OpenBackup):
                 yield replace(
                     record, pending=None, root_key_share=None, unlock_keys={}, source_key_id=""
                 )
-            case RootKeyRecord() if record.id == root_key_id(self.original.root_key):
-                pass  # among the added records
             case _:
                 yield record
 

@@ -12,6 +12,7 @@ from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_al
 from strongroom.cluster.control.rules.receipts import must_rotate
 from strongroom.cluster.control.rules.responses import failure_of, notification_failure_of
 from strongroom.cluster.store.records import (
+    CLUSTER_ID,
     NodeRecord,
     NodeState,
     RolloutState,
@@ -48,13 +49,16 @@ def services_without_room(view: View, principal: Principal) -> Iterator[str]:
 
 
 def exposed_secrets(view: View, principal: Principal) -> Iterator[str]:
-    """Yield the secrets with a version in use that an evicted node had."""
+    """Yield the secrets with a version in use that is exposed."""
     exposed = [stored.record for stored in view.secrets_exposed() if must_rotate(stored.record)]
     visible = [secret for secret in exposed if in_reach(principal, secret.labels)]
     named = sorted(visible, key=lambda secret: secret.name)[:MAX_NAMED]
     yield from map(_describe_exposure, named)
+    why = "a node that held them was evicted"
+    if view.cluster[CLUSTER_ID].record.former_authorities:
+        why = f"the cluster's old keys can decrypt them, or {why}"
     yield from _count_rest(
-        "secrets to rotate because a node that held them was evicted",
+        f"secrets to rotate because {why}",
         (len(exposed), len(visible), len(named)),
         "secret ls",
     )

@@ -51,6 +51,7 @@ MAY_REVEAL = {
     "cluster/manager/restoring.py": "puts the backup's root key into a record that the store seals",
     "cluster/manager/root_key.py": "puts a replaced root key into a record that the store seals",
     "cluster/pki/node_envelope.py": "hands values and message keys to the envelope's cipher",
+    "cluster/pki/generated_keys.py": "derives the public half of a key that was just generated",
     "cluster/pki/join_token.py": "writes the token for the operator, and its digest for the store",
     "cluster/pki/value_mark.py": "derives from a value, with a key, the mark in a request id",
     "cluster/protocol/written_files.py": "removes from tokens and keys what copying added",

@@ -52,6 +52,8 @@ WITHOUT: Final = {
     "cluster/control/requests.py::_replay": STORE,
     "cluster/doctor/members.py::MemberChecks._certificate_end": "the chain was checked by TLS",
     "cluster/doctor/machine.py::_admins": "fields that `context` took",
+    "cluster/pki/generated_keys.py::derive_pem_public_key": "generated here",
+    "cluster/pki/generated_keys.py::derive_ssh_public_key": "generated here",
     "cluster/manager/joining.py::Joiner._keys": "what `seal-file` took",
     "cluster/manager/joining.py::Joiner.ask": "sealed by a manager, to this one's key; `hpke`",
     "cluster/manager/joining.py::_pem": MANAGER,

@@ -1,5 +1,6 @@
 """Backups that 0.2.0 created are verified and restored by today's release."""
 
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -70,6 +71,27 @@ def test_a_backup_of_0_2_0_is_restored_with_the_same_bytes(
         site.start(manager, NEW)
         admin.ok("secret", "rotate", "backed-up", "-", "--timeout", "60s", stdin=b"and on")
         assert agent.read("restored", "backed-up") == b"and on"
+
+
+def test_a_backup_of_0_2_0_is_exported_and_gets_new_authorities(told: Tellings) -> None:
+    source, _ = told(V2, V2)
+    files, key, value = CASES["incremental, by the recovery key"]
+    with empty_cluster() as cluster, tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
+        admin = Shell(cluster.base / "admin", NEW)
+        for name in (*files, key.partition("=")[2]):
+            _copy_private(source.admin.home / name, admin.home / name)
+        admin.ok("backup", "export", *files, key, "--output", memory)
+        assert Path(memory, "backed-up").read_bytes() == value
+
+        manager = Site(cluster, admin, admin.home / "new.key").add_manager(NEW)
+        admin.ok(
+            "backup", "restore", *files, key, "--engine", "sqlite", "--new-authorities",
+            "--new-unlock-key-file", "new.key", "--admin-socket", str(manager.admin_socket),
+        )  # fmt: skip
+        marks = {one["name"]: bool(one["must_rotate"]) for one in admin.json("secret", "ls")}
+        assert marks == {path.name: True for path in Path(memory).glob("[!.]*")}
+        assert admin.json("audit", "verify")["whole"]
+        assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
 
 
 def _copy_private(source: Path, target: Path) -> None:

@@ -136,10 +136,12 @@ class RotationMoves:
         first = self.holder.store.cluster.first_version
         number = VersionNumber(max(secret.record.next_number, first))
         record = SecretValueRecord(id=value_id(rotation.secret_id, number), value=value.reveal())
+        stores_public_keys = self.holder.store.view.format >= FORMAT_3
         after = msgspec.structs.replace(
             rotation,
             version=number,
             size=len(value),
+            public_key=made.derive_public_key(value) if stores_public_keys else "",
             step=RotationStep.PREPARE if rotation.hook else RotationStep.PUSH,
         )
         counted = msgspec.structs.replace(secret.record, next_number=number + 1)

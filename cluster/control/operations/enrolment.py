@@ -141,7 +141,9 @@ class Enrolment:
         for _ in range(int(wait_s / _POLL_S)):
             node = get_node(self._requests.store.view, name).record
             now_s = self._requests.clock.monotonic_s()
-            if not node.waits or now_s >= self._first_call_s.get(node.id, now_s) + RECONNECT_S:
+            if not node.waits or _has_former_certificate(self._requests.store.view, node):
+                return
+            if now_s >= self._first_call_s.get(node.id, now_s) + RECONNECT_S:
                 return
             await asyncio.sleep(_POLL_S)
 
@@ -170,7 +172,7 @@ class Enrolment:
             raise Conflict(
                 f"node {node.name} is admitted already; if it cannot connect, {by_token}"
             )
-        if not node.not_after and get_cluster(view).former_authorities:
+        if _has_former_certificate(view, node):
             raise Conflict(
                 f"the authorities were replaced, so the old certificate of node {node.name} proves "
                 f"nothing; {by_token}"
@@ -324,6 +326,11 @@ class Enrolment:
 
     def _trust_domain(self) -> str:
         return get_cluster(self._requests.store.view).trust_domain
+
+
+def _has_former_certificate(view: View, node: NodeRecord) -> bool:
+    """Return whether a node has had no certificate since `backup restore --new-authorities`."""
+    return not node.not_after and bool(get_cluster(view).former_authorities)
 
 
 def pending_join(

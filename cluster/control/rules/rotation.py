@@ -28,7 +28,7 @@ from strongroom.cluster.control.rules.versions import (
 )
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import (
     NodeState,
@@ -97,7 +97,7 @@ def new_rotation(
     if made is None and schedule is None:
         raise InvalidRequest(
             f"secret {secret.name!r} has no schedule; say how its value is made: "
-            "--generate password, hex, rsa or ed25519"
+            "--generate password, hex, rsa, ed25519 or ssh-ed25519"
         )
     return RotationRecord(
         id=operation,
@@ -327,7 +327,14 @@ def with_new_version(secret: SecretRecord, rotation: RotationRecord, now_s: floa
     if rotation.version is None:
         return secret
     version = SecretVersion(
-        rotation.version, VersionState.ACTIVE, rotation.size, now_s, rotation.started_by
+        rotation.version,
+        VersionState.ACTIVE,
+        rotation.size,
+        now_s,
+        rotation.started_by,
+        exposed_at=rotation.exposed_at,
+        exposed_by="" if rotation.exposed_at is None else FORMER_MANAGER,
+        public_key=rotation.public_key,
     )
     return msgspec.structs.replace(secret, versions=(*secret.versions, version))
 

@@ -23,6 +23,7 @@ from strongroom.cluster.control.operations.exposed_values import exposed_value_r
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.control.rules.receipts import must_rotate
+from strongroom.cluster.control.rules.rotation import with_new_version
 from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Delete
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.manager.use_cases import UseCases
@@ -44,7 +45,15 @@ from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.migration import engine_source
-from strongroom.cluster.store.records import AuditEntry, Kind, SecretRecord
+from strongroom.cluster.store.records import (
+    AuditEntry,
+    Kind,
+    RotationRecord,
+    RotationStep,
+    SecretRecord,
+    SecretValueRecord,
+    value_id,
+)
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import summarize_chains
 from strongroom.cluster.store.steps import Create, Write
@@ -256,11 +265,30 @@ async def test_secret_stays_marked_until_it_has_a_new_value(
         assert await rotate(b"fresh again") == ""
 
 
+async def test_value_of_an_unfinished_rotation_is_marked_too(
+    old: OldCluster, config: Config
+) -> None:
+    store = old.lab.founded.store
+    secret_id, number = SecretId(_secret(store, "db").id), VersionNumber(2)
+    rotation = RotationRecord(
+        id="r1", secret_id=secret_id, name="db", generator="password", previous=VersionNumber(1),
+        version=number, step=RotationStep.PREPARE, hook="db", started_at=1.0, started_by="ada",
+    )  # fmt: skip
+    value = SecretValueRecord(id=value_id(secret_id, number), value=b"generated")
+    await store.commit(Write((Create(rotation), Create(value))))
+    backup = await old.lab.create("rotating.backup")
+    async with restored(config, old.unlock_key, backup.read_bytes()) as new:
+        pushed = with_new_version(
+            _secret(new.store, "db"), new.store.view.rotations["r1"].record, 2.0
+        )
+    assert [one.exposed_by for one in pushed.versions] == [FORMER_MANAGER] * 2
+
+
 async def test_missing_record_is_still_found_by_the_audit(old: OldCluster, config: Config) -> None:
     """The old links name records by their old engine keys."""
     async with restored(config, old.unlock_key, old.backup.read_bytes()) as new:
-        value_id = f"{_secret(new.store, 'db').id}/1"
-        key = new.store.keyring.engine_key(Kind.SECRET_VALUE.value, value_id)
+        record_id = value_id(SecretId(_secret(new.store, "db").id), VersionNumber(1))
+        key = new.store.keyring.engine_key(Kind.SECRET_VALUE.value, record_id)
         await new.store.engine.transact(Entropy().token(REQUEST_ID_SIZE), [], [Delete(key)])
         await new.store.barrier()
         ((kind, what),) = (await summarize_chains(new.store)).wrong

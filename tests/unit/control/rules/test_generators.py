@@ -3,9 +3,11 @@
 import asyncio
 import json
 import re
+import subprocess
 import threading
 from collections import Counter
 from dataclasses import dataclass, field
+from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
@@ -184,3 +186,20 @@ def test_password_is_never_taken_for_an_option(seed: int, generator: str) -> Non
     entropy = SeededEntropy(seed)
     first = {recipe(generator).make(entropy).reveal()[:1] for _ in range(3_000)}
     assert (len(first), b"-" in first) == (63, False)
+
+
+@pytest.mark.parametrize(("generator", "length"), [("ssh-ed25519", 0), ("rsa", 2048)])
+def test_openssh_loads_the_key(tmp_path: Path, generator: str, length: int) -> None:
+    """And finds the public half that the manager shows."""
+    made = recipe(generator, length)
+    value = made.make(Entropy())
+    (tmp_path / "key").touch(0o600)
+    (tmp_path / "key").write_bytes(value.reveal())
+    (tmp_path / "public").write_text(shown := made.derive_public_key(value))
+
+    def run_keygen(*words: str) -> str:
+        command = ["ssh-keygen", *words]
+        return subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60).strip()
+
+    line = run_keygen("-i", "-m", "PKCS8", "-f", "public") if generator == "rsa" else shown
+    assert run_keygen("-y", "-f", "key") == line
