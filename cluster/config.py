@@ -85,7 +85,8 @@ class Config:
     backup_directory: Path | None = None
     """An existing directory for the scheduled backups."""
     backup_keep: int = 7
-    """How many scheduled backups are retained in `backup_directory`."""
+    """How many scheduled backups are retained in `backup_directory`. Those that were written early,
+    after a change of keys, and those that increments there continue, are retained in addition."""
     backup_command: tuple[str, ...] = ()
     """A command that receives each scheduled backup on its standard input, to store it elsewhere.
     `{name}` in the command is replaced by the file's name. It runs without a shell, with PATH as

@@ -19,6 +19,7 @@ PROOF = re.compile(
 )
 _BY_VALUE = ast.Eq | ast.NotEq | ast.In | ast.NotIn
 ALLOWED = {
+    "cluster/backup/due.py: saved.get(name, digest) != digest": "both are the store's own",
     "cluster/control/operations/image_signatures.py: digest in signature.digests": (
         "public digests of images, in a search"
     ),

@@ -2,18 +2,23 @@
 
 import os
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import msgspec
 import pytest
 
 from strongroom.cluster.backup.audit_exports import list_exports
+from strongroom.cluster.backup.file import PartType, read_parts
 from strongroom.cluster.backup.reading import read_cover
+from strongroom.cluster.manager import new_cluster
 from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.seal.keyring import FORMAT_2, new_keyring
 from strongroom.cluster.store.records import ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Write
 from tests.unit.backup.lab import ADA, BackupLab, verified
 from tests.unit.cli.canned import Canned, admin_manager
+from tests.unit.manager.founded import founded_cluster
 
 
 @pytest.fixture
@@ -75,3 +80,20 @@ async def test_only_managers_read_exports(lab: BackupLab) -> None:
     assert b"".join([part async for part in parts]) == export.read_bytes()
     with pytest.raises(PermissionDenied):
         await lab.exports.read_for(ADA, export.name)
+
+
+async def test_backup_before_the_upgrade_is_finished_stays_readable_for_the_last_release(
+    lab: BackupLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That release would take a piece of an export for a damaged link."""
+    monkeypatch.setattr(new_cluster, "new_keyring", partial(new_keyring, store_format=FORMAT_2))
+    directory = lab.directory / "format-2"
+    directory.mkdir()
+    async with founded_cluster(directory, lab.founded.clock, 1) as founded:
+        old = BackupLab(founded, directory)
+        await old.trim_audit()
+        path = await old.create()
+    with path.open("rb") as file:
+        assert PartType.EXPORT not in {part.type for part in read_parts(file.read)}
+    head = read_cover(path).head
+    assert (head.exported, head.trimmed) == (0, 1), "so the command warns"
