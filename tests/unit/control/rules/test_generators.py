@@ -26,6 +26,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
 from tests.support.entropy import SeededEntropy
 from tests.support.running import wait_until
+from tests.support.signing import need_ssh_keygen
 
 
 def test_password_is_of_letters_that_need_no_quoting(seed: int) -> None:
@@ -198,7 +199,7 @@ def test_openssh_loads_the_key(tmp_path: Path, generator: str, length: int) -> N
     (tmp_path / "public").write_text(shown := made.derive_public_key(value))
 
     def run_keygen(*words: str) -> str:
-        command = ["ssh-keygen", *words]
+        command = [need_ssh_keygen(), *words]
         return subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60).strip()
 
     line = run_keygen("-i", "-m", "PKCS8", "-f", "public") if generator == "rsa" else shown
