@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from enum import Enum
 from functools import partial
 from types import ModuleType, UnionType
-from typing import TYPE_CHECKING, Annotated, Union, get_args, get_origin
+from typing import TYPE_CHECKING, Annotated, Literal, Union, get_args, get_origin
 
 import msgspec
 from fastapi.routing import APIRoute, APIWebSocketRoute
@@ -245,8 +245,8 @@ def _type(hint: object) -> str:
         return "|".join(kind or "string" for kind in kinds) if len(kinds) > 1 else kinds[0]
     if origin in {tuple, Sequence}:
         return f"{_type(arguments[0])}[]"
-    if origin in {dict, Mapping}:
-        return "{}"
+    if origin in {dict, Mapping, Literal}:
+        return "|".join(arguments) if origin is Literal else "{}"
     if inspect.isclass(hint) and issubclass(hint, Enum):
         return "|".join(member.value for member in hint)
     return _TYPES.get(hint, getattr(hint, "__name__", str(hint)))

@@ -13,6 +13,7 @@ from typing import Final, Generic, TypeAlias, TypeVar
 import msgspec
 
 from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.protocol.api import declaration
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.store.records import Record
@@ -33,7 +34,7 @@ _TOO_LONG: Final = (
 )
 
 R = TypeVar("R", bound=Record)
-Entry: TypeAlias = "Mapping[str, JSON] | msgspec.Raw"
+Entry: TypeAlias = "Mapping[str, object] | msgspec.Raw"
 """What is shown of an object, or its JSON where that is known already."""
 E = TypeVar("E", bound=Entry)
 
@@ -68,6 +69,10 @@ class Page(Generic[E]):
     paged: bool = False
     next: str | None = None
     """The last name on this page, if more follow."""
+
+    def continuation(self) -> declaration.Page:
+        """Return the field `next` of a response; only a page has it."""
+        return {"next": self.next} if self.paged else {}
 
     def answer(self, key: str) -> dict[str, object]:
         """Return the answer; only a page has the field `next`."""

@@ -29,6 +29,7 @@ from typing import (
     Literal,
     NotRequired,
     ParamSpec,
+    Self,
     TypedDict,
     TypeVar,
     cast,
@@ -94,6 +95,21 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
     def __repr__(self) -> str:
         # A body may hold a token or a key.
         return f"{type(self).__name__}(<redacted>)"
+
+    def without_nulls(self) -> Self:
+        """Return the body without the fields that are None, such as flags that were not given."""
+        return type(self)(**{name: one for name, one in vars(self).items() if one is not None})
+
+    def over(self, base: "Body | Mapping[str, object] | None") -> Self:
+        """Return a body to send, with the fields of `base` where this one has none.
+
+        `base` may be part of a response. Fields that only a newer manager knows are then sent back
+        as they came, and so are not reset.
+        """
+        inherited = vars(base) if isinstance(base, Body) else base or {}
+        own = {name.rstrip("_") for name in vars(self)}
+        others = {name: one for name, one in inherited.items() if name.rstrip("_") not in own}
+        return type(self)(**others, **vars(self))
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields that were passed, with bytes in base64."""
