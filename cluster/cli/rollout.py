@@ -9,8 +9,8 @@ import math
 import shutil
 import time
 from argparse import Namespace
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
 
 from strongroom.cluster.cli.arguments import (
     Parser,
@@ -19,8 +19,9 @@ from strongroom.cluster.cli.arguments import (
     on_terminal,
     verbs_of,
 )
-from strongroom.cluster.client.connection import PAUSE_S, Connection, connect, path_of
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
     clear_progress,
     complain,
@@ -32,19 +33,27 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
-from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.answers import Answer, number, rows
+from strongroom.cluster.protocol.api import rollouts as api
+from strongroom.cluster.protocol.api.secrets import SecretRotated
+from strongroom.cluster.protocol.api.services import ServiceChanged, list_tasks
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 
-_COLUMNS = (
-    ("ROLLOUT", "id"),
-    ("WHAT", "what"),
-    ("NAME", "name"),
-    ("TO", "to"),
-    ("STATE", "state"),
-    ("NODES", "nodes"),
-    ("STARTED", "started_at"),
-    ("REASON", "reason"),
+
+def _what(rollout: api.Rollout) -> str:
+    if rollout.get("what") == "rotate":
+        return f"version {rollout.get('version')}"
+    return f"spec {rollout.get('spec_number')}"
+
+
+_COLUMNS: Columns[api.Rollout] = (
+    ("ROLLOUT", lambda rollout: rollout.get("id")),
+    ("WHAT", lambda rollout: rollout.get("what")),
+    ("NAME", lambda rollout: rollout.get("name")),
+    ("TO", _what),
+    ("STATE", lambda rollout: rollout.get("state")),
+    ("NODES", lambda rollout: f"{rollout.get('reached')}/{rollout.get('total')}"),
+    ("STARTED", lambda rollout: rollout.get("started_at")),
+    ("REASON", lambda rollout: rollout.get("reason")),
 )
 
 
@@ -77,59 +86,45 @@ def add_commands(parser: Parser) -> None:
 
 
 def _list(args: Namespace) -> int:
-    rollouts = answers.rows(connect(args).get("/v1/rollouts"), "rollouts")
-    rows = rollouts if args.format == "json" else [{**row, **_summary(row)} for row in rollouts]
-    print_rows(args, rows, _COLUMNS, key="id")
+    print_rows(args, connect(args).send(api.list_rollouts())["rollouts"], _COLUMNS)
     return ExitCode.DONE
 
 
 def _inspect(args: Namespace) -> int:
-    print_object(args, connect(args).get(path_of("rollouts", args.rollout)), key="id")
+    progress = connect(args).send(api.inspect_rollout(args.rollout))
+    print_object(args, progress, name=progress.get("id"))
     return ExitCode.DONE
 
 
 def _wait(args: Namespace) -> int:
     connection = connect(args)
-    shown = connection.get(path_of("rollouts", args.rollout))
-    answer = {"name": shown.get("name"), "rollout": args.rollout}
-    return follow(args, connection, answer, _what(shown))
+    progress = connection.send(api.inspect_rollout(args.rollout))
+    awaited: api.RolloutChanged = {"name": progress["name"], "rollout": args.rollout}
+    return follow(args, connection, change_of(awaited), _what(progress))
 
 
 def _pause(args: Namespace) -> int:
-    answer = connect(args).write("POST", path_of("rollouts", args.rollout, "pause"))
+    response = connect(args).send(api.pause_rollout(args.rollout))
     line = f"rollout paused; continue it with `strongroom rollout resume {args.rollout}`"
-    print_result(args, answer, line, "rollout")
+    print_result(args, response, line, name=response.get("rollout"))
     return ExitCode.DONE
 
 
 def _resume(args: Namespace) -> int:
     connection = connect(args)
-    answer = connection.write("POST", path_of("rollouts", args.rollout, "resume"))
-    return follow(args, connection, answer, _named(connection, args.rollout))
+    response = connection.send(api.resume_rollout(args.rollout))
+    return follow(args, connection, change_of(response), _named(connection, args.rollout))
 
 
 def _roll_back(args: Namespace) -> int:
     connection = connect(args)
-    answer = connection.write("POST", path_of("rollouts", args.rollout, "rollback"))
+    response = connection.send(api.roll_back_rollout(args.rollout))
     what = _named(connection, args.rollout)
-    return follow(args, connection, answer, what, wanted="rolled_back")
+    return follow(args, connection, change_of(response), what, wanted="rolled_back")
 
 
 def _named(connection: Connection, rollout: str) -> str:
-    return _what(connection.get(path_of("rollouts", rollout)))
-
-
-def _what(rollout: answers.Answer) -> str:
-    if rollout.get("what") == "rotate":
-        return f"version {rollout.get('version')}"
-    return f"spec {rollout.get('spec_number')}"
-
-
-def _summary(rollout: answers.Answer) -> answers.Answer:
-    return {
-        "to": _what(rollout),
-        "nodes": f"{rollout.get('reached')}/{rollout.get('total')}",
-    }
+    return _what(connection.send(api.inspect_rollout(rollout)))
 
 
 # Progress bars, one for each task, as `docker service` draws them.
@@ -140,24 +135,24 @@ _SHARE: Final = {"pending": 0.0, "released": 0.5}
 _FAILED: Final = frozenset({"failed", "unreachable"})
 
 
-def bars(progress: Answer, heading: str, width: int, height: int) -> list[str]:
+def bars(progress: api.RolloutProgress, heading: str, width: int, height: int) -> list[str]:
     """Return the heading and a line for each task, within the size of the screen.
 
     Failed and unfinished tasks come first, because the screen may not have room for all.
     """
-    targets = [one for one in rows(progress, "targets") if one.get("state") != "gone"]
+    targets = [one for one in progress["targets"] if one.get("state") != "gone"]
     # The sort is stable: within a state the manager's order stays, so lines do not jump.
     ordered = sorted(targets, key=lambda one: _rank(str(one.get("state"))))
     room = max(height - 2, 1)
-    shown = ordered if len(ordered) <= room else ordered[: max(room - 1, 0)]
-    lines = [heading, *_task_lines(shown)]
-    if len(shown) < len(ordered):
-        lines.append(f"... and {len(ordered) - len(shown)} more")
+    visible = ordered if len(ordered) <= room else ordered[: max(room - 1, 0)]
+    lines = [heading, *_task_lines(visible)]
+    if len(visible) < len(ordered):
+        lines.append(f"... and {len(ordered) - len(visible)} more")
     # One column stays free: a full line would wrap, and `clear_progress` would miss a line.
     return [line[: max(width - 1, 1)] for line in lines]
 
 
-def _task_lines(targets: Sequence[Answer]) -> list[str]:
+def _task_lines(targets: Sequence[api.RolloutTarget]) -> list[str]:
     names = [f"{one.get('node')} ({one.get('service') or 'another team'})" for one in targets]
     widest = max(map(len, names), default=0)
     return [
@@ -166,7 +161,7 @@ def _task_lines(targets: Sequence[Answer]) -> list[str]:
     ]
 
 
-def _bar(target: Answer) -> str:
+def _bar(target: api.RolloutTarget) -> str:
     state = str(target.get("state"))
     if state in _FAILED:
         return f"[{'!' * BAR}]"
@@ -175,7 +170,7 @@ def _bar(target: Answer) -> str:
     return f"[{('=' * filled + tip).ljust(BAR)}]"
 
 
-def _state(target: Answer) -> str:
+def _state(target: api.RolloutTarget) -> str:
     error = target.get("error")
     return f"{target.get('state')}: {error}" if error else str(target.get("state"))
 
@@ -200,36 +195,50 @@ _WAITING: Final = frozenset({"pending", "gone"})
 _HIDDEN: Final = "of another team"
 
 
+class Change(NamedTuple):
+    """A change that a rollout delivers."""
+
+    name: str
+    """Of its secret or service."""
+    rollout: str | None
+    output: Mapping[str, object]
+    """What `--format json` prints, beside the rollout's progress."""
+
+
+def change_of(response: api.RolloutChanged | SecretRotated | ServiceChanged) -> Change:
+    """Return the change in the response to a write."""
+    return Change(response.get("name", ""), response.get("rollout"), response)
+
+
 def follow(
     args: Namespace,
     connection: Connection,
-    answer: Answer,
+    change: Change,
     what: str,
     wanted: str = "finished",
     service: str = "",
 ) -> ExitCode:
-    """Wait for the rollout that `answer` names, and print its result.
+    """Wait for the rollout of a change, and print its result.
 
     `what`: the change in messages, such as "version 3". `wanted`: the final state that counts as
     success, for a rollout in steps. `service`: the changed service, whose tasks may wait for nodes.
     """
-    rollout = answer.get("rollout")
-    if args.detach or not isinstance(rollout, str):
-        return _report(args, answer, f"{what} is stored; not waiting for nodes")
-    watch = _Watch(args, connection, rollout, what, service)
+    if args.detach or change.rollout is None:
+        return _report(args, change, None, f"{what} is stored; not waiting for nodes")
+    watch = _Watch(args, connection, change.rollout, what, service)
     try:
         progress = watch.wait()
     except KeyboardInterrupt:
-        return complain(f"interrupted; {_continues(answer)}", ExitCode.INTERRUPTED)
+        return complain(f"interrupted; {_continues(change)}", ExitCode.INTERRUPTED)
     clear_progress()
     if progress is None or progress.get("done") is not True:
-        return _still_waiting(args, answer, progress, what, watch.shortage())
+        return _still_waiting(args, change, progress, what, watch.shortage())
     if progress.get("superseded_by"):
-        _report(args, {**answer, "progress": progress}, None)
+        _report(args, change, progress, None)
         return complain(f"{what} was superseded by a newer change before it was on every node")
     if progress.get("state", wanted) != wanted or progress.get("reason"):
-        return _stopped(args, answer, progress, what, wanted)
-    return _report(args, {**answer, "progress": progress}, _done_line(progress, what))
+        return _stopped(args, change, progress, what, wanted)
+    return _report(args, change, progress, _done_line(progress, what))
 
 
 class _Watch:
@@ -240,8 +249,8 @@ class _Watch:
     ) -> None:
         self._connection = connection
         self._service = service
-        self._told = False
-        self._path = path_of("rollouts", rollout)
+        self._has_explained = False
+        self._rollout = rollout
         self._what = what
         self._timeout_s: float = args.timeout
         self._ends_itself = not args.timeout_given
@@ -249,24 +258,24 @@ class _Watch:
         self._draws = self._prints and on_terminal()
         self._printed: dict[tuple[str, str], str] = {}
 
-    def wait(self) -> Answer | None:
+    def wait(self) -> api.RolloutProgress | None:
         """Return the progress at the end of the rollout or of the time; None if never seen."""
         clock = self._connection.clock
         began_s = clock.monotonic_s()
-        progress: Answer | None = None
+        progress: api.RolloutProgress | None = None
         while True:
             left_s = self._limit_s(progress) - (clock.monotonic_s() - began_s)
             poll_s = DRAWN_POLL_S if self._draws else POLL_S
-            if self._service and not self._told:
+            if self._service and not self._has_explained:
                 poll_s = min(poll_s, EARLY_POLL_S)
-            progress = self._ask(progress, min(max(left_s, 0.0), poll_s)) or progress
+            progress = self._poll(progress, min(max(left_s, 0.0), poll_s)) or progress
             if progress is not None:
                 self._print_tasks(progress)
                 if progress.get("done") is True:
                     return progress
             waited_s = clock.monotonic_s() - began_s
-            if waited_s >= EARLY_POLL_S and not self._told:
-                self._told = True
+            if waited_s >= EARLY_POLL_S and not self._has_explained:
+                self._has_explained = True
                 reason = self.shortage()
                 if reason:
                     warn(f"{reason}; still waiting")
@@ -282,31 +291,31 @@ class _Watch:
         if not self._service:
             return ""
         try:
-            answer = self._connection.get(path_of("services", self._service, "tasks"))
+            tasks = self._connection.send(list_tasks(self._service))
         except ClusterError:
             return ""
-        return str(answer.get("waiting") or "")
+        return tasks.get("waiting") or ""
 
-    def _limit_s(self, progress: Answer | None) -> float:
+    def _limit_s(self, progress: api.RolloutProgress | None) -> float:
         """Return how long to wait. A rollout in steps always ends, so it has no default limit."""
         stepwise = progress is not None and bool(progress.get("policy"))
         return math.inf if stepwise and self._ends_itself else self._timeout_s
 
-    def _ask(self, seen: Answer | None, wait_s: float) -> Answer | None:
-        step = 0 if seen is None else number(seen, "step", 0)
-        query = [("wait", f"{wait_s:.3f}"), ("after", str(step))]
+    def _poll(self, seen: api.RolloutProgress | None, wait_s: float) -> api.RolloutProgress | None:
+        step = 0 if seen is None else seen.get("step", 0)
+        request = api.inspect_rollout(self._rollout, wait=round(wait_s, 3), after=step)
         try:
-            return self._connection.get(self._path, query, timeout_s=wait_s + POLL_MARGIN_S)
+            return self._connection.send(request, timeout_s=wait_s + POLL_MARGIN_S)
         except Unavailable:
             # The change is durable, so a short outage of the managers does not end the wait.
             time.sleep(PAUSE_S)
             return None
 
-    def _print_tasks(self, progress: Answer) -> None:
+    def _print_tasks(self, progress: api.RolloutProgress) -> None:
         """Print each task's new state, if the rollout goes in steps."""
         if not self._prints or not progress.get("policy"):
             return
-        for target in rows(progress, "targets"):
+        for target in progress["targets"]:
             key = str(target.get("node")), str(target.get("service"))
             state = str(target.get("state"))
             if self._printed.get(key, state if state in _WAITING else "") != state:
@@ -315,29 +324,33 @@ class _Watch:
             self._printed[key] = state
 
 
-def _report(args: Namespace, content: Answer, line: str | None) -> ExitCode:
+def _report(
+    args: Namespace, change: Change, progress: api.RolloutProgress | None, line: str | None
+) -> ExitCode:
     if args.format == "json":
-        print_json(content)
+        print_json(change.output if progress is None else {**change.output, "progress": progress})
     elif args.quiet:
-        say(str(content.get("name", "")))
+        say(change.name)
     elif line is not None:
         say(line)
     return ExitCode.DONE
 
 
-def _done_line(progress: Answer, what: str) -> str:
-    if number(progress, "total", 0) == 0:
+def _done_line(progress: api.RolloutProgress, what: str) -> str:
+    if progress.get("total", 0) == 0:
         return f"{what} is stored; no running task uses it yet"
     return f"{what} on {_reached(progress)} in {_elapsed(progress)}"
 
 
-def _stopped(args: Namespace, answer: Answer, progress: Answer, what: str, wanted: str) -> ExitCode:
+def _stopped(
+    args: Namespace, change: Change, progress: api.RolloutProgress, what: str, wanted: str
+) -> ExitCode:
     """Print how a rollout ended if not as `wanted`, and the next commands."""
-    reason, rollout = progress.get("reason"), answer.get("rollout")
+    reason, rollout = progress.get("reason"), change.rollout
     if progress.get("state") == "rolled_back" == wanted:
-        return _report(args, {**answer, "progress": progress}, f"{what} is rolled back; {reason}")
+        return _report(args, change, progress, f"{what} is rolled back; {reason}")
     if args.format == "json":
-        print_json({**answer, "progress": progress})
+        print_json({**change.output, "progress": progress})
     back = f", or roll it back with `strongroom rollout rollback {rollout}`"
     match progress.get("state"):
         case "paused":
@@ -367,13 +380,13 @@ def _stopped(args: Namespace, answer: Answer, progress: Answer, what: str, wante
 
 
 def _still_waiting(
-    args: Namespace, answer: Answer, progress: Answer | None, what: str, shortage: str
+    args: Namespace, change: Change, progress: api.RolloutProgress | None, what: str, shortage: str
 ) -> ExitCode:
     if args.format == "json":
-        print_json({**answer, "progress": progress})
+        print_json({**change.output, "progress": progress})
     if progress is None:
         return complain(
-            f"{what} is stored, but no manager reports its progress; {_continues(answer)}",
+            f"{what} is stored, but no manager reports its progress; {_continues(change)}",
             ExitCode.STILL_WAITING,
         )
     missing = _missing(progress)
@@ -382,22 +395,20 @@ def _still_waiting(
         names += f"; {shortage or 'no node fits yet'}"
     nodes = "" if shortage else " and `strongroom node ls`"  # the shortage names the next command
     return complain(
-        f"{what} on {_reached(progress)} after {args.timeout:g} s{names}; {_continues(answer)}"
+        f"{what} on {_reached(progress)} after {args.timeout:g} s{names}; {_continues(change)}"
         f"{nodes}",
         ExitCode.STILL_WAITING,
     )
 
 
-def _continues(answer: Answer) -> str:
-    return (
-        f"the change stays and continues, see `strongroom rollout inspect {answer.get('rollout')}`"
-    )
+def _continues(change: Change) -> str:
+    return f"the change stays and continues, see `strongroom rollout inspect {change.rollout}`"
 
 
-def _missing(progress: Answer) -> list[str]:
+def _missing(progress: api.RolloutProgress) -> list[str]:
     """Return the nodes that have not applied the change, each with the error it reported."""
     named: dict[str, str] = {}
-    for target in rows(progress, "targets"):
+    for target in progress["targets"]:
         if target.get("state") not in _OVER:
             node = f"{target.get('node')} (service {target.get('service') or _HIDDEN})"
             error = target.get("error")
@@ -407,15 +418,15 @@ def _missing(progress: Answer) -> list[str]:
     return [*listed[:_NAMED], f"and {more} more"] if more > 0 else listed
 
 
-def _reached(progress: Answer) -> str:
+def _reached(progress: api.RolloutProgress) -> str:
     # Managers of 0.1.0 count tasks only, of which a node may have several.
-    total = number(progress, "nodes", number(progress, "total", 0))
-    reached = number(progress, "nodes_reached", number(progress, "reached", 0))
+    total = progress.get("nodes", progress.get("total", 0))
+    reached = progress.get("nodes_reached", progress.get("reached", 0))
     return f"{reached} of {total} {'node' if total == 1 else 'nodes'}"
 
 
-def _elapsed(progress: Answer) -> str:
+def _elapsed(progress: api.RolloutProgress) -> str:
     elapsed_s = progress.get("elapsed_s")
-    if not isinstance(elapsed_s, int | float):
+    if elapsed_s is None:
         return "an unknown time"
     return f"{elapsed_s * 1000:.0f} ms" if elapsed_s < 1 else f"{elapsed_s:.1f} s"

@@ -20,7 +20,13 @@ from strongroom.cluster.control.policy import (
     in_reach,
     sees_all,
 )
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
+from strongroom.cluster.control.rules.responses import policy_response
 from strongroom.cluster.control.rules.rollout_steps import (
     can_go_back,
     released,
@@ -29,6 +35,7 @@ from strongroom.cluster.control.rules.rollout_steps import (
     step,
 )
 from strongroom.cluster.control.rules.rollouts import NO_ROLLOUT, facts_of
+from strongroom.cluster.protocol.api import rollouts as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.store.records import (
@@ -53,7 +60,7 @@ class RolloutActions:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def pause(self, context: RequestContext, rollout_id: str) -> Answer:
+    async def pause(self, context: RequestContext, rollout_id: str) -> Result[api.RolloutChanged]:
         """Release to no more tasks until it is resumed. Raises NotFound, Conflict."""
 
         def decide(_view: View, stored: Stored[RolloutRecord]) -> list[Step]:
@@ -63,7 +70,7 @@ class RolloutActions:
 
         return await self._run(context, Action.ROLLOUT_PAUSE, rollout_id, decide)
 
-    async def resume(self, context: RequestContext, rollout_id: str) -> Answer:
+    async def resume(self, context: RequestContext, rollout_id: str) -> Result[api.RolloutChanged]:
         """Continue a paused rollout; failed tasks are tried again. Raises NotFound, Conflict."""
 
         def decide(_view: View, stored: Stored[RolloutRecord]) -> list[Step]:
@@ -77,7 +84,9 @@ class RolloutActions:
 
         return await self._run(context, Action.ROLLOUT_RESUME, rollout_id, decide)
 
-    async def rollback(self, context: RequestContext, rollout_id: str) -> Answer:
+    async def rollback(
+        self, context: RequestContext, rollout_id: str
+    ) -> Result[api.RolloutChanged]:
         """Undo what it changed so far. Raises NotFound, Conflict, InvalidReference."""
 
         def decide(view: View, stored: Stored[RolloutRecord]) -> list[Step]:
@@ -92,14 +101,14 @@ class RolloutActions:
 
     async def _run(
         self, context: RequestContext, action: Action, rollout_id: str, steps_of: _Decide
-    ) -> Answer:
+    ) -> Result[api.RolloutChanged]:
         def resources(view: View) -> list[Resource]:
             stored = view.rollouts.get(rollout_id)
             if stored is None:
                 return [Resource("rollout")]
             return [rollout_resource(view, stored.record)]
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.RolloutChanged]:
             stored = view.rollouts.get(rollout_id)
             if stored is None:
                 raise NotFound(NO_ROLLOUT)
@@ -149,7 +158,7 @@ class RolloutStatus:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    def inspect(self, principal: Principal, rollout_id: str) -> dict[str, JSON]:
+    def inspect(self, principal: Principal, rollout_id: str) -> api.RolloutProgress:
         """Return a rollout with `done`, `reached`, `total` and each of its tasks. Raises NotFound.
 
         `done` is also true if it is paused or superseded: waiting longer would change nothing.
@@ -164,11 +173,11 @@ class RolloutStatus:
         self._requests.check(principal, Action.ROLLOUT_INSPECT, rollout_resource(view, rollout))
         if rollout.finished_at is None and rollout.policy is None:
             rollout = step(rollout, facts_of(view), now_s)
-        targets: list[JSON] = [_target_shown(one, view, principal) for one in rollout.targets]
-        reason = _reason_shown(view, principal, rollout)
-        return {**_shown(stored, rollout, now_s, reason), "targets": targets}
+        targets = [_target_response(one, view, principal) for one in rollout.targets]
+        reason = _visible_reason(view, principal, rollout)
+        return {**_rollout_response(stored, rollout, now_s, reason), "targets": targets}
 
-    def list(self, principal: Principal) -> list[dict[str, JSON]]:
+    def list(self, principal: Principal) -> list[api.Rollout]:
         """Return the rollouts in the caller's reach, the newest first, without their tasks."""
         self._requests.check(principal, Action.ROLLOUT_LIST, Resource("rollout"))
         view = self._requests.store.view
@@ -177,7 +186,7 @@ class RolloutStatus:
         )
         now_s = self._requests.clock.now_s()
         return [
-            _shown(one, one.record, now_s, _reason_shown(view, principal, one.record))
+            _rollout_response(one, one.record, now_s, _visible_reason(view, principal, one.record))
             for one in stored
             if in_reach(principal, rollout_resource(view, one.record).labels)
         ]
@@ -197,7 +206,7 @@ def rollout_resource(view: View, rollout: RolloutRecord) -> Resource:
     return Resource(Kind.SERVICE.value, rollout.name, labels)
 
 
-def _reason_shown(view: View, principal: Principal, rollout: RolloutRecord) -> str:
+def _visible_reason(view: View, principal: Principal, rollout: RolloutRecord) -> str:
     """Return why a rollout stopped, without names of services outside the caller's reach: another
     team's services may use the same secret, or did until they were removed."""
     if sees_all(principal):
@@ -227,9 +236,9 @@ def _service_in_reach(
     return stored.record
 
 
-def _shown(
+def _rollout_response(
     stored: Stored[RolloutRecord], rollout: RolloutRecord, now_s: float, reason: str
-) -> dict[str, JSON]:
+) -> api.Rollout:
     concerned = [t for t in rollout.targets if t.state is not TargetState.GONE]
     going_back = rollout.state in {RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
     wanted = _BACK if going_back or rollout.back_spec_number is not None else _REACHED
@@ -249,7 +258,7 @@ def _shown(
         "started_by": rollout.started_by,
         "finished_at": iso_time(rollout.finished_at),
         "superseded_by": rollout.superseded_by,
-        "policy": msgspec.to_builtins(rollout.policy),
+        "policy": policy_response(rollout.policy) if rollout.policy is not None else None,
         "before": rollout.before_version or rollout.before_spec_number,
         "can_go_back": rollout.policy is not None and can_go_back(rollout),
         "done": rollout.finished_at is not None or rollout.state is RolloutState.PAUSED,
@@ -261,7 +270,7 @@ def _shown(
     }
 
 
-def _target_shown(target: RolloutTarget, view: View, principal: Principal) -> dict[str, JSON]:
+def _target_response(target: RolloutTarget, view: View, principal: Principal) -> api.RolloutTarget:
     service = _service_in_reach(view, principal, target.service_id)
     node = view.nodes.get(target.node_id)
     removed = target.service_id if view.services.get(target.service_id) is None else ""

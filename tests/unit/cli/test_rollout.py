@@ -115,7 +115,9 @@ def test_what_did_not_reach_every_node_says_so_and_what_to_do(
 
 
 def test_ls_names_what_goes_where(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/rollouts", (200, {"rollouts": [shown("running", "done", "pending")]}))
+    listed = shown("running", "done", "pending")
+    del listed["targets"]
+    manager.on("GET /v1/rollouts", (200, {"rollouts": [listed]}))
     done = run("rollout", "ls")
     assert done.out.splitlines()[1].split() == [
         "r1", "rotate", "db", "version", "3", "running", "1/2", "-", "-",
@@ -188,13 +190,14 @@ def test_update_changes_parts_of_policy_and_check(
     run: Run, manager: Canned, context: Context
 ) -> None:
     """What no flag names stays; another kind of check keeps the terms; `--health-none` ends it."""
+    timing = {"interval_s": 3.0, "timeout_s": 4.0, "retries": 2, "replace_after_s": 0.0}
     spec = {
         "references": [],
         "constraints": [],
         "labels": {},
         "replicas": 1,
         "update": {"canary": 1, "parallelism": 2},
-        "health": {"command": ["/bin/check"], "url": "", "process": False, "retries": 2},
+        "health": {"command": ["/bin/check"], "url": "", "process": False, **timing},
     }
     manager.on("GET /v1/services/web", (200, {"spec": spec, "spec_number": 1}))
     manager.on("PUT /v1/services/web", (200, {"name": "web", "spec_number": 2}))
@@ -205,7 +208,7 @@ def test_update_changes_parts_of_policy_and_check(
 
     changed = sent("--update-canary", "3", "--health-url", "http://127.0.0.1/up")
     assert changed["update"] == {"canary": 3, "parallelism": 2}
-    assert changed["health"] == {"url": "http://127.0.0.1/up", "retries": 2}
+    assert changed["health"] == {"url": "http://127.0.0.1/up", **timing}
     assert sent("--health-retries", "5")["health"] == {**spec["health"], "retries": 5}  # type: ignore[dict-item]  # a dict, two lines above
     assert sent("--health-none")["health"] is None
 

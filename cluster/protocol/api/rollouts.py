@@ -1,0 +1,118 @@
+"""Rollouts: how a new version or a new spec reaches the tasks."""
+
+from typing import Annotated, Final, Literal, NotRequired, TypedDict
+
+from strongroom.cluster.protocol.api.declaration import Bounds, Written, operation
+
+WAIT_LIMIT_S: Final = 30.0
+"""The longest time of a long poll; the client repeats it."""
+
+FailureActionName = Literal["pause", "continue", "rollback"]
+
+
+class UpdatePolicy(TypedDict):
+    """How a rollout updates tasks; the fields are those of `UpdateDraft`."""
+
+    parallelism: int
+    delay_s: float
+    canary: int
+    monitor_s: float
+    patience_s: float
+    on_failure: str
+
+
+class Rollout(TypedDict):
+    """A rollout, without its tasks."""
+
+    id: str
+    what: str
+    """`rotate` for a version of a secret, `service` for a spec."""
+    name: str
+    version: int | None
+    spec_number: int | None
+    state: str
+    reason: str
+    step: int
+    """Changes whenever a rollout by steps advances."""
+    started_at: str
+    started_by: str
+    finished_at: str | None
+    superseded_by: str | None
+    policy: UpdatePolicy | None
+    """Null: to all tasks at once."""
+    before: int | None
+    """The version or the number of the spec that it replaces."""
+    can_go_back: bool
+    done: bool
+    """Also true if it is paused or superseded: waiting longer would change nothing."""
+    reached: int
+    total: int
+    """The number of tasks, of which a node may have several."""
+    nodes_reached: NotRequired[int]
+    nodes: NotRequired[int]
+    elapsed_s: float
+
+
+class RolloutTarget(TypedDict):
+    """A task in a rollout."""
+
+    service: str
+    """Empty for a service that the caller may not see."""
+    node: str
+    state: str
+    released: bool
+    released_at: str | None
+    at: str | None
+    error: str
+
+
+class RolloutProgress(Rollout):
+    """A rollout with each of its tasks."""
+
+    targets: list[RolloutTarget]
+
+
+class RolloutList(TypedDict):
+    """Rollouts, the newest first."""
+
+    rollouts: list[Rollout]
+
+
+class RolloutChanged(Written):
+    """A rollout that was paused, resumed or rolled back."""
+
+    name: str
+    """Of its secret or service."""
+    rollout: str
+
+
+@operation("GET", "/v1/rollouts")
+def list_rollouts() -> RolloutList:
+    """List rollouts, newest first; finished ones are deleted after some time."""
+
+
+@operation("GET", "/v1/rollouts/{rollout_id}")
+def inspect_rollout(
+    rollout_id: str,
+    *,
+    wait: Annotated[float, Bounds(ge=0, le=WAIT_LIMIT_S)] = 0.0,
+    after: Annotated[int | None, Bounds(ge=0)] = None,
+) -> RolloutProgress:
+    """Show a rollout's progress. With `wait`, respond when it is complete or paused, or after so
+    many seconds; with `after` too, for a rollout by steps also as soon as its `step` is a different
+    one."""
+
+
+@operation("POST", "/v1/rollouts/{rollout_id}/pause")
+def pause_rollout(rollout_id: str) -> RolloutChanged:
+    """Release to no more tasks until it is resumed."""
+
+
+@operation("POST", "/v1/rollouts/{rollout_id}/resume")
+def resume_rollout(rollout_id: str) -> RolloutChanged:
+    """Continue a paused rollout; failed tasks are tried again."""
+
+
+@operation("POST", "/v1/rollouts/{rollout_id}/rollback")
+def roll_back_rollout(rollout_id: str) -> RolloutChanged:
+    """Undo what an unfinished rollout has changed so far, for all tasks at once."""
