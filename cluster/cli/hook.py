@@ -5,8 +5,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
-from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
     cell,
     complain,
@@ -16,9 +17,14 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.api import hooks as api
 from strongroom.cluster.protocol.errors import NotFound, Unavailable
 
-_COLUMNS = (("NAME", "name"), ("KIND", "kind"), ("PROBLEM", "problem"))
+_COLUMNS: Columns[api.Hook] = (
+    ("NAME", lambda hook: hook.get("name")),
+    ("KIND", lambda hook: hook.get("kind")),
+    ("PROBLEM", lambda hook: hook.get("problem")),
+)
 _LONGEST_S: Final = 630.0
 """More than the longest `hook_timeout_s`."""
 
@@ -54,7 +60,7 @@ def add_commands(parser: Parser) -> None:
 
 
 def _list(args: Namespace) -> int:
-    print_rows(args, answers.rows(connect(args).get("/v1/hooks"), "hooks"), _COLUMNS)
+    print_rows(args, connect(args).send(api.list_hooks())["hooks"], _COLUMNS)
     return ExitCode.DONE
 
 
@@ -95,15 +101,13 @@ def _test_on_manager(
     args: Namespace, connection: Connection, endpoints: Sequence[str]
 ) -> dict[str, str]:
     """Return why the hook does not work on a manager, and why no login was checked; or ""."""
-    query = [("secret", args.secret)] if args.secret else []
-    path = path_of("hooks", args.name, "test")
+    request = api.run_hook_test(args.name, secret=args.secret)
     try:
-        response = connection.test_at(endpoints, path, query, timeout_s=_LONGEST_S)
+        response = connection.send_to(endpoints, request, timeout_s=_LONGEST_S)
     except NotFound:
         problem = "it runs an earlier release, which cannot test hooks; upgrade it"
     except (Unavailable, TimeoutError) as error:
         problem = f"not tested: {error}"
     else:
-        reason = answers.text(response, "not_checked") if "not_checked" in response else ""
-        return {"problem": answers.text(response, "problem"), "not_checked": reason}
+        return {"problem": response["problem"], "not_checked": response.get("not_checked", "")}
     return {"problem": problem, "not_checked": ""}

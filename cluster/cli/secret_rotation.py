@@ -7,10 +7,10 @@ rotation that carries out its own request, never on the one that it is queued be
 
 import time
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from strongroom.cluster.client.connection import PAUSE_S, Connection, connect, path_of
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import (
     ExitCode,
     cell,
@@ -23,7 +23,9 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
-from strongroom.cluster.protocol.answers import Answer, nested, number, rows, text, texts
+from strongroom.cluster.protocol.api import rotations as api
+from strongroom.cluster.protocol.api.rollouts import inspect_rollout
+from strongroom.cluster.protocol.api.secrets import inspect_secret
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 
 POLL_S: Final = 10.0
@@ -34,20 +36,28 @@ _UNDER_WAY: Final = frozenset({"due", "failing", "waiting"})
 
 
 def start(
-    args: Namespace, connection: Connection, request: Answer, created: Answer | None = None
+    args: Namespace,
+    connection: Connection,
+    body: api.RotationDraft,
+    created: Mapping[str, object] | None = None,
 ) -> ExitCode:
     """Start a rotation and wait until its new version is in place.
 
     `created`: the response to the creation by the same command, for its JSON output.
     """
-    started = connection.write("POST", path_of("secrets", args.name, "rotation"), request)
-    answer = {**(created or {}), **started}
+    started = connection.send(api.start_rotation(args.name, body=body))
+    output = {**(created or {}), **started}
     is_queued = started.get("queued") is True
     if is_queued:
         warn(f"the rotation of {args.name} is queued {_describe_queue(args, started)}")
     if args.detach:
         state = "is queued" if is_queued else "has started"
-        print_result(args, answer, f"the rotation of {args.name} {state}; {_see(args)}", "name")
+        print_result(
+            args,
+            output,
+            f"the rotation of {args.name} {state}; {_see(args)}",
+            name=started.get("name"),
+        )
         return ExitCode.DONE
     try:
         progress = _wait(args, connection, started)
@@ -57,38 +67,45 @@ def start(
     clear_progress()
     rotation = _own_rotation(progress, started)
     if rotation is not None and _waits_for_rollout(args, connection, rotation):
-        return _follow_rollout(args, connection, answer, rotation)
+        return _follow_rollout(args, connection, started, output, rotation)
     if args.format == "json":
-        print_json({**answer, **_revocation_fields(progress), "rotation": rotation})
-    if rotation is None:
+        print_json({**output, **_revocation_fields(progress), "rotation": rotation})
+    if progress is None or rotation is None:
         return _complain_of_absence(args, progress, started)
     return _report(args, connection, started, progress, rotation)
 
 
 def give_up(args: Namespace) -> ExitCode:
     """Cancel the rotation that is in progress."""
-    answer = connect(args).write("DELETE", path_of("secrets", args.name, "rotation"))
-    state = "is cancelled" if answer.get("step") == "failed" else "is being taken back"
-    print_result(args, answer, f"the rotation of {args.name} {state}; {_see(args)}", "name")
-    if answer.get("step") == "failed":
-        warn_of_owed(args, answer)
+    response = connect(args).send(api.cancel_rotation(args.name))
+    state = "is cancelled" if response.get("step") == "failed" else "is being taken back"
+    print_result(
+        args,
+        response,
+        f"the rotation of {args.name} {state}; {_see(args)}",
+        name=response.get("name"),
+    )
+    if response.get("step") == "failed":
+        warn_of_owed(args, response.get("revocations_owed"))
     return ExitCode.DONE
 
 
 def show(args: Namespace) -> int:
     """Show the schedule, the newest rotation and the revocations."""
-    print_object(args, connect(args).get(path_of("secrets", args.name, "rotation")))
+    print_object(args, connect(args).send(api.inspect_rotation(args.name)), name=None)
     return ExitCode.DONE
 
 
-def warn_of_owed(args: Namespace, answer: Answer) -> None:
+def warn_of_owed(
+    args: Namespace, owed: Sequence[int] | None, former_hooks: Sequence[str] | None = None
+) -> None:
     """Warn if a change leaves revocations that a reader might think it had ended."""
-    if owed := answer.get("revocations_owed"):
+    if owed:
         warn(f"version {cell(owed)} must still be revoked; {_see(args)}")
-    if hooks := answer.get("former_hooks"):
+    if former_hooks:
         warn(
-            f"rotations no longer call hook {cell(hooks)}: its third party gets no new value, and "
-            "accepts the present one until it is revoked"
+            f"rotations no longer call hook {cell(former_hooks)}: its third party gets no new "
+            "value, and accepts the present one until it is revoked"
         )
 
 
@@ -96,7 +113,7 @@ def _see(args: Namespace) -> str:
     return f"see `strongroom secret rotation {args.name}`"
 
 
-def _describe_queue(args: Namespace, started: Answer) -> str:
+def _describe_queue(args: Namespace, started: api.RotationStarted) -> str:
     step = started.get("step")
     behind = "the overlap of the last one" if step == "retire" else f"one in step {step}"
     return (
@@ -105,21 +122,19 @@ def _describe_queue(args: Namespace, started: Answer) -> str:
     )
 
 
-def _wait(args: Namespace, connection: Connection, started: Answer) -> Answer:
-    """Return the last state seen of the rotation and the revocations; empty if none was."""
+def _wait(
+    args: Namespace, connection: Connection, started: api.RotationStarted
+) -> api.RotationStatus | None:
+    """Return the last state seen of the rotation and the revocations; None if none was."""
     clock = connection.clock
     end_s = clock.monotonic_s() + args.timeout
-    requested = started.get("requested_operation")
-    query = [("operation", requested)] if isinstance(requested, str) else []
-    progress: Answer = {}
+    requested = started.get("requested_operation") or ""
+    progress: api.RotationStatus | None = None
     while True:
         wait_s = min(max(end_s - clock.monotonic_s(), 0.0), POLL_S)
         try:
-            progress = connection.get(
-                path_of("secrets", args.name, "rotation"),
-                [("wait", f"{wait_s:.3f}"), *query],
-                timeout_s=wait_s + POLL_MARGIN_S,
-            )
+            request = api.inspect_rotation(args.name, wait=round(wait_s, 3), operation=requested)
+            progress = connection.send(request, timeout_s=wait_s + POLL_MARGIN_S)
         except Unavailable:
             pass
         else:
@@ -127,30 +142,33 @@ def _wait(args: Namespace, connection: Connection, started: Answer) -> Answer:
                 return progress
         if clock.monotonic_s() >= end_s:
             return progress
-        own = _own_rotation(progress, started) or {"step": _QUEUED}
-        show_progress(f"{args.name}: {own.get('step')} {own.get('error') or ''}")
+        own = _own_rotation(progress, started)
+        step, error = (_QUEUED, "") if own is None else (own.get("step"), own.get("error", ""))
+        show_progress(f"{args.name}: {step} {error}")
         time.sleep(PAUSE_S)
 
 
-def _own_rotation(progress: Answer, started: Answer) -> Answer | None:
+def _own_rotation(
+    progress: api.RotationStatus | None, started: api.RotationStarted
+) -> api.Rotation | None:
     """Return the rotation in `progress` if it carries out the request and has started."""
-    if progress.get("rotation") is None:
+    rotation = progress.get("rotation") if progress is not None else None
+    if rotation is None:
         return None
-    rotation = nested(progress, "rotation")
     is_named = rotation.get("operation") == started.get("operation")
-    # A queued request is answered with the id of the rotation before it.
+    # A queued request gets the id of the rotation before it.
     is_own = is_named is not (started.get("queued") is True)
     return rotation if is_own and rotation.get("step") != _QUEUED else None
 
 
-def _is_queued(progress: Answer, started: Answer) -> bool:
-    if progress.get("rotation") is None:
+def _is_queued(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
+    if (rotation := progress.get("rotation")) is None:
         return False
     is_behind = started.get("queued") is True and _own_rotation(progress, started) is None
-    return is_behind or nested(progress, "rotation").get("step") == _QUEUED
+    return is_behind or rotation.get("step") == _QUEUED
 
 
-def _is_over(progress: Answer, started: Answer) -> bool:
+def _is_over(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
     """Return whether there is nothing left that the command waits for."""
     rotation = _own_rotation(progress, started)
     if rotation is None:
@@ -163,25 +181,33 @@ def _is_over(progress: Answer, started: Answer) -> bool:
     return not any(one.get("state") in awaited for one in _owed(progress, rotation))
 
 
-def _owed(progress: Answer, rotation: Answer) -> list[Answer]:
+def _owed(progress: api.RotationStatus, rotation: api.Rotation) -> list[api.OwedRevocation]:
     """Return the revocations of versions before the rotation's."""
-    owed = rows(progress, "revocations") if "revocations" in progress else []
-    return [one for one in owed if number(one, "version") < number(rotation, "version")]
+    version = rotation.get("version") or 0
+    return [one for one in progress.get("revocations", []) if one["version"] < version]
 
 
-def _revocation_fields(progress: Answer) -> Answer:
-    keys = ("revocations", "revoked", "other_passwords")
-    return {key: progress[key] for key in keys if key in progress}
+def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBacklog:
+    fields: api.RotationBacklog = {}
+    if progress is None:
+        return fields
+    if (owed := progress.get("revocations")) is not None:
+        fields["revocations"] = owed
+    if (revoked := progress.get("revoked")) is not None:
+        fields["revoked"] = revoked
+    if (others := progress.get("other_passwords")) is not None:
+        fields["other_passwords"] = others
+    return fields
 
 
-def _waits_for_rollout(args: Namespace, connection: Connection, rotation: Answer) -> bool:
+def _waits_for_rollout(args: Namespace, connection: Connection, rotation: api.Rotation) -> bool:
     """Return whether the rotation's rollout goes out in groups or has stopped: the rollout tells
     why, and what to do."""
     is_over = rotation.get("settled") is True and rotation.get("step") != "failed"
-    if is_over or not isinstance(rotation.get("rollout"), str):
+    if is_over or (rollout := rotation.get("rollout")) is None:
         return False
     try:
-        found = connection.get(path_of("rollouts", text(rotation, "rollout")))
+        found = connection.send(inspect_rollout(rollout))
     except ClusterError:
         return False
     if found.get("policy") is None or found.get("state") in {"finished", "superseded"}:
@@ -190,16 +216,23 @@ def _waits_for_rollout(args: Namespace, connection: Connection, rotation: Answer
 
 
 def _follow_rollout(
-    args: Namespace, connection: Connection, answer: Answer, rotation: Answer
+    args: Namespace,
+    connection: Connection,
+    started: api.RotationStarted,
+    output: Mapping[str, object],
+    rotation: api.Rotation,
 ) -> ExitCode:
     from strongroom.cluster.cli import rollout
 
-    begun = {**answer, "rollout": rotation["rollout"], "rotation": rotation}
-    return rollout.follow(args, connection, begun, f"version {rotation.get('version')}")
+    output = {**output, "rollout": rotation["rollout"], "rotation": rotation}
+    change = rollout.Change(started.get("name", ""), rotation["rollout"], output)
+    return rollout.follow(args, connection, change, f"version {rotation.get('version')}")
 
 
-def _complain_of_absence(args: Namespace, progress: Answer, started: Answer) -> ExitCode:
-    if not progress:
+def _complain_of_absence(
+    args: Namespace, progress: api.RotationStatus | None, started: api.RotationStarted
+) -> ExitCode:
+    if progress is None:
         why = f"no manager reports the state of the rotation; it continues, {_see(args)}"
         return complain(why, ExitCode.STILL_WAITING)
     if _is_queued(progress, started):
@@ -214,7 +247,11 @@ def _complain_of_absence(args: Namespace, progress: Answer, started: Answer) -> 
 
 
 def _report(
-    args: Namespace, connection: Connection, started: Answer, progress: Answer, rotation: Answer
+    args: Namespace,
+    connection: Connection,
+    started: api.RotationStarted,
+    progress: api.RotationStatus,
+    rotation: api.Rotation,
 ) -> ExitCode:
     error = rotation.get("error")
     if rotation.get("step") == "failed":
@@ -246,13 +283,13 @@ def _report(
     return code
 
 
-def _describe_rollout_failure(connection: Connection, rotation: Answer) -> str:
+def _describe_rollout_failure(connection: Connection, rotation: api.Rotation) -> str:
     """Return why the rotation's rollout ended with failed tasks, or ""."""
     rollout = rotation.get("rollout")
-    if not isinstance(rollout, str):
+    if rollout is None:
         return ""
     try:
-        found = connection.get(path_of("rollouts", rollout))
+        found = connection.send(inspect_rollout(rollout))
     except ClusterError:
         return ""
     if found.get("state") != "failed":
@@ -269,57 +306,62 @@ def _describe_delivery(connection: Connection, name: str) -> str:
 
 
 def _describe_result(
-    where: str, progress: Answer, rotation: Answer, revoked: list[Answer]
+    where: str,
+    progress: api.RotationStatus,
+    rotation: api.Rotation,
+    revoked: list[api.RevokedVersion],
 ) -> Iterator[str]:
-    yield f"version {number(rotation, 'version')} is {where}{_describe_login(rotation)}"
+    yield f"version {rotation['version']} is {where}{_describe_login(rotation)}"
     for one in revoked:
         seen = "the server refuses it" if one.get("checked") else _not_checked(one)
         yield f"version {one.get('version')} is revoked; {seen}"
-    for one in _owed(progress, rotation):
-        if one.get("state") == "overlap":
-            yield f"version {one.get('version')} is in its overlap until {one.get('due_at')}"
+    for owed in _owed(progress, rotation):
+        if owed.get("state") == "overlap":
+            yield f"version {owed.get('version')} is in its overlap until {owed.get('due_at')}"
 
 
-def _describe_login(rotation: Answer) -> str:
+def _describe_login(rotation: api.Rotation) -> str:
     if not rotation.get("hook"):
         return ""
-    login: Answer = {"reason": "managers record logins only after `strongroom upgrade finish`"}
-    if rotation.get("login") is not None:
-        login = nested(rotation, "login")
+    login = rotation.get("login") or {
+        "checked": False,
+        "reason": "managers record logins only after `strongroom upgrade finish`",
+    }
     if login.get("checked"):
         return ", and a login with it succeeded"
     return f", and hook {rotation['hook']} confirmed it; {_not_checked(login)}"
 
 
-def _not_checked(check: Answer) -> str:
+def _not_checked(check: api.LoginCheck) -> str:
     return f"login not checked: {check.get('reason')}"
 
 
-def _describe_remains(progress: Answer, rotation: Answer, revoked: list[Answer]) -> Iterator[str]:
+def _describe_remains(
+    progress: api.RotationStatus, rotation: api.Rotation, revoked: list[api.RevokedVersion]
+) -> Iterator[str]:
     """Yield what can still get into the account besides the new version and an overlap."""
-    for one in _owed(progress, rotation):
-        if one.get("state") != "overlap":
-            yield f"version {one.get('version')} must still be revoked: {one.get('reason')}"
+    for owed in _owed(progress, rotation):
+        if owed.get("state") != "overlap":
+            yield f"version {owed.get('version')} must still be revoked: {owed.get('reason')}"
     for one in revoked:
         if one.get("open_sessions"):
             yield (
                 f"open sessions that may have logged in with version {one.get('version')}: "
                 f"{one['open_sessions']}; a revocation does not close them"
             )
-    for other in texts(progress, "other_passwords") if "other_passwords" in progress else ():
+    for other in progress.get("other_passwords", []):
         yield f"the account accepts other passwords: {other}"
 
 
-def _revoked_since(progress: Answer, since: str) -> list[Answer]:
+def _revoked_since(progress: api.RotationStatus, since: str) -> list[api.RevokedVersion]:
     """Return the revocations that were done since a time."""
-    revoked = rows(progress, "revoked") if "revoked" in progress else []
-    return [one for one in revoked if text(one, "at") >= since]
+    return [one for one in progress.get("revoked", []) if one["at"] >= since]
 
 
 def _is_used(connection: Connection, name: str) -> bool:
     """Return whether a service refers to the secret, as far as this operator may know."""
     try:
-        secret = connection.get(path_of("secrets", name))
+        secret = connection.send(inspect_secret(name))
     except ClusterError:
         return True
     return bool(secret.get("used_by") or secret.get("used_by_others"))

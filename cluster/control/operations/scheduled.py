@@ -1,7 +1,7 @@
 """Rotations to values that the manager makes: on a schedule, or when an operator asks.
 
 This module takes operators' requests; `control.duties.rotations` carries the rotations out. No
-answer holds a secret value. Source: docs/how-to/scheduled-rotation.md#steps.
+response holds a secret value. Source: docs/how-to/scheduled-rotation.md#steps.
 """
 
 from typing import Final
@@ -17,10 +17,15 @@ from strongroom.cluster.control.policy import (
     check_hook_right,
     hook_of,
 )
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.generators import is_format, recipe
-from strongroom.cluster.control.rules.responses import shown_rotation, shown_schedule
+from strongroom.cluster.control.rules.responses import rotation_response, schedule_response
 from strongroom.cluster.control.rules.revocations import (
     has_room_to_fail,
     owed_revocations,
@@ -30,10 +35,14 @@ from strongroom.cluster.control.rules.revocations import (
 )
 from strongroom.cluster.control.rules.rotation import new_rotation, next_time, open_rotation
 from strongroom.cluster.control.rules.rotation_queue import admit_request, end_on_request
-from strongroom.cluster.control.rules.rotation_report import progress_shown
-from strongroom.cluster.control.rules.versions import VersionTerms, check_terms, overlap_of
+from strongroom.cluster.control.rules.rotation_report import backlog_response
+from strongroom.cluster.control.rules.versions import check_terms, overlap_of
 from strongroom.cluster.hook.contract import OWN_HOOKS, Credential
 from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.protocol.api import rotations as api
+from strongroom.cluster.protocol.api.hooks import Hook, HookTarget, HookTested
+from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft
+from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import Conflict, HookFailed, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -51,27 +60,6 @@ SHORTEST_S: Final = 60.0
 LONGEST_S: Final = 366 * 86_400.0
 
 
-class ScheduleDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A new or changed schedule; fields that are None stay as they are."""
-
-    every_s: float | None = None
-    """0: only on request."""
-    generator: str | None = None
-    length: int | None = None
-    hook: str | None = None
-    """"": none."""
-
-
-class RotationDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How the next value is made and rolled out; empty: as the secret and its services say."""
-
-    generator: str = ""
-    length: int = 0
-    overlap_s: float | None = None
-    """0 makes the rotation urgent: it also ends the overlaps that are running."""
-    on_failure: FailureAction | None = None
-
-
 class Scheduled:
     """Operators' operations on schedules and on rotations to generated values."""
 
@@ -81,31 +69,31 @@ class Scheduled:
         self._hooks = hooks
         self._maker = GeneratorPool(entropy)
 
-    async def make(self, principal: Principal, draft: RotationDraft) -> SecretBytes:
+    async def make(self, principal: Principal, generator: str, length: int) -> SecretBytes:
         """Return a new value; check the caller's rights first. Raises InvalidRequest."""
-        return await self._maker.make(recipe(draft.generator, draft.length), principal.name)
+        return await self._maker.make(recipe(generator, length), principal.name)
 
     async def set_schedule(
-        self, context: RequestContext, name: str, draft: ScheduleDraft
-    ) -> Answer:
+        self, context: RequestContext, name: str, body: ScheduleDraft
+    ) -> Result[api.ScheduleChanged]:
         """Set or change a secret's schedule. Raises InvalidRequest, SecretNotFound, Conflict."""
         before = self._schedule(name)
-        hooked = bool(draft.hook or (before is not None and before.hook))
+        hooked = bool(body.hook or (before is not None and before.hook))
         # A hook acts on the third party with the manager's rights, so only an admin may choose it.
         action = Action.HOOK_USE if hooked else Action.SECRET_UPDATE
-        if draft.hook:
+        if body.hook:
             # Which hooks this manager has is nothing that others may try out.
             secret = SECRETS.resource(self._requests.store.view, name)
             self._requests.check(context.principal, action, secret)
-            self._check_hook(draft.hook, name)
+            self._check_hook(body.hook, name)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.ScheduleChanged]:
             stored = SECRETS.get(view, name)
             if stored.record.schedule != before:
                 raise Conflict("the schedule was changed in the meantime; check it and try again")
-            schedule = self._drafted(stored.record, draft)
+            schedule = self._changed_schedule(stored.record, body)
             self._check_format(view, schedule.generator, schedule.hook)
-            if draft.hook and draft.generator is None and is_format(schedule.generator):
+            if body.hook and body.generator is None and is_format(schedule.generator):
                 raise InvalidRequest(
                     "the hook would be given the text of the secret's format, which somebody else "
                     "may have written; repeat it with --generate"
@@ -122,14 +110,14 @@ class Scheduled:
 
     async def remove_schedule(
         self, context: RequestContext, name: str, *, with_hook: bool = False
-    ) -> Answer:
+    ) -> Result[api.ScheduleChanged]:
         """End a secret's schedule; a rotation that is under way continues.
 
         The hook stays unless `with_hook`: a rotation without it would change the files but not the
         credential at the third party.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.ScheduleChanged]:
             stored = SECRETS.get(view, name)
             before, after = stored.record.schedule, None
             check_hook_right(context.principal, stored.record, self._requests.clock.now())
@@ -147,61 +135,63 @@ class Scheduled:
         )
 
     async def start(
-        self, context: RequestContext, name: str, draft: RotationDraft | None = None
-    ) -> Answer:
-        """Start a rotation, as in the secret's schedule unless `draft` differs.
+        self, context: RequestContext, name: str, body: RotationDraft | None = None
+    ) -> Result[api.RotationStarted]:
+        """Start a rotation, as in the secret's schedule unless `body` differs.
 
         It is urgent without an overlap, which is the default for an exposed primary version. If
-        another one is open, `rules.rotation_queue` decides. In the answer, `requested_operation` is
-        the rotation that carries the request out; if that is `queued`, `operation` and `step` are
-        of the one before it. Raises InvalidRequest without a schedule and a draft.
+        another one is open, `rules.rotation_queue` decides. In the response, `requested_operation`
+        is the rotation that carries the request out; if that is `queued`, `operation` and `step`
+        are of the one before it. Raises InvalidRequest without a schedule and a generator.
         """
-        asked = draft or RotationDraft()
-        if asked.generator:
-            recipe(asked.generator, asked.length)
-        check_terms(VersionTerms(overlap_s=asked.overlap_s))
+        request = body or RotationDraft()
+        if request.generator:
+            recipe(request.generator, request.length)
+        check_terms(VersionTerms(overlap_s=request.overlap_s))
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.RotationStarted]:
             stored = SECRETS.get(view, name)
-            self._check_format(view, asked.generator, hook_of(stored.record))
-            if is_format(asked.generator):  # the hook would be given the caller's text
+            self._check_format(view, request.generator, hook_of(stored.record))
+            if is_format(request.generator):  # the hook would be given the caller's text
                 check_hook_right(context.principal, stored.record, self._requests.clock.now())
-            return self._admit(view, context, stored, asked)
+            return self._admit(view, context, stored, request)
 
         return await self._requests.run_once(
             context, Action.SECRET_ROTATE, lambda view: [SECRETS.resource(view, name)], decide
         )
 
-    async def give_up(self, context: RequestContext, name: str) -> Answer:
+    async def give_up(self, context: RequestContext, name: str) -> Result[api.RotationCancelled]:
         """Cancel the rotation that is under way. Raises NotFound if there is none."""
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.RotationCancelled]:
             secret = SECRETS.get(view, name).record
             running = open_rotation(view, SecretId(secret.id))
             if running is None:
                 raise NotFound(f"no rotation of secret {name!r} is under way")
             after = end_on_request(view, running.record, self._requests.clock.now_s())
-            answer: dict[str, JSON] = {
+            response: api.RotationCancelled = {
                 "name": name,
                 "operation": after.record.id,
                 "step": after.record.step.value,
                 "queued": False,
                 "revocations_owed": [one.version for one in owed_revocations(view, secret)],
             }
-            return Decision(state_steps(view, running, after), answer)
+            return Decision(state_steps(view, running, after), response)
 
         return await self._requests.run_once(
             context, Action.SECRET_ROTATE, lambda view: [SECRETS.resource(view, name)], decide
         )
 
-    async def abandon_revocation(self, context: RequestContext, name: str, version: int) -> Answer:
+    async def abandon_revocation(
+        self, context: RequestContext, name: str, version: int
+    ) -> Result[api.RevocationAbandoned]:
         """Stop owing the revocation of a version, without calling the hook. Raises NotFound.
 
         Only for those who may use hooks: afterwards nothing reports that the version may work. If
         it is owed to a former hook and to the present one, the present one still revokes it.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.RevocationAbandoned]:
             stored = SECRETS.get(view, name)
             secret = stored.record
             owed = [one for one in owed_revocations(view, secret) if one.version == version]
@@ -229,7 +219,7 @@ class Scheduled:
             context, Action.HOOK_USE, lambda view: [SECRETS.resource(view, name)], decide
         )
 
-    def inspect(self, principal: Principal, name: str, operation: str = "") -> dict[str, JSON]:
+    def inspect(self, principal: Principal, name: str, operation: str = "") -> api.RotationStatus:
         """Return a secret's schedule, its newest rotation or `operation`, and its revocations.
 
         Raises SecretNotFound.
@@ -238,11 +228,11 @@ class Scheduled:
         self._requests.check(principal, Action.SECRET_INSPECT, SECRETS.resource(view, name))
         secret = SECRETS.get(view, name).record
         return {
-            **shown_rotation(view, secret, operation),
-            **progress_shown(view, secret, self._requests.clock.now_s()),
+            **rotation_response(view, secret, operation),
+            **backlog_response(view, secret, self._requests.clock.now_s()),
         }
 
-    def hooks(self, principal: Principal) -> list[dict[str, JSON]]:
+    def hooks(self, principal: Principal) -> list[Hook]:
         """Return the hooks of this manager: name, kind and problem."""
         self._requests.check(principal, Action.HOOK_LIST, Resource("hook"))
         return [
@@ -250,26 +240,28 @@ class Scheduled:
             for name, kind, problem in self._hooks.listed()
         ]
 
-    async def test_hook(self, context: RequestContext, name: str, secret: str = "") -> Answer:
+    async def test_hook(
+        self, context: RequestContext, name: str, secret: str = ""
+    ) -> Result[HookTested]:
         """Test a hook of this manager, for `secret` or else one that has it; changes nothing.
 
-        The answer's `problem` is "" if the hook works, and `not_checked` says why no login was
+        The response's `problem` is "" if the hook works, and `not_checked` says why no login was
         tried. The audit has the test before it runs.
         """
         check_name(name)
         if secret:
             check_name(secret)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[HookTarget]:
             users = sorted(
                 s.record.name for s in view.secrets.values() if hook_of(s.record) == name
             )
             return Decision([], {"name": name, "secret": secret or next(iter(users), "")})
 
-        answer = await self._requests.run_once(
+        response = await self._requests.run_once(
             context, Action.HOOK_USE, Resource("hook", name), decide
         )
-        tested = str(answer.body["secret"])
+        tested = response.body["secret"]
         # A database hook logs in with its secret, also before that has been given the hook.
         database_secret = self._hooks.find_secret(name)
         problem, not_checked, current = "", "", self._open_primary(database_secret)
@@ -281,8 +273,9 @@ class Scheduled:
         finally:
             if current is not None and current.value is not None:
                 current.value.wipe()
-        found: dict[str, JSON] = {"problem": problem, "not_checked": not_checked}
-        return Answer(answer.status, {**answer.body, **found})
+        return Result(
+            response.status, {**response.body, "problem": problem, "not_checked": not_checked}
+        )
 
     def _open_primary(self, name: str) -> Credential | None:
         """Return the primary version of a secret, or None if there is no such secret."""
@@ -319,21 +312,21 @@ class Scheduled:
                 "config with --template for the text around it"
             )
 
-    def _drafted(self, secret: SecretRecord, draft: ScheduleDraft) -> RotationSchedule:
+    def _changed_schedule(self, secret: SecretRecord, body: ScheduleDraft) -> RotationSchedule:
         before = secret.schedule or RotationSchedule(0.0, "")
-        generator = before.generator if draft.generator is None else draft.generator
+        generator = before.generator if body.generator is None else body.generator
         if not generator:
             raise InvalidRequest("say how the values are made: --generate password, hex, ...")
         kept = before.length if generator == before.generator else 0
-        made = recipe(generator, kept if draft.length is None else draft.length)
-        every_s = before.every_s if draft.every_s is None else draft.every_s
+        made = recipe(generator, kept if body.length is None else body.length)
+        every_s = before.every_s if body.every_s is None else body.every_s
         _check_every(every_s, secret)
         changed = every_s != before.every_s or before.next_at is None
         return RotationSchedule(
             every_s=every_s,
             generator=made.generator.value,
             length=made.length,
-            hook=before.hook if draft.hook is None else draft.hook,
+            hook=before.hook if body.hook is None else body.hook,
             next_at=next_time(every_s, self._requests.clock.now_s(), self._entropy)
             if changed
             else before.next_at,
@@ -344,12 +337,14 @@ class Scheduled:
         view: View,
         context: RequestContext,
         stored: Stored[SecretRecord],
-        asked: RotationDraft,
-    ) -> Decision:
+        request: RotationDraft,
+    ) -> Decision[api.RotationStarted]:
         secret, now_s = stored.record, self._requests.clock.now_s()
-        if asked.overlap_s is not None or asked.on_failure is not None:
+        if request.overlap_s is not None or request.on_failure is not None:
             require_format(view, FORMAT_3, "--generate with --overlap or --on-failure")
-        overlap_s = overlap_of(VersionTerms(overlap_s=asked.overlap_s), secret.primary, None, now_s)
+        overlap_s = overlap_of(
+            VersionTerms(overlap_s=request.overlap_s), secret.primary, None, now_s
+        )
         is_urgent = overlap_s == 0 or (overlap_s is None and secret.primary.exposed_at is not None)
         if is_urgent and view.format >= FORMAT_3:
             overlap_s = 0.0
@@ -358,7 +353,7 @@ class Scheduled:
                 f"too many revocations of secret {secret.name!r} fail; fix its hook, see "
                 f"`strongroom secret rotation {secret.name}`"
             )
-        made = recipe(asked.generator, asked.length) if asked.generator else None
+        made = recipe(request.generator, request.length) if request.generator else None
         wanted = msgspec.structs.replace(
             new_rotation(
                 secret,
@@ -369,12 +364,12 @@ class Scheduled:
                 request_id=context.request_id,
             ),
             overlap_s=overlap_s,
-            on_failure=asked.on_failure,
+            on_failure=FailureAction(request.on_failure) if request.on_failure else None,
         )
         running = open_rotation(view, SecretId(secret.id))
         admitted = admit_request(view, stored, running, wanted, is_urgent=is_urgent)
         ahead = admitted.waits_for
-        answer: dict[str, JSON] = {
+        response: api.RotationStarted = {
             "name": secret.name,
             "operation": admitted.operation if ahead is None else ahead.id,
             "step": admitted.step if ahead is None else ahead.step.value,
@@ -383,15 +378,15 @@ class Scheduled:
             "requested_at": iso_time(now_s),
             "urgent": is_urgent,
         }
-        return Decision(admitted.steps, answer)
+        return Decision(admitted.steps, response)
 
 
-def _schedule_changed(view: View, secret: SecretRecord) -> dict[str, JSON]:
-    """Return the answer to a change of the schedule, with what is owed to a hook that it lost."""
+def _schedule_changed(view: View, secret: SecretRecord) -> api.ScheduleChanged:
+    """Return the response to a change of the schedule, with what is owed to a hook that it lost."""
     owed = owed_revocations(view, secret)
     return {
         "name": secret.name,
-        **shown_schedule(secret.schedule),
+        "schedule": schedule_response(secret.schedule),
         "revocations_owed": [one.version for one in owed if one.hook != hook_of(secret)],
         "former_hooks": [
             one.hook for one in secret.revocations if one.version == secret.primary.number

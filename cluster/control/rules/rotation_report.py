@@ -17,6 +17,7 @@ from strongroom.cluster.control.rules.revocations import (
 )
 from strongroom.cluster.control.rules.rotation import open_rotation
 from strongroom.cluster.control.rules.versions import find_version
+from strongroom.cluster.protocol.api import rotations as api
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.store.records import HookCheck, OwedRevocation, RotationStep, SecretRecord
@@ -34,14 +35,14 @@ _ORDINARY: Final = frozenset(
 )
 
 
-def check_shown(check: HookCheck | None) -> dict[str, JSON] | None:
+def login_check_response(check: HookCheck | None) -> api.LoginCheck | None:
     """Return what a hook checked, for a response."""
     if check is None:
         return None
     return {"checked": check.checked, "reason": check.reason}
 
 
-def progress_shown(view: View, secret: SecretRecord, now_s: float) -> dict[str, JSON]:
+def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.RotationBacklog:
     """Return a secret's queued rotation and its revocations, for a response."""
     queued = secret.queued
     revoked = [(one.number, one.revoked) for one in secret.versions if one.revoked is not None]
@@ -56,7 +57,8 @@ def progress_shown(view: View, secret: SecretRecord, now_s: float) -> dict[str, 
         },
         "overdue": _overdue_since(secret, now_s) is not None,
         "revocations": [
-            _revocation_shown(view, secret, owed, now_s) for owed in owed_revocations(view, secret)
+            _revocation_response(view, secret, owed, now_s)
+            for owed in owed_revocations(view, secret)
         ],
         "revoked": [
             {
@@ -192,9 +194,9 @@ def _describe_delay(view: View, secret: SecretRecord) -> str:
     return f"the one before it is in step {running.record.step.value}"
 
 
-def _revocation_shown(
+def _revocation_response(
     view: View, secret: SecretRecord, owed: OwedRevocation, now_s: float
-) -> dict[str, JSON]:
+) -> api.OwedRevocation:
     state = revocation_state(view, secret, owed, now_s)
     due_at = {
         RevocationState.OVERLAP: _overlap_end(secret, owed),
