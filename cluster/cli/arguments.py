@@ -411,16 +411,6 @@ def add_label_change(parser: Parser, noun: str) -> None:
     )
 
 
-def label_change(args: argparse.Namespace) -> dict[str, object]:
-    """Return the change that these flags describe, in the API's form."""
-    change: dict[str, object] = {
-        "add": dict([*args.labels, *args.label_add]),
-        "remove": args.remove,
-    }
-    # Sent only if given: a manager of 0.1.0 refuses a field that it does not know.
-    return {**change, "keep_services": True} if args.keep_services else change
-
-
 def label(text: str) -> tuple[str, str]:
     """Return key and value of `KEY=VALUE`."""
     key, equals, value = text.partition("=")

@@ -7,31 +7,38 @@ here, so that managers of 0.1.0 need to know nothing of it.
 import argparse
 from argparse import Namespace
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, TypedDict
+from typing import Final, TypedDict, TypeVar
 
-from strongroom.cluster.cli.arguments import Parser, label_change, warn_of_absent
-from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.cli.arguments import Parser, warn_of_absent
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
     ExitCode,
-    cell,
     complain,
     print_json,
     print_object,
     print_result,
     say,
-    warn,
 )
 from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     TooManyRequests,
     Unauthenticated,
     Unavailable,
 )
+from strongroom.cluster.protocol.labels import carries
 
 Filter = tuple[str, str]
 """`name` and a part of it, or `label` and `KEY=VALUE` or `KEY`."""
+
+
+class _Named(TypedDict):
+    name: str
+
+
+Named = TypeVar("Named", bound=_Named)
 
 _FORMS: Final = "a filter has the form name=PART, label=KEY=VALUE or label=KEY"
 
@@ -50,9 +57,9 @@ def add_filter(parser: Parser, noun: str) -> None:
     )
 
 
-def labels_query(filters: Sequence[Filter]) -> list[tuple[str, str]]:
+def label_filters(filters: Sequence[Filter]) -> list[str]:
     """Return the part of the filters that the routes of secrets and configs apply."""
-    return [(kind, value) for kind, value in filters if kind == "label" and "=" in value]
+    return [value for kind, value in filters if kind == "label" and "=" in value]
 
 
 def matching(
@@ -73,6 +80,16 @@ def matching(
         )
 
     return [row for row in rows if fits(row)]
+
+
+def matches(filters: Sequence[Filter], name: str | None, labels: Mapping[str, str] | None) -> bool:
+    """Return whether an object has any one of the filters' names, and all their labels."""
+    if not filters:
+        return True
+    names = [value for kind, value in filters if kind == "name"]
+    wanted = [value for kind, value in filters if kind == "label"]
+    is_named = not names or any(part in (name or "") for part in names)
+    return is_named and carries(labels or {}, wanted)
 
 
 def _filter(text: str) -> Filter:
@@ -110,10 +127,6 @@ def for_each(names: Sequence[str], act: Callable[[str], object]) -> int:
     return codes[0] if codes else ExitCode.DONE
 
 
-class _Named(TypedDict):
-    name: str
-
-
 def inspect_each(
     args: Namespace, names: Sequence[str], request_for: Callable[[str], ApiRequest[_Named]]
 ) -> int:
@@ -147,34 +160,48 @@ def inspect(
     return code
 
 
-def change_labels(args: Namespace, noun: str) -> int:
+def change_labels(
+    args: Namespace, noun: str, request_for: Callable[[LabelChange], ApiRequest[LabelsChanged]]
+) -> int:
     """Change the labels of a secret or config."""
-    path = path_of(f"{noun}s", args.name, "labels")
-    answer = connect(args).write("PATCH", path, label_change(args))
-    warn_of_absent(f"{noun} {args.name}", answer.get("absent_labels"))
-    print_result(args, answer, f"{noun} {args.name} labelled", "name")
+    change = LabelChange(add=dict([*args.labels, *args.label_add]), remove=args.remove)
+    if args.keep_services:  # sent only if given: a manager of 0.1.0 refuses the field
+        change = LabelChange(keep_services=True).over(change)
+    request = request_for(change)
+    response = connect(args).send(request)
+    warn_of_absent(f"{noun} {args.name}", response.get("absent_labels"))
+    print_result(args, response, f"{noun} {args.name} labelled", name=response.get("name"))
     return ExitCode.DONE
 
 
-def remove_each(args: Namespace, noun: str) -> int:
-    """Remove secrets or configs, one request each. Several answers are one JSON list."""
+def remove_each(
+    args: Namespace,
+    noun: str,
+    request_for: Callable[[str], ApiRequest[Named]],
+    after_removal: Callable[[Named], None] = lambda _response: None,
+) -> int:
+    """Remove secrets or configs, one request each. Several responses are one JSON list."""
     connection = connect(args)
-    removed: list[Answer] = []
+    removed: list[Named] = []
 
     def remove(name: str) -> None:
-        answer = connection.write("DELETE", path_of(f"{noun}s", name))
+        response = connection.send(request_for(name))
         if args.format == "json" and len(args.names) > 1:
-            removed.append(answer)
+            removed.append(response)
         else:
-            print_result(args, answer, f"{noun} {name} removed", "name")
-        if versions := answer.get("not_revoked"):
-            warn(
-                f"version {cell(versions)} of secret {name} was not revoked by its hook: the "
-                "third party may accept it until you revoke it there"
-            )
+            print_result(args, response, f"{noun} {name} removed", name=response.get("name"))
+        after_removal(response)
 
     try:
         return for_each(args.names, remove)
     finally:
         if removed:  # also after a failure: these objects are gone
             print_json(removed)
+
+
+def names_cell(names: Sequence[str] | None, others: int | None) -> str:
+    """Return names for a table, with the number of names hidden from the caller."""
+    listed = ",".join(names or ())
+    if not others:
+        return listed
+    return f"{listed} and {others} more" if listed else f"{others} of others"

@@ -12,27 +12,37 @@ from strongroom.cluster.cli.arguments import (
     add_labels,
     verbs_of,
 )
-from strongroom.cluster.cli.bulk import add_filter, for_each, inspect, labels_query, matching
-from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.cli.bulk import (
+    add_filter,
+    change_labels,
+    for_each,
+    inspect_each,
+    label_filters,
+    matches,
+    names_cell,
+    remove_each,
+)
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.credentials import read_value
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
     print_object,
     print_result,
     print_rows,
     say,
 )
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.api import configs as api
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage
 from strongroom.cluster.protocol.printable import printable
 
-_COLUMNS = (
-    ("NAME", "name"),
-    ("SIZE", "size"),
-    ("USED BY", "used_by"),
-    ("LABELS", "labels"),
-    ("CREATED", "created_at"),
-    ("UPDATED", "updated_at"),
+_COLUMNS: Columns[api.Config] = (
+    ("NAME", lambda config: config.get("name")),
+    ("SIZE", lambda config: config.get("size")),
+    ("USED BY", lambda config: names_cell(config.get("used_by"), config.get("used_by_others"))),
+    ("LABELS", lambda config: config.get("labels")),
+    ("CREATED", lambda config: config.get("created_at")),
+    ("UPDATED", lambda config: config.get("updated_at")),
 )
 _DRIVER = "golang"
 """Docker Swarm's name for its templates, of which these are a part."""
@@ -100,60 +110,61 @@ def _create(args: Namespace) -> int:
     if args.file in {None, "-"} and sys.stdin.isatty():
         raise InvalidRequest("name a file with the content, or pipe it in")
     content = read_value(args.file)
-    labels = [("label", f"{key}={item}") for key, item in args.label]
-    query = [("name", args.name), *labels]
-    if args.template_driver:
-        query.append(("template_driver", args.template_driver))
-    answer = connect(args).write("POST", "/v1/configs", query=query, value=content)
-    print_result(args, answer, f"config {args.name} created", "name")
+    labels = [f"{key}={item}" for key, item in args.label]
+    request = api.create_config(
+        body=content, name=args.name, label=labels, template_driver=args.template_driver
+    )
+    response = connect(args).send(request)
+    print_result(args, response, f"config {args.name} created", name=response.get("name"))
     return ExitCode.DONE
 
 
 def _list(args: Namespace) -> int:
-    configs = matching(
-        args.filter, connect(args).rows("/v1/configs", "configs", labels_query(args.filter))
-    )
-    if args.format != "json":
-        configs = [{**one, **answers.counted(one, "used_by")} for one in configs]
+    configs = [
+        one
+        for page in connect(args).pages(api.list_configs(label=label_filters(args.filter)))
+        for one in page["configs"]
+        if matches(args.filter, one.get("name"), one.get("labels"))
+    ]
     print_rows(args, configs, _COLUMNS)
     return ExitCode.DONE
 
 
 def _inspect(args: Namespace) -> int:
-    connection = connect(args)
     if not (args.content or args.pretty):
-        return inspect(args, connection, args.names, lambda name: path_of("configs", name))
+        return inspect_each(args, args.names, api.inspect_config)
+    connection = connect(args)
     return for_each(args.names, lambda name: _print_content(args, connection, name))
 
 
 def _print_content(args: Namespace, connection: Connection, name: str) -> None:
-    answer = connection.get(path_of("configs", name, "content"))
-    content = _content(answer)
+    response = connection.send(api.read_config(name))
+    content = _content(response)
     if args.content:
         _write(content)
     elif args.format == "json" or args.quiet:
-        print_object(args, answer)
+        print_object(args, response, name=response.get("name"))
     else:
-        print_object(args, {key: value for key, value in answer.items() if key != "data"})
+        print_object(
+            args,
+            {key: value for key, value in response.items() if key != "data"},
+            name=response.get("name"),
+        )
         say("content:")
         _write_lines(content)
 
 
 def _label(args: Namespace) -> int:
-    from strongroom.cluster.cli.bulk import change_labels
-
-    return change_labels(args, "config")
+    return change_labels(args, "config", lambda body: api.label_config(args.name, body=body))
 
 
 def _remove(args: Namespace) -> int:
-    from strongroom.cluster.cli.bulk import remove_each
-
-    return remove_each(args, "config")
+    return remove_each(args, "config", api.remove_config)
 
 
-def _content(answer: answers.Answer) -> bytes:
+def _content(response: api.ConfigContent) -> bytes:
     try:
-        return b64decode(answers.text(answer, "data"), validate=True)
+        return b64decode(response["data"], validate=True)
     except (NotBase64, ValueError):
         raise MalformedMessage("the manager's answer contains no content") from None
 

@@ -9,12 +9,12 @@ interrupted import, run it again: `cluster.pki.value_mark` recognises the values
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NotRequired, TypedDict
 
 from strongroom.cluster.cli.import_entries import STORE_WHOLE_FILE, Entry
 from strongroom.cluster.cli.import_formats import read_entries
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
-from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.credentials import VALUE_LIMIT
 from strongroom.cluster.client.output import (
     ExitCode,
@@ -26,7 +26,7 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.pki.value_mark import marked
-from strongroom.cluster.protocol.answers import Answer, number, rows, text
+from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -57,6 +57,13 @@ class _Step(NamedTuple):
     name: str
     entry: Entry
     plan: _Plan
+
+
+class _ReportLine(TypedDict):
+    where: str
+    name: str
+    result: str
+    version: NotRequired[int]
 
 
 def run(args: Namespace) -> int:
@@ -146,7 +153,11 @@ def _refuse(problems: Sequence[str]) -> None:
 
 def _planned(connection: Connection, named: Mapping[str, Entry], *, rotate: bool) -> list[_Step]:
     """Return what to do with each value; raise InvalidRequest if a secret is in the way."""
-    existing = {text(one, "name").lower(): one for one in connection.rows("/v1/secrets", "secrets")}
+    existing = {
+        one["name"].lower(): one
+        for page in connection.pages(api.list_secrets())
+        for one in page["secrets"]
+    }
     steps, problems = [], []
     for count, (name, entry) in enumerate(named.items(), 1):
         there = existing.get(name.lower())
@@ -156,7 +167,7 @@ def _planned(connection: Connection, named: Mapping[str, Entry], *, rotate: bool
             steps.append(_Step(name, entry, _Plan.CREATE))
         else:
             show_progress(f"comparing {count} of {len(named)}")
-            step = _Step(text(there, "name"), entry, _Plan.ROTATE)
+            step = _Step(there["name"], entry, _Plan.ROTATE)
             if has_value(connection, step.name, entry.value):
                 steps.append(step._replace(plan=_Plan.KEEP))
                 if there.get("must_rotate"):
@@ -176,22 +187,22 @@ def _planned(connection: Connection, named: Mapping[str, Entry], *, rotate: bool
 
 def has_value(connection: Connection, name: str, value: SecretBytes) -> bool:
     """Return whether this operator gave the secret the same value, in a marked request."""
-    versions = rows(connection.get(path_of("secrets", name, "versions")), "versions")
+    versions = connection.send(api.list_versions(name))["versions"]
     for version in versions:
         # Managers of 0.1.0 do not send the id.
         sent = version.get("request_id")
-        if version.get("state") == "primary" and isinstance(sent, str) and sent:
+        if version.get("state") == "primary" and sent:
             return marked(sent, connection.context.key_pem, name, value) == sent
     return False
 
 
-def _hook_of(secret: Answer) -> str:
+def _hook_of(secret: api.Secret) -> str:
     schedule = secret.get("schedule")
-    return str(schedule.get("hook") or "") if isinstance(schedule, dict) else ""
+    return schedule.get("hook", "") if schedule is not None else ""
 
 
 def _write(args: Namespace, connection: Connection, steps: Sequence[_Step]) -> int:
-    lines: list[Answer] = []
+    lines: list[_ReportLine] = []
     code = ExitCode.DONE
     try:
         for step in steps:
@@ -224,21 +235,18 @@ def _store(args: Namespace, connection: Connection, step: _Step) -> int:
     """Create or rotate the secret; return the version's number."""
     value = step.entry.value
     request_id = marked(Entropy().id(), connection.context.key_pem, step.name, value)
+    response: api.PrimarySet
     if step.plan is _Plan.CREATE:
-        path = "/v1/secrets"
-        labels = [
-            one for one in (step.entry.labels or {}).items() if one[0] not in dict(args.label)
-        ]
-        labels += args.label
-        query = [("name", step.name), *(("label", f"{key}={item}") for key, item in labels)]
+        labels = [f"{key}={item}" for key, item in args.label]
+        creation = api.create_secret(body=value, name=step.name, label=labels)
+        response = connection.send(creation, request_id=request_id)
     else:
-        path, query = path_of("secrets", step.name, "versions"), []
-    answer = connection.write("POST", path, query=query, value=value, request_id=request_id)
-    warn_if_exposed(answer)
-    return number(answer, "version")
+        response = connection.send(api.rotate_secret(step.name, body=value), request_id=request_id)
+    warn_if_exposed(response)
+    return response["version"]
 
 
-def _line(args: Namespace, step: _Step, result: str, version: int | None = None) -> Answer:
+def _line(args: Namespace, step: _Step, result: str, version: int | None = None) -> _ReportLine:
     """Return a line of the report, and print it at once if it is no JSON."""
     if args.quiet:
         say(step.name)
@@ -246,10 +254,10 @@ def _line(args: Namespace, step: _Step, result: str, version: int | None = None)
         # An empty variable may be the end of an unquoted value in base64.
         name = "" if step.plan is _Plan.SKIP else f"{step.name} "
         say(f"{step.entry.where}: {name}{result}")
-    numbered = {} if version is None else {"version": version}
-    return {"where": step.entry.where, "name": step.name, "result": result, **numbered}
+    line: _ReportLine = {"where": step.entry.where, "name": step.name, "result": result}
+    return line if version is None else {**line, "version": version}
 
 
-def _report(args: Namespace, lines: Sequence[Answer]) -> None:
+def _report(args: Namespace, lines: Sequence[_ReportLine]) -> None:
     if args.format == "json" and not args.quiet:
         print_json(lines)

@@ -15,7 +15,15 @@ from strongroom.cluster.cli.arguments import (
     refuse_flag,
     verbs_of,
 )
-from strongroom.cluster.cli.bulk import add_filter, inspect, labels_query, matching
+from strongroom.cluster.cli.bulk import (
+    add_filter,
+    change_labels,
+    inspect_each,
+    label_filters,
+    matches,
+    names_cell,
+    remove_each,
+)
 from strongroom.cluster.cli.exposure import add_where
 from strongroom.cluster.cli.secret_versions import (
     SCHEDULE,
@@ -24,27 +32,34 @@ from strongroom.cluster.cli.secret_versions import (
     add_schedule,
     add_terms,
     add_version_verbs,
-    terms_query,
+    terms_of,
 )
-from strongroom.cluster.cli.update_flags import add_policy_flags, policy_query
-from strongroom.cluster.client.connection import connect, path_of
+from strongroom.cluster.cli.update_flags import add_policy_flags
+from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
+    cell,
     complain,
     print_result,
     print_rows,
     warn,
 )
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.api import secrets as api
 
-_COLUMNS = (
-    ("NAME", "name"),
-    ("VERSION", "primary"),
-    ("SIZE", "size"),
-    ("USED BY", "used_by"),
-    ("LABELS", "labels"),
-    ("EXPIRES", "expires_at"),
-    ("UPDATED", "updated_at"),
+
+def _primary(secret: api.Secret) -> api.Version | None:
+    return next((one for one in secret["versions"] if one.get("state") == "primary"), None)
+
+
+_COLUMNS: Columns[api.Secret] = (
+    ("NAME", lambda secret: secret.get("name")),
+    ("VERSION", lambda secret: (primary := _primary(secret)) and primary.get("number")),
+    ("SIZE", lambda secret: (primary := _primary(secret)) and primary.get("size")),
+    ("USED BY", lambda secret: names_cell(secret.get("used_by"), secret.get("used_by_others"))),
+    ("LABELS", lambda secret: secret.get("labels")),
+    ("EXPIRES", lambda secret: secret.get("expires_at")),
+    ("UPDATED", lambda secret: secret.get("updated_at")),
 )
 
 
@@ -79,10 +94,10 @@ def add_commands(parser: Parser) -> None:
     add_connection(ls)
     ls.set_defaults(run=_list)
 
-    shown = verbs.add_parser("inspect", help="show a secret's versions and what uses it")
-    shown.add_argument("names", metavar="NAME", nargs="+", help="one or more secret names")
-    add_connection(shown)
-    shown.set_defaults(run=_inspect)
+    inspect = verbs.add_parser("inspect", help="show a secret's versions and what uses it")
+    inspect.add_argument("names", metavar="NAME", nargs="+", help="one or more secret names")
+    add_connection(inspect)
+    inspect.set_defaults(run=_inspect)
 
     add_where(verbs)
 
@@ -191,36 +206,48 @@ def _create(args: Namespace) -> int:
         return complain(wrong, ExitCode.USAGE)
     with policy_for_new(args, "secret"):
         if args.generate is not None and args.file is None:
-            answer = secret_versions.generate(args)
+            response = secret_versions.generate(args)
         else:
-            answer = _create_given(args)
-            secret_versions.warn_if_exposed(answer)
+            response = _create_given(args)
+            secret_versions.warn_if_exposed(response)
     if secret_versions.has_schedule(args):
-        return secret_versions.schedule_new(args, connect(args), answer)
-    print_result(args, answer, f"secret {args.name} created, version 1", "name")
+        return secret_versions.schedule_new(args, connect(args), response)
+    print_result(
+        args, response, f"secret {args.name} created, version 1", name=response.get("name")
+    )
     return ExitCode.DONE
 
 
-def _create_given(args: Namespace) -> answers.Answer:
+def _create_given(args: Namespace) -> api.SecretCreated:
     from strongroom.cluster.client.credentials import read_secret_value
 
     value = read_secret_value(args.file)
-    labels = [("label", f"{key}={item}") for key, item in args.label]
-    query = [("name", args.name), *labels, *terms_query(args)]
-    return connect(args).write("POST", "/v1/secrets", query=query, value=value)
+    terms = terms_of(args)
+    request = api.create_secret(
+        body=value,
+        name=args.name,
+        label=[f"{key}={item}" for key, item in args.label],
+        expires_in_s=terms.expires_in_s,
+        expires_at=terms.expires_at,
+        overlap_s=terms.overlap_s,
+        keep=terms.keep,
+    )
+    return connect(args).send(request)
 
 
 def _list(args: Namespace) -> int:
-    secrets = matching(
-        args.filter, connect(args).rows("/v1/secrets", "secrets", labels_query(args.filter))
-    )
-    rows = secrets if args.format == "json" else [{**row, **_primary(row)} for row in secrets]
-    print_rows(args, rows, _COLUMNS)
+    secrets = [
+        one
+        for page in connect(args).pages(api.list_secrets(label=label_filters(args.filter)))
+        for one in page["secrets"]
+        if matches(args.filter, one.get("name"), one.get("labels"))
+    ]
+    print_rows(args, secrets, _COLUMNS)
     for row in secrets if args.format == "table" and not args.quiet else ():
         if row.get("must_rotate"):
             warn(f"secret {row.get('name')} {row['must_rotate']}")
         rotation = row.get("rotation")
-        if isinstance(rotation, dict) and rotation.get("failing"):
+        if rotation is not None and rotation.get("failing"):
             name = row.get("name")
             warn(
                 f"the rotation of secret {name} fails: {rotation.get('error')}; see "
@@ -230,11 +257,11 @@ def _list(args: Namespace) -> int:
 
 
 def _inspect(args: Namespace) -> int:
-    return inspect(args, connect(args), args.names, lambda name: path_of("secrets", name))
+    return inspect_each(args, args.names, api.inspect_secret)
 
 
 def _rotate(args: Namespace) -> int:
-    from strongroom.cluster.cli.rollout import follow
+    from strongroom.cluster.cli.rollout import change_of, follow
     from strongroom.cluster.client.credentials import read_secret_value
 
     if args.give_up:
@@ -243,31 +270,37 @@ def _rotate(args: Namespace) -> int:
         return secret_versions.rotate(args)
     value = read_secret_value(args.file)
     connection = connect(args)
-    path = path_of("secrets", args.name, "versions")
-    query = [*terms_query(args), *policy_query(args)]
-    answer = connection.write("POST", path, query=query, value=value)
-    secret_versions.warn_of_hook(answer)
-    secret_versions.warn_if_exposed(answer)
-    return follow(args, connection, answer, f"version {answers.number(answer, 'version')}")
+    terms = terms_of(args)
+    request = api.rotate_secret(
+        args.name,
+        body=value,
+        expires_in_s=terms.expires_in_s,
+        expires_at=terms.expires_at,
+        overlap_s=terms.overlap_s,
+        parallelism=args.parallelism,
+        delay_s=args.delay,
+        canary=args.canary,
+        monitor_s=args.monitor,
+        patience_s=args.patience,
+        on_failure=args.on_failure,
+    )
+    response = connection.send(request)
+    secret_versions.warn_of_hook(response)
+    secret_versions.warn_if_exposed(response)
+    return follow(args, connection, change_of(response), f"version {response['version']}")
 
 
 def _label(args: Namespace) -> int:
-    from strongroom.cluster.cli.bulk import change_labels
-
-    return change_labels(args, "secret")
+    return change_labels(args, "secret", lambda body: api.label_secret(args.name, body=body))
 
 
 def _remove(args: Namespace) -> int:
-    from strongroom.cluster.cli.bulk import remove_each
-
-    return remove_each(args, "secret")
+    return remove_each(args, "secret", api.remove_secret, _warn_of_unrevoked)
 
 
-def _primary(secret: answers.Answer) -> answers.Answer:
-    """Return number and size of the primary version, and who uses it, for the table."""
-    used_by = answers.counted(secret, "used_by")
-    for version in answers.rows(secret, "versions"):
-        if version.get("state") == "primary":
-            number, size = version.get("number"), version.get("size")
-            return {"primary": number, "size": size, **used_by}
-    return used_by
+def _warn_of_unrevoked(removed: api.SecretRemoved) -> None:
+    if versions := removed.get("not_revoked"):
+        warn(
+            f"version {cell(versions)} of secret {removed['name']} was not revoked by its hook: "
+            "the third party may accept it until you revoke it there"
+        )

@@ -20,9 +20,11 @@ from strongroom.cluster.cli.arguments import (
     duration,
     positive,
 )
-from strongroom.cluster.cli.update_flags import policy_of
-from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.cli.bulk import names_cell
+from strongroom.cluster.cli.update_flags import has_step_flags
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
     cell,
     complain,
@@ -32,8 +34,8 @@ from strongroom.cluster.client.output import (
     say,
     warn,
 )
-from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.protocol.api import rotations
+from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, SecretNotFound
 from strongroom.cluster.protocol.ids import FORMER_MANAGER
 
@@ -135,14 +137,15 @@ def contradiction(args: Namespace) -> str:
     return "--length needs --generate" if args.length and args.generate is None else ""
 
 
-def generate(args: Namespace) -> Answer:
-    """Create a secret whose first value the manager generates; return its answer."""
-    asked: Answer = {"generator": args.generate, "labels": dict(args.label)}
-    asked |= {"terms": terms_of(args), **_length(args)}
-    return connect(args).write("POST", path_of("secrets", args.name, "generated"), asked)
+def generate(args: Namespace) -> api.SecretCreated:
+    """Create a secret whose first value the manager generates."""
+    body = api.GeneratedSecret(
+        generator=args.generate, labels=dict(args.label), terms=terms_of(args), length=args.length
+    ).without_nulls()
+    return connect(args).send(api.generate_secret(args.name, body=body))
 
 
-def schedule_new(args: Namespace, connection: Connection, created: Answer) -> ExitCode:
+def schedule_new(args: Namespace, connection: Connection, created: api.SecretCreated) -> ExitCode:
     """Set the schedule of a secret that was just created.
 
     With a hook and a generated value, also rotates it at once, because the third party does not
@@ -152,7 +155,7 @@ def schedule_new(args: Namespace, connection: Connection, created: Answer) -> Ex
     try:
         scheduled = set_schedule(args, connection)
     except ClusterError as error:
-        print_result(args, created, line, "name")
+        print_result(args, created, line, name=created.get("name"))
         advice = f"`strongroom secret update {args.name} --generate KIND --rotate-every TIME`"
         if args.hook is not None:
             advice = f"{advice[:-1]} --hook NAME`"
@@ -166,62 +169,66 @@ def schedule_new(args: Namespace, connection: Connection, created: Answer) -> Ex
             f"set one with {advice}"
         )
     if args.hook is None or args.file is not None:
-        print_result(args, {**created, **scheduled}, line, "name")
+        print_result(args, {**created, **scheduled}, line, name=created.get("name"))
         return ExitCode.DONE
     if args.format == "table" and not args.quiet:
         say(line)
-    return secret_rotation.start(args, connection, {}, {**created, **scheduled})
+    return secret_rotation.start(
+        args, connection, rotations.RotationDraft(), {**created, **scheduled}
+    )
 
 
-def set_schedule(args: Namespace, connection: Connection) -> Answer:
+def set_schedule(args: Namespace, connection: Connection) -> rotations.ScheduleChanged:
     """Set the schedule from the flags."""
-    asked: Answer = {"every_s": args.rotate_every, "hook": args.hook, "generator": args.generate}
-    asked = {key: value for key, value in asked.items() if value is not None}
-    path = path_of("secrets", args.name, "schedule")
-    return connection.write("PUT", path, {**asked, **_length(args)})
+    body = rotations.ScheduleDraft(
+        every_s=args.rotate_every, hook=args.hook, generator=args.generate, length=args.length
+    ).without_nulls()
+    return connection.send(rotations.schedule_secret(args.name, body=body))
 
 
-def update_schedule(args: Namespace, connection: Connection) -> Answer | None:
+def update_schedule(args: Namespace, connection: Connection) -> rotations.ScheduleChanged | None:
     """Change the schedule from the flags of `secret update`; return None if none concerns it."""
     if args.no_rotate_every:
-        query = [("hook", "true")] if args.no_hook else []
-        return connection.write("DELETE", path_of("secrets", args.name, "schedule"), query=query)
+        return connection.send(rotations.unschedule_secret(args.name, hook=args.no_hook))
     if args.no_hook:
         args.hook = ""
-    asked = (args.rotate_every, args.hook, args.generate, args.length)
-    return set_schedule(args, connection) if any(one is not None for one in asked) else None
+    flags = (args.rotate_every, args.hook, args.generate, args.length)
+    return set_schedule(args, connection) if any(one is not None for one in flags) else None
 
 
-def kept_hook(args: Namespace, answer: Answer) -> str:
+def _describe_remaining_hook(args: Namespace, scheduled: rotations.ScheduleChanged | None) -> str:
     """Return a note on the hook that stays after its schedule was ended, or ""."""
-    schedule = answer.get("schedule")
-    hook = schedule.get("hook") if args.no_rotate_every and isinstance(schedule, dict) else None
+    schedule = scheduled.get("schedule") if scheduled is not None else None
+    hook = schedule.get("hook") if args.no_rotate_every and schedule is not None else None
     return f"; rotations still call hook {hook} (remove it with --no-hook)" if hook else ""
 
 
-def warn_if_exposed(answer: Answer) -> None:
+def warn_if_exposed(response: api.PrimarySet) -> None:
     """Warn if the version that became primary has a value that an evicted node had."""
-    if holder := answer.get("exposed_by"):
+    if holder := response.get("exposed_by"):
         known = f"node {holder} had when it was evicted"
         if holder == FORMER_MANAGER:
             known = "the cluster's old keys can decrypt"
         warn(
-            f"secret {answer.get('name')} must still be rotated: this is the same value that "
+            f"secret {response.get('name')} must still be rotated: this is the same value that "
             f"{known}; give it a new one"
         )
 
 
-def warn_of_hook(answer: Answer) -> None:
+def warn_of_hook(response: api.SecretRotated) -> None:
     """Warn if a version was set by hand, which does not call the secret's hook."""
-    if hook := answer.get("hook_not_called"):
+    if hook := response.get("hook_not_called"):
         warn(
             f"hook {hook} was not called: check that the third party accepts this version; the "
             "one that it replaced is not revoked"
         )
-    if answer.get("was_revoked"):
+
+
+def _warn_if_revoked(response: api.SecretRolledBack) -> None:
+    if response.get("was_revoked"):
         warn(
-            f"version {answer.get('version')} was revoked, so logins with it fail unless you set "
-            f"it again at the third party; `strongroom secret rotate {answer.get('name')} "
+            f"version {response.get('version')} was revoked, so logins with it fail unless you set "
+            f"it again at the third party; `strongroom secret rotate {response.get('name')} "
             "--generate` makes a new one"
         )
 
@@ -236,36 +243,48 @@ def rotate(args: Namespace) -> ExitCode:
             f"secret update {args.name} --expires`",
             ExitCode.USAGE,
         )
-    if policy_of(args).keys() - {"on_failure"}:
+    if has_step_flags(args):
         return complain(
             "--generate cannot be combined with rollout flags such as --canary; set them for the "
             "service with `strongroom service update NAME --update-canary N`",
             ExitCode.USAGE,
         )
-    asked: Answer = {**terms_of(args), **policy_of(args)}
+    body = rotations.RotationDraft(overlap_s=args.overlap, on_failure=args.on_failure)
     if args.generate != SCHEDULE:
-        asked |= {"generator": args.generate, **_length(args)}
-    return secret_rotation.start(args, connect(args), asked)
-
-
-def _length(args: Namespace) -> Answer:
-    return {} if args.length is None else {"length": args.length}
+        body = rotations.RotationDraft(generator=args.generate, length=args.length).over(body)
+    return secret_rotation.start(args, connect(args), body.without_nulls())
 
 
 # Versions: flags and verbs.
 
-_COLUMNS = (
-    ("VERSION", "number"),
-    ("STATE", "state"),
-    ("VALUE", "value"),
-    ("CREATED", "created_at"),
-    ("BY", "created_by"),
-    ("RETIRES", "retire_at"),
-    ("EXPIRES", "expires_at"),
-    ("PINNED BY", "pinned_by"),
-    ("NODES", "nodes"),
-)
 _NAMED = 3
+
+
+def _state_cell(version: api.VersionUse) -> str:
+    return f"{version['state']} (taken back)" if version.get("taken_back") else version["state"]
+
+
+def _nodes_cell(version: api.VersionUse) -> list[str]:
+    nodes = version["nodes"]
+    more = len(nodes) - _NAMED
+    return [*nodes[:_NAMED], f"and {more} more"] if more > 0 else nodes
+
+
+_COLUMNS: Columns[api.VersionUse] = (
+    ("VERSION", lambda version: version.get("number")),
+    ("STATE", _state_cell),
+    ("VALUE", lambda version: version.get("value")),
+    ("CREATED", lambda version: version.get("created_at")),
+    ("BY", lambda version: version.get("created_by")),
+    ("RETIRES", lambda version: version.get("retire_at")),
+    ("EXPIRES", lambda version: version.get("expires_at")),
+    (
+        "PINNED BY",
+        lambda version: names_cell(version.get("pinned_by"), version.get("pinned_by_others")),
+    ),
+    ("NODES", _nodes_cell),
+    ("REVOCATION", lambda version: version.get("revocation")),
+)
 
 
 def add_terms(parser: Parser, *, keep: bool, never: bool = False) -> None:
@@ -296,31 +315,22 @@ def add_terms(parser: Parser, *, keep: bool, never: bool = False) -> None:
     )
 
 
-def terms_of(args: Namespace) -> answers.Answer:
+def terms_of(args: Namespace) -> api.VersionTerms:
     """Return the values of these flags in the API's form."""
-    terms: answers.Answer = dict(args.expires or {})
-    if args.overlap is not None:
-        terms["overlap_s"] = args.overlap
-    if getattr(args, "keep", None) is not None:
-        terms["keep"] = args.keep
-    return terms
+    keep = args.keep if "keep" in args else None
+    return api.VersionTerms(overlap_s=args.overlap, keep=keep).without_nulls().over(args.expires)
 
 
-def terms_query(args: Namespace) -> list[tuple[str, str]]:
-    """Return the same for a request whose body is a value."""
-    return [(key, str(value)) for key, value in terms_of(args).items()]
-
-
-def expiry(text: str) -> answers.Answer:
+def expiry(text: str) -> api.VersionTerms:
     """Return the expiry in `30d`, `2027-01-31`, `2027-01-31T18:00:00Z` or `never`."""
     if text == "never":
-        return {"never_expires": True}
+        return api.VersionTerms(never_expires=True)
     if text[-1:].isalpha() and not text.endswith("Z"):
-        return {"expires_in_s": duration(text)}
+        return api.VersionTerms(expires_in_s=duration(text))
     if "-" in text:
         from strongroom.cluster.protocol.parsing import flag, moment
 
-        return {"expires_at": flag(moment)(text).isoformat()}
+        return api.VersionTerms(expires_at=flag(moment)(text).isoformat())
     raise argparse.ArgumentTypeError(
         "takes an expiry such as 30d, 12h, 2027-01-31 or 2027-01-31T18:00:00Z"
     )
@@ -385,78 +395,80 @@ def add_version_verbs(verbs: Verbs) -> None:
 
 
 def _versions(args: Namespace) -> int:
-    versions = answers.rows(
-        connect(args).get(path_of("secrets", args.name, "versions")), "versions"
-    )
-    rows = versions if args.format == "json" else [{**one, **_short(one)} for one in versions]
+    versions = connect(args).send(api.list_versions(args.name))["versions"]
     has_hook = any(one.get("revocation") for one in versions)
-    columns = (*_COLUMNS, ("REVOCATION", "revocation")) if has_hook else _COLUMNS
-    print_rows(args, rows, columns, key="number")
+    print_rows(args, versions, _COLUMNS if has_hook else _COLUMNS[:-1])
     return ExitCode.DONE
 
 
-def _short(version: answers.Answer) -> answers.Answer:
-    """Return the fields of a version that the table shows differently."""
-    nodes = answers.texts(version, "nodes")
-    more = len(nodes) - _NAMED
-    state = answers.text(version, "state")
-    return {
-        **answers.counted(version, "pinned_by"),
-        "nodes": [*nodes[:_NAMED], f"and {more} more"] if more > 0 else list(nodes),
-        "state": f"{state} (taken back)" if version.get("taken_back") else state,
-    }
-
-
 def _roll_back(args: Namespace) -> int:
-    from strongroom.cluster.cli.rollout import follow
+    from strongroom.cluster.cli.rollout import change_of, follow
 
     connection = connect(args)
-    asked = {} if args.to is None else {"version": args.to}
-    answer = connection.write("POST", path_of("secrets", args.name, "rollback"), asked)
-    warn_of_hook(answer)
-    warn_if_exposed(answer)
-    version, left = answers.number(answer, "version"), answers.number(answer, "from_version")
-    return follow(args, connection, answer, f"version {version}, rolled back from {left},")
+    body = api.Rollback(version=args.to).without_nulls()
+    response = connection.send(api.roll_back_secret(args.name, body=body))
+    warn_of_hook(response)
+    _warn_if_revoked(response)
+    warn_if_exposed(response)
+    version, left = response["version"], response["from_version"]
+    return follow(
+        args, connection, change_of(response), f"version {version}, rolled back from {left},"
+    )
 
 
 def _update(args: Namespace) -> int:
-    terms, path = terms_of(args), path_of("secrets", args.name)
-    if args.rotate_every and terms.get("overlap_s", 0) >= args.rotate_every:
+    terms = terms_of(args)
+    has_terms, update = bool(terms.to_json()), api.update_secret(args.name, body=terms)
+    if args.rotate_every and (terms.overlap_s or 0) >= args.rotate_every:
         return complain("the overlap must be shorter than --rotate-every", ExitCode.USAGE)
     if args.signed_by or args.signed_by_rm or args.dry_run:
         from strongroom.cluster.cli.signing_policy import update_policy
 
         values = (args.rotate_every, args.hook, args.generate, args.length, args.abandon_revocation)
-        flags = (terms, args.no_rotate_every, args.no_hook, *(one is not None for one in values))
+        flags = (
+            has_terms,
+            args.no_rotate_every,
+            args.no_hook,
+            *(one is not None for one in values),
+        )
         if (code := update_policy(args, "secret", has_other_changes=any(flags))) is not None:
             return code
     connection = connect(args)
-    answer: answers.Answer = {"name": args.name}
+    response: api.SecretUpdated = {"name": args.name}
     is_late = False
-    if terms:
+    if has_terms:
         try:
-            answer = connection.write("PATCH", path, terms)
+            response = connection.send(update)
         except Conflict:
             # The new overlap may fit only the new schedule.
             is_late = True
     abandoned = _abandon_revocation(args, connection)
     scheduled = update_schedule(args, connection)
-    if is_late or not (terms or scheduled or abandoned):
-        answer = connection.write("PATCH", path, terms)
-    answer |= {**abandoned, **(scheduled or {})}
-    kept = kept_hook(args, answer)
-    print_result(args, answer, f"secret {args.name} updated{kept}", "name")
-    secret_rotation.warn_of_owed(args, answer)
+    if is_late or not (has_terms or scheduled or abandoned):
+        response = connection.send(update)
+    line = f"secret {args.name} updated{_describe_remaining_hook(args, scheduled)}"
+    print_result(
+        args,
+        {**response, **(abandoned or {}), **(scheduled or {})},
+        line,
+        name=response.get("name"),
+    )
+    if scheduled is not None:
+        secret_rotation.warn_of_owed(
+            args, scheduled.get("revocations_owed"), scheduled.get("former_hooks")
+        )
     return ExitCode.DONE
 
 
-def _abandon_revocation(args: Namespace, connection: Connection) -> answers.Answer:
+def _abandon_revocation(
+    args: Namespace, connection: Connection
+) -> rotations.RevocationAbandoned | None:
     version = args.abandon_revocation
     if version is None:
-        return {}
-    answer = connection.write("DELETE", path_of("secrets", args.name, "revocations", str(version)))
+        return None
+    response = connection.send(rotations.abandon_revocation(args.name, version))
     warn(f"version {version} will not be revoked: check that the third party refuses it")
-    return answer
+    return response
 
 
 def _prune(args: Namespace) -> int:
@@ -464,9 +476,9 @@ def _prune(args: Namespace) -> int:
         return complain("give either the names of secrets or --all", ExitCode.USAGE)
     connection = connect(args)
     pruned = [
-        answer
+        response
         for name in (_all_names(connection) if args.all else args.names)
-        if (answer := _prune_one(connection, name, args)) is not None
+        if (response := _prune_one(connection, name, args)) is not None
     ]
     if args.format == "json":
         print_json(pruned)
@@ -475,31 +487,31 @@ def _prune(args: Namespace) -> int:
     return ExitCode.DONE
 
 
-def _prune_one(connection: Connection, name: str, args: Namespace) -> answers.Answer | None:
-    asked = {} if args.keep is None else {"keep": args.keep}
+def _prune_one(connection: Connection, name: str, args: Namespace) -> api.SecretPruned | None:
+    body = api.Prune(keep=args.keep).without_nulls()
     try:
-        answer = connection.write("POST", path_of("secrets", name, "prune"), asked)
+        response = connection.send(api.prune_secret(name, body=body))
     except SecretNotFound:
         if args.all:
             return None  # removed since it was listed
         raise
-    destroyed = answer.get("destroyed")
+    destroyed = response.get("destroyed")
     if args.format == "json":
-        return answer
+        return response
     if args.quiet:
         say(name)
     elif destroyed:
-        say(f"secret {name}: destroyed {cell(destroyed)}, kept {cell(answer.get('kept'))}")
+        say(f"secret {name}: destroyed {cell(destroyed)}, kept {cell(response.get('kept'))}")
     elif not args.all:
-        say(f"secret {name}: nothing to destroy, kept {cell(answer.get('kept'))}")
-    return answer
+        say(f"secret {name}: nothing to destroy, kept {cell(response.get('kept'))}")
+    return response
 
 
 def _all_names(connection: Connection) -> Sequence[str]:
-    return [answers.text(one, "name") for one in connection.rows("/v1/secrets", "secrets")]
+    return [one["name"] for page in connection.pages(api.list_secrets()) for one in page["secrets"]]
 
 
-def _coming(text: str) -> answers.Answer:
+def _coming(text: str) -> api.VersionTerms:
     if text == "never":
         raise argparse.ArgumentTypeError("never is the default; leave the flag out")
     return expiry(text)

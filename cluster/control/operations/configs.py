@@ -17,11 +17,12 @@ from strongroom.cluster.control.operations.contents import (
     creation,
 )
 from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext
+from strongroom.cluster.control.requests import Decision, RequestContext, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.holders import referring_services
 from strongroom.cluster.control.rules.service_draft import MAX_REFERENCES
 from strongroom.cluster.control.rules.versions import first_version
+from strongroom.cluster.protocol.api import configs as api
 from strongroom.cluster.protocol.errors import (
     ConfigInUse,
     ConfigNotFound,
@@ -42,7 +43,7 @@ _NEW_FORMATS: Final = (
 )
 
 
-def config_shown(view: View, principal: Principal, stored: Stored[ConfigRecord]) -> dict[str, JSON]:
+def _config_response(view: View, principal: Principal, stored: Stored[ConfigRecord]) -> api.Config:
     """Return a config's metadata; `index` increases with every write of its record."""
     config = stored.record
     names, others = referring_services(view, principal, SecretId(config.id))
@@ -67,7 +68,7 @@ CONFIGS: Final = ContentKind(
     Kind.CONFIG,
     lambda view: view.configs,
     View.config_by_name,
-    config_shown,
+    _config_response,
     ConfigNotFound,
     ConfigInUse,
     to_label=Action.CONFIG_LABEL,
@@ -76,7 +77,7 @@ CONFIGS: Final = ContentKind(
 )
 
 
-class Configs(Contents[ConfigRecord]):
+class Configs(Contents[ConfigRecord, api.Config]):
     """Operations on configs."""
 
     _kind = CONFIGS
@@ -89,7 +90,7 @@ class Configs(Contents[ConfigRecord]):
         content: SecretBytes,
         *,
         is_template: bool = False,
-    ) -> Answer:
+    ) -> Result[api.ConfigWritten]:
         """Store a new config. Raises AlreadyExists: a new content needs a new name.
 
         `is_template`: nodes insert secrets and configs into the content. Raises InvalidRequest for
@@ -101,7 +102,7 @@ class Configs(Contents[ConfigRecord]):
         parts = parse(content.reveal()) if is_template else ()
         secrets, configs = _inserted_names(parts) if is_template else (None, ())
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.ConfigWritten]:
             check_name_free(view, Kind.CONFIG, name)
             if is_template:
                 require_format(view, FORMAT_2, "a template")
@@ -120,16 +121,16 @@ class Configs(Contents[ConfigRecord]):
                 template=secrets,
                 template_configs=configs,
             )
-            answer: dict[str, JSON] = {"id": record.id, "name": name}
-            return Decision(creation(record, content), answer, status=201)
+            response: api.ConfigWritten = {"id": record.id, "name": name}
+            return Decision(creation(record, content), response, status=201)
 
         resource = Resource(Kind.CONFIG.value, name, wanted)
         return await self._requests.run_once(context, Action.CONFIG_CREATE, resource, decide)
 
-    async def remove(self, context: RequestContext, name: str) -> Answer:
+    async def remove(self, context: RequestContext, name: str) -> Result[api.ConfigWritten]:
         """Remove a config and its content. Raises ConfigInUse, which names what still uses it."""
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.ConfigWritten]:
             stored = CONFIGS.get(view, name)
             steps = self._removal(view, context.principal, stored)
             return Decision(steps, {"id": stored.record.id, "name": name})
@@ -138,7 +139,7 @@ class Configs(Contents[ConfigRecord]):
             context, Action.CONFIG_REMOVE, lambda view: [CONFIGS.resource(view, name)], decide
         )
 
-    async def read(self, principal: Principal, name: str) -> dict[str, JSON]:
+    async def read(self, principal: Principal, name: str) -> api.ConfigContent:
         """Return a config with its content in base64, after the read is audited.
 
         Raises ConfigNotFound, also for the name of a secret, PermissionDenied, and the store's
@@ -150,9 +151,9 @@ class Configs(Contents[ConfigRecord]):
             lambda view: CONFIGS.resource(view, name),
             lambda view: CONFIGS.get(view, name),
         )
-        shown = config_shown(self._requests.store.view, principal, stored)
+        metadata = _config_response(self._requests.store.view, principal, stored)
         content = self._content(stored.record)
-        return {**shown, "data": b64encode(content.reveal()).decode()}
+        return {**metadata, "data": b64encode(content.reveal()).decode()}
 
     def _content(self, config: ConfigRecord) -> SecretBytes:
         try:

@@ -10,11 +10,17 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
-from strongroom.cluster.control.pages import WHOLE, E, Listed, Page, Paging, page_of
+from strongroom.cluster.control.pages import WHOLE, E, Page, Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
 from strongroom.cluster.control.rules.holders import check_label_change, removal_obstacle
 from strongroom.cluster.control.rules.retention import value_removals
+from strongroom.cluster.protocol.api.labels import LabelsChanged
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -23,7 +29,11 @@ from strongroom.cluster.protocol.errors import (
     PayloadTooLarge,
 )
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber, check_name
-from strongroom.cluster.protocol.labels import absent_labels, carries, changed_labels
+from strongroom.cluster.protocol.labels import (
+    carries,
+    changed_labels,
+    without_labels,
+)
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import (
     Kind,
@@ -40,17 +50,18 @@ from strongroom.cluster.system import Entropy
 MAX_VALUE_BYTES: Final = 511_999
 
 R = TypeVar("R", bound=VersionedRecord)
+Metadata = TypeVar("Metadata", bound=Mapping[str, object])
 
 
 @dataclass(frozen=True, slots=True)
-class ContentKind(Generic[R]):
+class ContentKind(Generic[R, Metadata]):
     """Secrets, or configs: their records, errors and actions."""
 
     record_kind: Kind
     table: Callable[[View], Table[R]]
     by_name: Callable[[View, str], Stored[R] | None]
     """Ignores case."""
-    shown: Callable[[View, Principal, Stored[R]], dict[str, JSON]]
+    metadata: Callable[[View, Principal, Stored[R]], Metadata]
     """Returns the metadata that an operator sees."""
     not_found: type[NotFound]
     in_use: type[Conflict]
@@ -82,10 +93,10 @@ class ContentKind(Generic[R]):
         return Resource(self.record_kind.value, name, labels)
 
 
-class Contents(Generic[R]):
+class Contents(Generic[R, Metadata]):
     """The operations that secrets and configs share."""
 
-    _kind: ContentKind[R]
+    _kind: ContentKind[R, Metadata]
 
     def __init__(self, requests: Requests, entropy: Entropy) -> None:
         self._requests = requests
@@ -100,7 +111,7 @@ class Contents(Generic[R]):
         *,
         keep_services: bool = False,
         only_if: Callable[[Mapping[str, str]], None] = lambda _labels: None,
-    ) -> Answer:
+    ) -> Result[LabelsChanged]:
         """Change the labels; a deployer cannot remove the labels of their own scope.
 
         `keep_services`: services whose deployers lose access still get it. Without it, such a
@@ -112,7 +123,7 @@ class Contents(Generic[R]):
             after = changed_labels(before.labels, add, remove)
             return [before, Resource(before.kind, name, after)]
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[LabelsChanged]:
             stored = self._kind.get(view, name)
             only_if(stored.record.labels)
             labels = changed_labels(stored.record.labels, add, remove)
@@ -121,8 +132,10 @@ class Contents(Generic[R]):
             after = msgspec.structs.replace(
                 stored.record, labels=labels, updated_at=self._requests.clock.now_s()
             )
-            absent = absent_labels(stored.record.labels, remove)
-            return Decision([Replace(stored, after)], {"name": name, "labels": labels, **absent})
+            response: LabelsChanged = {"name": name, "labels": labels}
+            if absent := without_labels(stored.record.labels, remove)[1]:
+                response["absent_labels"] = absent
+            return Decision([Replace(stored, after)], response)
 
         return await self._requests.run_once(context, self._kind.to_label, resources, decide)
 
@@ -133,7 +146,7 @@ class Contents(Generic[R]):
         *,
         labels: Sequence[str] = (),
         prefix: str = "",
-    ) -> Listed:
+    ) -> Page[Metadata]:
         """Return the metadata of those in the caller's reach, by name, or a page of it.
 
         `labels`: filters `KEY` or `KEY=VALUE`, all must match; `prefix`: of the name. Raises
@@ -145,7 +158,7 @@ class Contents(Generic[R]):
             paging,
             labels,
             prefix,
-            lambda stored: self._kind.shown(view, principal, stored),
+            lambda stored: self._kind.metadata(view, principal, stored),
         )
 
     def _page(
@@ -154,7 +167,7 @@ class Contents(Generic[R]):
         paging: Paging,
         labels: Sequence[str],
         prefix: str,
-        shown: Callable[[Stored[R]], E],
+        to_entry: Callable[[Stored[R]], E],
     ) -> Page[E]:
         self._requests.check(principal, self._kind.to_list, Resource(self._kind.record_kind.value))
         return page_of(
@@ -162,15 +175,15 @@ class Contents(Generic[R]):
             paging,
             prefix,
             lambda one: in_reach(principal, one.labels) and carries(one.labels, labels),
-            shown,
+            to_entry,
             scopes_of(principal),
         )
 
-    def inspect(self, principal: Principal, name: str) -> dict[str, JSON]:
+    def inspect(self, principal: Principal, name: str) -> Metadata:
         """Return the metadata of one. Raises SecretNotFound or ConfigNotFound."""
         view = self._requests.store.view
         self._requests.check(principal, self._kind.to_inspect, self._kind.resource(view, name))
-        return self._kind.shown(view, principal, self._kind.get(view, name))
+        return self._kind.metadata(view, principal, self._kind.get(view, name))
 
     def _removal(
         self, view: View, principal: Principal, stored: Stored[R], more: Sequence[str] = ()

@@ -21,8 +21,8 @@ from typing import Final, TypeAlias
 import msgspec
 
 from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
-from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.receipts import is_live, must_rotate, version_of
+from strongroom.cluster.protocol.api.secrets import ExposureWarning
 from strongroom.cluster.protocol.errors import IntegrityError, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -208,11 +208,11 @@ class ExposedValues:
         return digest
 
 
-def exposure_shown(secret: SecretRecord) -> dict[str, JSON]:
-    """Return the fields of a response that say that the new primary version is exposed, if so."""
-    if secret.primary.exposed_at is None:
-        return {}
-    return {"exposed_by": secret.primary.exposed_by, "must_rotate": must_rotate(secret)}
+def add_exposure_warning(response: ExposureWarning, secret: SecretRecord) -> None:
+    """Add the fields that say that the new primary version is exposed, if it is."""
+    if secret.primary.exposed_at is not None:
+        response["exposed_by"] = secret.primary.exposed_by
+        response["must_rotate"] = must_rotate(secret)
 
 
 def _is_among(digest: bytes | None, others: Iterable[bytes]) -> bool:

@@ -1,6 +1,6 @@
 """Operators' operations on secrets and their versions.
 
-Values go into sealed records and are never returned: no answer has a field that could hold one.
+Values go into sealed records and are never returned: no response has a field that could hold one.
 Source: docs/explanation/versions.md.
 """
 
@@ -17,7 +17,7 @@ from strongroom.cluster.control.operations.contents import (
     creation,
     value_record,
 )
-from strongroom.cluster.control.operations.exposed_values import ExposedValues, exposure_shown
+from strongroom.cluster.control.operations.exposed_values import ExposedValues, add_exposure_warning
 from strongroom.cluster.control.pages import Page, Paging
 from strongroom.cluster.control.policy import (
     Action,
@@ -27,8 +27,17 @@ from strongroom.cluster.control.policy import (
     hook_knows_version,
     hook_of,
 )
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
-from strongroom.cluster.control.rules.responses import ListedSecrets, secret_shown, versions_shown
+from strongroom.cluster.control.requests import (
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
+from strongroom.cluster.control.rules.responses import (
+    ListedSecrets,
+    secret_response,
+    versions_response,
+)
 from strongroom.cluster.control.rules.retention import (
     retire_if_crowded,
     retire_steps,
@@ -43,10 +52,9 @@ from strongroom.cluster.control.rules.rollouts import (
     new_primary,
 )
 from strongroom.cluster.control.rules.rotation import open_rotation, rotation_removals
-from strongroom.cluster.control.rules.signatures import signed_by_shown
+from strongroom.cluster.control.rules.signatures import signed_by_field
 from strongroom.cluster.control.rules.versions import (
     NO_TERMS,
-    VersionTerms,
     changed_terms,
     check_terms,
     expiry_of,
@@ -57,6 +65,8 @@ from strongroom.cluster.control.rules.versions import (
     rotated,
     with_overlaps_ended,
 )
+from strongroom.cluster.protocol.api import secrets as api
+from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import SecretInUse, SecretNotFound
 from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.labels import check_labels
@@ -69,16 +79,24 @@ from strongroom.cluster.store.records import (
     VersionState,
 )
 from strongroom.cluster.store.steps import Create, Replace, Step
-from strongroom.cluster.store.view import View
+from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy
+
+
+def _secret_with_policy(
+    view: View, principal: Principal, stored: Stored[SecretRecord]
+) -> api.Secret:
+    return {
+        **secret_response(view, principal, stored.record),
+        **signed_by_field(view, stored.record),
+    }
+
 
 SECRETS: Final = ContentKind(
     Kind.SECRET,
     lambda view: view.secrets,
     View.secret_by_name,
-    lambda view, principal, stored: (
-        secret_shown(view, principal, stored.record) | signed_by_shown(view, stored.record)
-    ),
+    _secret_with_policy,
     SecretNotFound,
     SecretInUse,
     to_label=Action.SECRET_LABEL,
@@ -97,14 +115,14 @@ class SecretVersions:
 
     async def rollback(
         self, context: RequestContext, name: str, number: int | None = None
-    ) -> Answer:
+    ) -> Result[api.SecretRolledBack]:
         """Make version `number`, or the previous primary, primary again and start its rollout.
 
         The version keeps its number. Raises SecretNotFound, VersionNotFound, and Conflict if the
         version is primary already or its value is destroyed.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.SecretRolledBack]:
             stored = SECRETS.get(view, name)
             left = stored.record.primary.number
             target = rollback_target(stored.record, number).number
@@ -120,29 +138,31 @@ class SecretVersions:
             )
             rollout_id = self._entropy.id()
             change = new_primary(view, stored, after, rollout_id, context.principal.name, AT_ONCE)
-            answer: dict[str, JSON] = {
+            response: api.SecretRolledBack = {
                 "name": name,
                 "version": target,
                 "from_version": left,
                 "was_revoked": after.primary.revoked is not None,
                 "rollout": change.rollout.id,
                 "hook_not_called": hook_of(stored.record),
-                **exposure_shown(after),
             }
-            return Decision(change.steps, answer)
+            add_exposure_warning(response, after)
+            return Decision(change.steps, response)
 
         return await self._requests.run_once(
             context, Action.SECRET_ROLLBACK, lambda view: [SECRETS.resource(view, name)], decide
         )
 
-    async def update(self, context: RequestContext, name: str, terms: VersionTerms) -> Answer:
+    async def update(
+        self, context: RequestContext, name: str, terms: VersionTerms
+    ) -> Result[api.SecretUpdated]:
         """Change how many versions a secret keeps, its overlap, or the expiry of its primary.
 
         Raises InvalidRequest if the terms contradict each other.
         """
         check_terms(terms)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.SecretUpdated]:
             stored = SECRETS.get(view, name)
             after = changed_terms(stored.record, terms, self._requests.clock.now_s())
             return Decision([Replace(stored, after)], {"name": name})
@@ -151,7 +171,9 @@ class SecretVersions:
             context, Action.SECRET_UPDATE, lambda view: [SECRETS.resource(view, name)], decide
         )
 
-    async def prune(self, context: RequestContext, name: str, keep: int | None = None) -> Answer:
+    async def prune(
+        self, context: RequestContext, name: str, keep: int | None = None
+    ) -> Result[api.SecretPruned]:
         """Destroy the values of retired versions except the newest `keep`; None: the secret's own.
 
         Versions that may still be issued, that a rollout may return to, or whose revocation is owed
@@ -159,7 +181,7 @@ class SecretVersions:
         """
         check_terms(VersionTerms(keep=keep))
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.SecretPruned]:
             stored = SECRETS.get(view, name)
             after = retire_unneeded(view, stored.record, self._requests.clock.now_s(), keep)
             kept = [
@@ -167,15 +189,19 @@ class SecretVersions:
                 for version in after.record.versions
                 if version.state is VersionState.RETIRED and not version.destroyed
             ]
-            answer: dict[str, JSON] = {"name": name, "destroyed": after.destroyed, "kept": kept}
+            response: api.SecretPruned = {
+                "name": name,
+                "destroyed": [*after.destroyed],
+                "kept": [*kept],
+            }
             digests = self._exposed.missing_records(stored.record)
-            return Decision([*retire_steps(view, stored, after), *digests], answer)
+            return Decision([*retire_steps(view, stored, after), *digests], response)
 
         return await self._requests.run_once(
             context, Action.SECRET_PRUNE, lambda view: [SECRETS.resource(view, name)], decide
         )
 
-    def list(self, principal: Principal, name: str) -> dict[str, JSON]:
+    def list(self, principal: Principal, name: str) -> api.VersionList:
         """Return a secret's versions, the services that pin them and the nodes that have them.
 
         Raises SecretNotFound.
@@ -186,11 +212,11 @@ class SecretVersions:
         return {
             "name": name,
             "keep": secret.keep,
-            "versions": versions_shown(view, principal, secret),
+            "versions": versions_response(view, principal, secret),
         }
 
 
-class Secrets(Contents[SecretRecord]):
+class Secrets(Contents[SecretRecord, api.Secret]):
     """Operations on secrets."""
 
     _kind = SECRETS
@@ -210,24 +236,24 @@ class Secrets(Contents[SecretRecord]):
             paging,
             labels,
             prefix,
-            lambda stored: self._listed.shown(view, principal, stored),
+            lambda stored: self._listed.encode(view, principal, stored),
         )
 
     def check_new(
         self, context: RequestContext, name: str, labels: Mapping[str, str], terms: VersionTerms
-    ) -> Answer | None:
+    ) -> Result[api.SecretCreated] | None:
         """Check a request to create a secret before its value is generated, which may be slow.
 
-        Returns the answer if the request was carried out before, else None. Raises the errors of
+        Returns the response if the request was carried out before, else None. Raises the errors of
         `create`.
         """
         resource = Resource(Kind.SECRET.value, check_name(name), check_labels(labels))
         self._requests.check(context.principal, Action.SECRET_CREATE, resource)
         check_terms(terms)
-        answer = self._requests.answered(context)
-        if answer is None:
+        response = self._requests.answered(context)
+        if response is None:
             check_name_free(self._requests.store.view, Kind.SECRET, name)
-        return answer
+        return response
 
     async def create(
         self,
@@ -236,14 +262,14 @@ class Secrets(Contents[SecretRecord]):
         labels: Mapping[str, str],
         value: SecretBytes,
         terms: VersionTerms = NO_TERMS,
-    ) -> Answer:
+    ) -> Result[api.SecretCreated]:
         """Store a new secret with `value` as version 1. Raises AlreadyExists."""
         check_name(name)
         check_terms(terms)
         check_size(value)
         wanted = check_labels(labels)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.SecretCreated]:
             check_name_free(view, Kind.SECRET, name)
             now_s = self._requests.clock.now_s()
             by, request_id = context.principal.name, context.request_id
@@ -260,8 +286,13 @@ class Secrets(Contents[SecretRecord]):
             if terms != NO_TERMS:
                 record = changed_terms(record, terms, now_s)
             record, digests = self._exposed.inherit_mark(context.principal, record, value)
-            answer = {"id": record.id, "name": name, "version": 1, **exposure_shown(record)}
-            return Decision([*creation(record, value), *digests], answer, status=201)
+            response: api.SecretCreated = {
+                "id": record.id,
+                "name": name,
+                "version": 1,
+            }
+            add_exposure_warning(response, record)
+            return Decision([*creation(record, value), *digests], response, status=201)
 
         resource = Resource(Kind.SECRET.value, name, wanted)
         return await self._requests.run_once(context, Action.SECRET_CREATE, resource, decide)
@@ -273,18 +304,18 @@ class Secrets(Contents[SecretRecord]):
         value: SecretBytes,
         terms: VersionTerms = NO_TERMS,
         policy: PolicyChange = UNCHANGED,
-    ) -> Answer:
+    ) -> Result[api.SecretRotated]:
         """Make `value` the primary version and start its rollout. Raises SecretNotFound.
 
         `terms`: overlap and expiry for this rotation only, and an overlap of 0 ends the running
         ones too; `policy`: changes of the rollout policy for it.
-        The secret's hook is not called, and the answer names it. A value that an evicted
-        node had keeps its mark, and the answer says so.
+        The secret's hook is not called, and the response names it. A value that an evicted
+        node had keeps its mark, and the response says so.
         """
         check_size(value)
         check_terms(terms)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.SecretRotated]:
             stored = SECRETS.get(view, name)
             check_hook_right(context.principal, stored.record, self._requests.clock.now())
             by = context.principal.name
@@ -311,28 +342,28 @@ class Secrets(Contents[SecretRecord]):
                 Create(value_record(secret_id, number, value)),
                 *value_removals(view, secret_id, room.destroyed),
             ]
-            answer: dict[str, JSON] = {
+            response: api.SecretRotated = {
                 "name": name,
                 "version": number,
                 "rollout": change.rollout.id,
                 "hook_not_called": hook_of(stored.record),
-                **exposure_shown(after),
             }
-            return Decision([*change.steps, *values, *digests], answer)
+            add_exposure_warning(response, after)
+            return Decision([*change.steps, *values, *digests], response)
 
         return await self._requests.run_once(
             context, Action.SECRET_ROTATE, lambda view: [SECRETS.resource(view, name)], decide
         )
 
-    async def remove(self, context: RequestContext, name: str) -> Answer:
+    async def remove(self, context: RequestContext, name: str) -> Result[api.SecretRemoved]:
         """Remove a secret and its values.
 
         Raises SecretInUse, which names what still uses it: a current or previous spec (a rollback
         needs it), a running task of a removed service, or its own rotation. Raises Conflict while a
-        rotation's revocation is owed; the answer names the other versions that no hook revoked.
+        rotation's revocation is owed; the response names the other versions that no hook revoked.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.SecretRemoved]:
             stored = SECRETS.get(view, name)
             secret_id = SecretId(stored.record.id)
             running = open_rotation(view, secret_id)
@@ -340,13 +371,13 @@ class Secrets(Contents[SecretRecord]):
             steps = self._removal(view, context.principal, stored, own)
             check_nothing_owed(stored.record)
             digests = self._exposed.missing_records(stored.record)
-            answer: dict[str, JSON] = {"name": name}
+            response: api.SecretRemoved = {"name": name}
             detail = ""
             if unrevoked := unrevoked_versions(stored.record):
-                answer["not_revoked"] = unrevoked
+                response["not_revoked"] = unrevoked
                 detail = f"not revoked: version {', '.join(map(str, unrevoked))}"
             steps = [*steps, *rotation_removals(view, secret_id), *digests]
-            return Decision(steps, answer, detail=detail)
+            return Decision(steps, response, detail=detail)
 
         return await self._requests.run_once(
             context, Action.SECRET_REMOVE, lambda view: [SECRETS.resource(view, name)], decide

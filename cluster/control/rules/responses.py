@@ -1,4 +1,4 @@
-"""Builds answers about secrets, rotations, services and tasks; never a secret value. Pure."""
+"""Builds responses about secrets, rotations, services and tasks; never a secret value. Pure."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -6,19 +6,24 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.holders import referring_services, services_in_reach
-from strongroom.cluster.control.rules.receipts import must_rotate, volumes_shown
+from strongroom.cluster.control.rules.receipts import must_rotate, volumes_response
 from strongroom.cluster.control.rules.revocations import owed_revocations
 from strongroom.cluster.control.rules.rollouts import desired_version
 from strongroom.cluster.control.rules.rotation import BY_HAND, GIVEN_UP, SUPERSEDED, latest_rotation
 from strongroom.cluster.control.rules.rotation_queue import QUEUED
-from strongroom.cluster.control.rules.rotation_report import check_shown
+from strongroom.cluster.control.rules.rotation_report import login_check_response
 from strongroom.cluster.control.rules.versions import pinned_versions
+from strongroom.cluster.protocol.api import rollouts, service_specs
+from strongroom.cluster.protocol.api.rotations import Rotation, RotationStatus, Schedule
+from strongroom.cluster.protocol.api.secrets import Secret, Version, VersionUse
+from strongroom.cluster.protocol.api.services import Service, Task, TaskFile, TaskHealth
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.protocol.wire import NOT_ASKED
 from strongroom.cluster.store.records import (
+    Health,
     NodeState,
+    OnChange,
     RotationRecord,
     RotationSchedule,
     RotationStep,
@@ -30,41 +35,40 @@ from strongroom.cluster.store.records import (
     TaskRecord,
     TaskState,
     TaskStatusRecord,
+    UpdatePolicy,
     task_id,
 )
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time
 
 
-def shown_schedule(schedule: RotationSchedule | None) -> dict[str, JSON]:
-    """Return a schedule for an answer."""
+def schedule_response(schedule: RotationSchedule | None) -> Schedule | None:
+    """Return a schedule for a response."""
     if schedule is None:
-        return {"schedule": None}
+        return None
     return {
-        "schedule": {
-            "every_s": schedule.every_s,
-            "generator": schedule.generator,
-            "length": schedule.length,
-            "hook": schedule.hook,
-            "next_at": iso_time(schedule.next_at),
-        }
+        "every_s": schedule.every_s,
+        "generator": schedule.generator,
+        "length": schedule.length,
+        "hook": schedule.hook,
+        "next_at": iso_time(schedule.next_at),
     }
 
 
-def shown_rotation(view: View, secret: SecretRecord, operation: str = "") -> dict[str, JSON]:
+def rotation_response(view: View, secret: SecretRecord, operation: str = "") -> RotationStatus:
     """Return a secret's schedule and its latest rotation, or the one with the id `operation`."""
     secret_id = SecretId(secret.id)
     if not operation:
-        shown = _shown(latest_rotation(view, secret_id))
+        found = _rotation(latest_rotation(view, secret_id))
     elif secret.queued is not None and secret.queued.operation == operation:
-        shown = {"operation": operation, "step": QUEUED, "done": False, "settled": False}
+        found = {"operation": operation, "step": QUEUED, "done": False, "settled": False}
     else:
         rotations = (stored.record for stored in view.rotations_of(secret_id))
-        shown = _shown(next((one for one in rotations if one.id == operation), None))
-    return {**shown_schedule(secret.schedule), "rotation": shown}
+        found = _rotation(next((one for one in rotations if one.id == operation), None))
+    return {"schedule": schedule_response(secret.schedule), "rotation": found}
 
 
-def _shown(rotation: RotationRecord | None) -> dict[str, JSON] | None:
+def _rotation(rotation: RotationRecord | None) -> Rotation | None:
     if rotation is None:
         return None
     return {
@@ -75,7 +79,7 @@ def _shown(rotation: RotationRecord | None) -> dict[str, JSON] | None:
         "version": rotation.version,
         "previous": rotation.previous,
         "hook": rotation.hook,
-        "login": check_shown(rotation.login),
+        "login": login_check_response(rotation.login),
         "attempts": rotation.attempts,
         "next_try_at": iso_time(rotation.next_try_at) if rotation.next_try_at else None,
         "failing": is_failing(rotation),
@@ -110,8 +114,8 @@ _Sources = tuple[SecretRecord, RotationRecord | None, tuple[list[str], int]]
 _NOBODY: Final[tuple[list[str], int]] = ([], 0)
 
 
-def secret_shown(view: View, principal: Principal, secret: SecretRecord) -> dict[str, JSON]:
-    """Return a secret for an answer; services outside the caller's labels are only counted."""
+def secret_response(view: View, principal: Principal, secret: SecretRecord) -> Secret:
+    """Return a secret for a response; services outside the caller's labels are only counted."""
     secret_id = SecretId(secret.id)
     return _secret(
         secret, latest_rotation(view, secret_id), referring_services(view, principal, secret_id)
@@ -127,8 +131,8 @@ class ListedSecrets:
     def __init__(self) -> None:
         self._known: dict[str, tuple[_Sources, msgspec.Raw]] = {}
 
-    def shown(self, view: View, principal: Principal, stored: Stored[SecretRecord]) -> msgspec.Raw:
-        """Return the JSON of `secret_shown`."""
+    def encode(self, view: View, principal: Principal, stored: Stored[SecretRecord]) -> msgspec.Raw:
+        """Return the JSON of `secret_response`."""
         secret = stored.record
         secret_id = SecretId(secret.id)
         sources = (
@@ -148,19 +152,19 @@ class ListedSecrets:
 
 def _secret(
     secret: SecretRecord, rotation: RotationRecord | None, used_by: tuple[list[str], int]
-) -> dict[str, JSON]:
+) -> Secret:
     names, others = used_by
     return {
         "id": secret.id,
         "name": secret.name,
         "labels": secret.labels,
         "must_rotate": must_rotate(secret),
-        "versions": [version_shown(version) for version in secret.versions],
+        "versions": [_version(version) for version in secret.versions],
         "keep": secret.keep,
         "overlap_s": secret.overlap_s,
         "expires_at": iso_time(secret.primary.expires_at),
-        **shown_schedule(secret.schedule),
-        "rotation": _shown(rotation),
+        "schedule": schedule_response(secret.schedule),
+        "rotation": _rotation(rotation),
         "created_at": iso_time(secret.created_at),
         "updated_at": iso_time(secret.updated_at),
         "used_by": names,
@@ -168,8 +172,8 @@ def _secret(
     }
 
 
-def version_shown(version: SecretVersion) -> dict[str, JSON]:
-    """Return a version for an answer."""
+def _version(version: SecretVersion) -> Version:
+    """Return a version for a response."""
     return {
         "number": version.number,
         "state": version.state.value,
@@ -185,7 +189,7 @@ def version_shown(version: SecretVersion) -> dict[str, JSON]:
     }
 
 
-def versions_shown(view: View, principal: Principal, secret: SecretRecord) -> list[dict[str, JSON]]:
+def versions_response(view: View, principal: Principal, secret: SecretRecord) -> list[VersionUse]:
     """Return the versions, each with the services that pin it and the nodes that have it
     mounted."""
     pins = _pins(view, principal, secret)
@@ -193,7 +197,7 @@ def versions_shown(view: View, principal: Principal, secret: SecretRecord) -> li
     owed = {one.version for one in owed_revocations(view, secret)}
     return [
         {
-            **version_shown(version),
+            **_version(version),
             "request_id": version.request_id,
             "revocation": "owed" if version.number in owed else "done" if version.revoked else "",
             "pinned_by": pins.get(version.number, _NOBODY)[0],
@@ -213,10 +217,12 @@ def _pins(
         service = stored.record
         for number in pinned_versions(SecretId(secret.id), [service]):
             pins.setdefault(number, {})[service.id] = service
-    told = {
+    visible = {
         number: services_in_reach(principal, services.values()) for number, services in pins.items()
     }
-    return {number: ([one.name for one in named], more) for number, (named, more) in told.items()}
+    return {
+        number: ([one.name for one in named], more) for number, (named, more) in visible.items()
+    }
 
 
 def _nodes(view: View, secret: SecretRecord) -> dict[int, set[str]]:
@@ -238,8 +244,8 @@ def _node_name(view: View, node_id: NodeId) -> str:
     return node.record.name if node is not None else node_id
 
 
-def service_shown(view: View, service: ServiceRecord) -> dict[str, JSON]:
-    """Return a service for an answer."""
+def service_response(view: View, service: ServiceRecord) -> Service:
+    """Return a service for a response."""
     tasks = [task.record for task in view.tasks_of_service(ServiceId(service.id))]
     previous = service.previous_spec
     return {
@@ -256,20 +262,21 @@ def service_shown(view: View, service: ServiceRecord) -> dict[str, JSON]:
     }
 
 
-def tasks_shown(view: View, service: ServiceRecord) -> list[dict[str, JSON]]:
+def tasks_response(view: View, service: ServiceRecord) -> list[Task]:
     """Return a service's tasks sorted by node name, each with its references."""
     tasks = [task.record for task in view.tasks_of_service(ServiceId(service.id))]
-    shown = [_task(view, service, task) for task in tasks]
-    return sorted(shown, key=lambda task: str(task["node"]))
+    found = [_task(view, service, task) for task in tasks]
+    return sorted(found, key=lambda task: task["node"])
 
 
-def _task(view: View, service: ServiceRecord, task: TaskRecord) -> dict[str, JSON]:
+def _task(view: View, service: ServiceRecord, task: TaskRecord) -> Task:
     node = view.nodes.get(task.node_id)
     presence = view.node_statuses.get(task.node_id)
     stored = view.task_statuses.get(task.id)
     status = stored.record if stored is not None else None
     held = view.holds.spec(task)
     spec = held.spec if held is not None else service.spec
+    health = _health(service, status)
     return {
         "node": node.record.name if node is not None else task.node_id,
         "node_id": task.node_id,
@@ -280,8 +287,10 @@ def _task(view: View, service: ServiceRecord, task: TaskRecord) -> dict[str, JSO
         "spec_number": status.spec_number if status is not None else None,
         "error": _error(status) if status is not None else "",
         "files_error": status.error if status is not None else "",
-        **_health(service, status),
-        "volumes": volumes_shown(view, task.id),
+        "health": health["health"],
+        "health_detail": health["health_detail"],
+        "health_since": health["health_since"],
+        "volumes": volumes_response(view, task.id),
         "references": [_mounted(view, task, reference, status) for reference in spec.references],
     }
 
@@ -333,7 +342,7 @@ def _count_failing(view: View, tasks: Iterable[TaskRecord]) -> int:
     )
 
 
-def _health(service: ServiceRecord, status: TaskStatusRecord | None) -> dict[str, JSON]:
+def _health(service: ServiceRecord, status: TaskStatusRecord | None) -> TaskHealth:
     """Return the result of the service's health check; `health` is "" without a check."""
     if service.spec.health is None:
         return {"health": "", "health_detail": "", "health_since": None}
@@ -349,7 +358,7 @@ def _health(service: ServiceRecord, status: TaskStatusRecord | None) -> dict[str
 
 def _mounted(
     view: View, task: TaskRecord, reference: SecretReference, status: TaskStatusRecord | None
-) -> dict[str, JSON]:
+) -> TaskFile:
     # The task's error tells of a damaged secret; its primary version is then not known.
     source_id = reference.secret_id
     secret = view.secrets.get_intact(source_id) or view.configs.get_intact(source_id)
@@ -368,8 +377,8 @@ def _mounted(
     }
 
 
-def _spec(spec: ServiceSpec) -> dict[str, JSON]:
-    return {
+def _spec(spec: ServiceSpec) -> service_specs.ServiceSpec:
+    response: service_specs.ServiceSpec = {
         "references": [_reference(reference) for reference in spec.references],
         "constraints": list(spec.constraints),
         "placement_prefs": list(spec.placement_prefs),
@@ -377,18 +386,21 @@ def _spec(spec: ServiceSpec) -> dict[str, JSON]:
         "global": spec.replicas is None,
         "uid": spec.uid,
         "gid": spec.gid,
-        # Only if set: clients send back what they read, and 0.1.0 refuses the field.
-        **({"account": spec.account} if spec.account else {}),
+        "account": spec.account,
         "labels": spec.labels,
-        "on_change": msgspec.to_builtins(spec.on_change),
-        "update": msgspec.to_builtins(spec.update),
-        "health": msgspec.to_builtins(spec.health),
+        "on_change": _on_change(spec.on_change) if spec.on_change is not None else None,
+        "update": policy_response(spec.update),
+        "health": _health_check(spec.health) if spec.health is not None else None,
         "certificate": spec.certificate,
         "logs": spec.logs,
     }
+    # Only if set: clients send back what they read, and 0.1.0 refuses the field.
+    if not spec.account:
+        del response["account"]
+    return response
 
 
-def _reference(reference: SecretReference) -> dict[str, JSON]:
+def _reference(reference: SecretReference) -> service_specs.Reference:
     return {
         "source": reference.source,
         "target": reference.target,
@@ -400,4 +412,36 @@ def _reference(reference: SecretReference) -> dict[str, JSON]:
         "lease_s": reference.lease_s,
         "previous": reference.previous,
         "config": reference.config,
+    }
+
+
+def _on_change(on_change: OnChange) -> service_specs.OnChange:
+    return {
+        "signal": on_change.signal,
+        "command": list(on_change.command),
+        "timeout_s": on_change.timeout_s,
+    }
+
+
+def policy_response(policy: UpdatePolicy) -> rollouts.UpdatePolicy:
+    """Return an update policy for a response."""
+    return {
+        "parallelism": policy.parallelism,
+        "delay_s": policy.delay_s,
+        "canary": policy.canary,
+        "monitor_s": policy.monitor_s,
+        "patience_s": policy.patience_s,
+        "on_failure": policy.on_failure.value,
+    }
+
+
+def _health_check(health: Health) -> service_specs.Health:
+    return {
+        "command": list(health.command),
+        "url": health.url,
+        "process": health.process,
+        "interval_s": health.interval_s,
+        "timeout_s": health.timeout_s,
+        "retries": health.retries,
+        "replace_after_s": health.replace_after_s,
     }

@@ -11,6 +11,7 @@ from hashlib import sha256
 from strongroom.cluster.control.callers import TEAM_ROLES, teams_of
 from strongroom.cluster.control.policy import Principal, in_reach, sees_all
 from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.protocol.api.labels import SignedBy
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import ID_SIZE, format_id
 from strongroom.cluster.store.records import (
@@ -135,7 +136,7 @@ def signature_shown(
     }
 
 
-def signed_by_shown(view: View, subject: ServiceRecord | SecretRecord) -> dict[str, JSON]:
+def signed_by_field(view: View, subject: ServiceRecord | SecretRecord) -> SignedBy:
     """Return the field `signed_by`: absent without a policy, None if a policy is damaged."""
     try:
         if isinstance(subject, ServiceRecord):

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records import (
@@ -30,20 +31,6 @@ from strongroom.cluster.system import iso_time
 
 MAX_OVERLAP_S: Final = 366 * 86_400.0
 MAX_EXPIRY_S: Final = 100 * 366 * 86_400.0
-
-
-class VersionTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An operator's settings for a secret's versions; None: unchanged, or the default."""
-
-    keep: int | None = None
-    """The number of retired versions whose values are kept for a rollback."""
-    overlap_s: float | None = None
-    """How long the previous version stays active after a rotation."""
-    expires_in_s: float | None = None
-    """From now."""
-    expires_at: str | None = None
-    """ISO 8601; a date means its start, a time without a zone is UTC."""
-    never_expires: bool = False
 
 
 NO_TERMS: Final = VersionTerms()

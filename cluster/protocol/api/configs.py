@@ -1,0 +1,84 @@
+"""Configs: files that are delivered like secrets, and whose content operators can read."""
+
+from collections.abc import Sequence
+from typing import NotRequired, TypedDict
+
+from strongroom.cluster.protocol.api.declaration import Page, Written, operation
+from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+
+class Config(TypedDict):
+    """The metadata of a config."""
+
+    id: str
+    name: str
+    labels: dict[str, str]
+    index: int
+    """Increases with every change."""
+    size: int
+    created_at: str
+    created_by: str
+    updated_at: str
+    template: NotRequired[bool]
+    inserts: NotRequired[list[str]]
+    """The secrets that a template inserts."""
+    inserts_configs: NotRequired[list[str]]
+    used_by: list[str]
+    used_by_others: NotRequired[int]
+    """The number of further services, which the caller may not see."""
+
+
+class ConfigContent(Config):
+    """A config with its content."""
+
+    data: str
+    """In base64."""
+
+
+class ConfigList(Page):
+    """Configs, sorted by name."""
+
+    configs: list[Config]
+
+
+class ConfigWritten(Written):
+    """A config that was created or removed."""
+
+    id: str
+    name: str
+
+
+@operation("POST", "/v1/configs", status=201)
+def create_config(
+    *, body: SecretBytes, name: str, label: Sequence[str] = (), template_driver: str | None = None
+) -> ConfigWritten:
+    """Create a config; the body is its content, the labels are `label=KEY=VALUE`. With the
+    `template_driver` `golang`, nodes insert secrets into it."""
+
+
+@operation("GET", "/v1/configs")
+def list_configs(
+    *, label: Sequence[str] = (), prefix: str = "", limit: int | None = None, after: str = ""
+) -> ConfigList:
+    """List configs: metadata only; pages as in `GET /v1/secrets`."""
+
+
+@operation("GET", "/v1/configs/{name}")
+def inspect_config(name: str) -> Config:
+    """Show a config's metadata and the services that refer to it."""
+
+
+@operation("GET", "/v1/configs/{name}/content")
+def read_config(name: str) -> ConfigContent:
+    """Show a config with its content: `data`, in base64. The read is audited."""
+
+
+@operation("PATCH", "/v1/configs/{name}/labels")
+def label_config(name: str, *, body: LabelChange) -> LabelsChanged:
+    """Set and remove labels."""
+
+
+@operation("DELETE", "/v1/configs/{name}")
+def remove_config(name: str) -> ConfigWritten:
+    """Remove a config that nothing refers to."""

@@ -1,0 +1,32 @@
+"""What secrets, configs and services have in common: changes of labels, and signing policies."""
+
+from collections.abc import Mapping, Sequence
+from typing import NotRequired, TypedDict
+
+from strongroom.cluster.protocol.api.declaration import Body, Written
+
+
+class LabelChange(Body):
+    """Labels to set and label keys to remove."""
+
+    add: Mapping[str, str] = {}
+    remove: Sequence[str] = ()
+    keep_services: bool = False
+    """Whether services still get it if their deployers lose access; if false, such a change is
+    refused."""
+
+
+class LabelsChanged(Written):
+    """The labels after a change."""
+
+    name: str
+    labels: dict[str, str]
+    absent_labels: NotRequired[list[str]]
+    """Labels that could not be removed, because they were not there."""
+
+
+class SignedBy(TypedDict):
+    """The signing policy of a secret or service; lists do not have it."""
+
+    signed_by: NotRequired[list[str] | None]
+    """The teams that must sign images: absent without a policy, null if a policy is damaged."""
