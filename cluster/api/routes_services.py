@@ -3,50 +3,43 @@
 """
 
 import math
-from collections.abc import Mapping
-from typing import Annotated, Final
+from collections.abc import Sequence
+from typing import Final
 
-import msgspec
-from fastapi import Query, Request
-from starlette.responses import Response
-
-from strongroom.cluster.api.application import Router
-from strongroom.cluster.api.edge import Edge, decoded, long_poll
+from strongroom.cluster.api.edge import Edge, long_poll
+from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
-from strongroom.cluster.control.operations.service_logs import NODES, ServiceLogs
+from strongroom.cluster.control.operations.service_logs import ServiceLogs
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.pages import Paging
-from strongroom.cluster.control.requests import JSON
-from strongroom.cluster.control.rules.service_draft import ServiceDraft
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.requests import RequestContext, Result
+from strongroom.cluster.protocol.api import rollouts as rollouts_api
+from strongroom.cluster.protocol.api import services as api
+from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.protocol.service_ids import IdRange
 
-Cursors = Annotated[list[str] | None, Query(max_length=16 * NODES)]
-"""More than one manager's nodes: clients may send the cursors of all nodes to each manager."""
-Names = Annotated[list[str] | None, Query(max_length=NODES)]
-WAIT_LIMIT_S = 30.0
-"""The longest time of a long poll; the client repeats it."""
 PAUSE_PER_TASK_S: Final = 1e-4
 """Pause per task between two reads of a long poll: about six times what the read takes."""
 
 
 def log_routes(edge: Edge, logs: ServiceLogs) -> Router:
     """Return the route of services' output."""
-    router = Router(prefix="/v1", tags=["services"])
+    router = Router(edge)
 
-    @router.get("/services/{name}/logs")
+    @router.read(api.read_logs)
     async def read_logs(
-        request: Request, name: str, tail: int = 100, after: Cursors = None, node: Names = None
-    ) -> Response:
-        """Show the last lines that a service printed under `strongroom-agent exec`. They are from
-        nodes connected to this manager; `elsewhere` names the managers of the others. With
-        `after` (NODE_ID:CURSOR from an earlier answer), show only newer lines. The output is not
-        stored."""
-        principal = await edge.principal(request)
-        cursors = dict(_cursor(text) for text in after or ())
-        answer = await logs.read(principal, name, tail=tail, after=cursors, nodes=node or ())
-        return edge.answer(answer)
+        principal: Principal,
+        name: str,
+        *,
+        tail: int = 100,
+        after: Sequence[str] = (),
+        node: Sequence[str] = (),
+    ) -> api.Logs:
+        cursors = dict(_cursor(text) for text in after)
+        return await logs.read(principal, name, tail=tail, after=cursors, nodes=node)
 
     return router
 
@@ -62,165 +55,125 @@ def _cursor(text: str) -> tuple[str, float]:
     return node_id, cursor_s
 
 
-class ServiceUpdate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A service's new spec; with `expected_spec_number`, refused if the current spec has another
-    number."""
-
-    spec: ServiceDraft
-    expected_spec_number: int | None = None
-
-
-class ServiceIdsChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The uids and gids that services may have, from `first` to `last`."""
-
-    first: int
-    last: int
-
-
 def routes(edge: Edge, services: Services) -> Router:
     """Return the routes on services."""
-    router = Router(prefix="/v1", tags=["services"])
+    router = Router(edge)
 
-    @router.post("/services", status_code=201)
-    async def create_service(request: Request) -> Response:
-        """Create a service; its tasks are placed afterwards."""
-        context = await edge.context(request)
-        return edge.answer(await services.create(context, await decoded(request, ServiceDraft)))
+    @router.write(api.create_service)
+    async def create_service(
+        context: RequestContext, *, body: ServiceDraft
+    ) -> Result[api.ServiceChanged]:
+        return await services.create(context, body)
 
-    @router.get("/services")
+    @router.read(api.list_services)
     async def list_services(
-        request: Request, limit: int | None = None, after: str = ""
-    ) -> Response:
-        """List services; pages as in `GET /v1/secrets`."""
-        page = services.list(await edge.principal(request), Paging(limit, after))
-        return edge.answer(page.answer("services"))
+        principal: Principal, *, limit: int | None = None, after: str = ""
+    ) -> api.ServiceList:
+        page = services.list(principal, Paging(limit, after))
+        return {"services": page.entries, **page.continuation()}
 
-    @router.get("/services/{name}")
-    async def inspect_service(request: Request, name: str) -> Response:
-        """Show a service's spec and its previous one."""
-        return edge.answer(services.inspect(await edge.principal(request), name))
+    @router.read(api.inspect_service)
+    async def inspect_service(principal: Principal, name: str) -> api.Service:
+        return services.inspect(principal, name)
 
-    @router.put("/services/{name}")
-    async def update_service(request: Request, name: str, skip_same: bool = False) -> Response:
-        """Replace a service's spec; the previous one is kept. With `skip_same`, the same spec again
-        changes nothing: the answer has `unchanged`, and no rollout."""
-        context = await edge.context(request)
-        update = await decoded(request, ServiceUpdate)
-        answer = await services.update(
-            context, name, update.spec, update.expected_spec_number, skip_same=skip_same
-        )
-        return edge.answer(answer)
-
-    @router.post("/services/{name}/rollback")
-    async def roll_service_back(request: Request, name: str) -> Response:
-        """Swap a service's spec with the previous one."""
-        return edge.answer(await services.rollback(await edge.context(request), name))
-
-    @router.delete("/services/{name}")
-    async def remove_service(request: Request, name: str, keep_name: bool = True) -> Response:
-        """Remove a service and its tasks; its name stays reserved for its labels, unless
-        `keep_name` is false."""
-        context = await edge.context(request)
-        return edge.answer(await services.remove(context, name, keep_name=keep_name))
-
-    @router.get("/services/{name}/tasks")
-    async def list_tasks(request: Request, name: str) -> Response:
-        """Show, per task, the versions desired and mounted, and since when; recently ended tasks
-        with the reason; why other tasks have no node; and containers that wait for its files."""
-        principal = await edge.principal(request)
-        return edge.answer(
-            {
-                "tasks": services.tasks(principal, name),
-                "ended": services.ended_tasks(principal, name),
-                "waiting": services.waiting(principal, name),
-                "held": services.held_containers(principal, name),
-            }
+    @router.write(api.update_service)
+    async def update_service(
+        context: RequestContext, name: str, *, body: api.ServiceUpdate, skip_same: bool = False
+    ) -> Result[api.ServiceChanged]:
+        return await services.update(
+            context, name, body.spec, body.expected_spec_number, skip_same=skip_same
         )
 
-    @router.get("/service-ids")
-    async def show_service_ids(request: Request) -> Response:
-        """Show the range of uids and gids for services."""
-        return edge.answer(services.ids.show(await edge.principal(request)))
+    @router.write(api.roll_back_service)
+    async def roll_back_service(context: RequestContext, name: str) -> Result[api.ServiceChanged]:
+        return await services.rollback(context, name)
 
-    @router.put("/service-ids")
-    async def change_service_ids(request: Request) -> Response:
-        """Change the range of uids and gids; existing services keep theirs."""
-        context = await edge.context(request)
-        asked = await decoded(request, ServiceIdsChange)
-        return edge.answer(await services.ids.change(context, IdRange(asked.first, asked.last)))
+    @router.write(api.remove_service)
+    async def remove_service(
+        context: RequestContext, name: str, *, keep_name: bool = True
+    ) -> Result[api.ServiceRemoved]:
+        return await services.remove(context, name, keep_name=keep_name)
 
-    @router.get("/service-names")
+    @router.read(api.list_tasks)
+    async def list_tasks(principal: Principal, name: str) -> api.TaskList:
+        return {
+            "tasks": services.tasks(principal, name),
+            "ended": services.ended_tasks(principal, name),
+            "waiting": services.waiting(principal, name),
+            "held": services.held_containers(principal, name),
+        }
+
+    @router.read(api.show_service_ids)
+    async def show_service_ids(principal: Principal) -> api.ServiceIds:
+        return services.ids.show(principal)
+
+    @router.write(api.change_service_ids)
+    async def change_service_ids(
+        context: RequestContext, *, body: api.ServiceIdsChange
+    ) -> Result[api.ServiceIds]:
+        return await services.ids.change(context, IdRange(body.first, body.last))
+
+    @router.read(api.list_service_names)
     async def list_service_names(
-        request: Request, limit: int | None = None, after: str = ""
-    ) -> Response:
-        """List the reserved names of removed services and their labels; pages as in
-        `GET /v1/secrets`."""
-        page = services.names.list(await edge.principal(request), Paging(limit, after))
-        return edge.answer(page.answer("names"))
+        principal: Principal, *, limit: int | None = None, after: str = ""
+    ) -> api.ReservedNameList:
+        page = services.names.list(principal, Paging(limit, after))
+        return {"names": page.entries, **page.continuation()}
 
-    @router.delete("/service-names/{name}")
-    async def give_service_name_up(request: Request, name: str) -> Response:
-        """Free the name of a removed service for all operators."""
-        return edge.answer(await services.names.give_up(await edge.context(request), name))
+    @router.write(api.release_service_name)
+    async def release_service_name(context: RequestContext, name: str) -> Result[api.NameReleased]:
+        return await services.names.give_up(context, name)
 
     return router
 
 
 def rollout_routes(edge: Edge, rollouts: RolloutStatus, actions: RolloutActions) -> Router:
     """Return the routes on rollouts."""
-    router = Router(prefix="/v1/rollouts", tags=["rollouts"])
+    router = Router(edge)
 
-    @router.get("")
-    async def list_rollouts(request: Request) -> Response:
-        """List rollouts, newest first; finished ones are deleted after some time."""
-        return edge.answer({"rollouts": rollouts.list(await edge.principal(request))})
+    @router.read(rollouts_api.list_rollouts)
+    async def list_rollouts(principal: Principal) -> rollouts_api.RolloutList:
+        return {"rollouts": rollouts.list(principal)}
 
-    @router.get("/{rollout_id}")
+    @router.read(rollouts_api.inspect_rollout)
     async def inspect_rollout(
-        request: Request,
-        rollout_id: str,
-        wait: Annotated[float, Query(ge=0, le=WAIT_LIMIT_S)] = 0.0,
-        after: Annotated[int | None, Query(ge=0)] = None,
-    ) -> Response:
-        """Show a rollout's progress. With `wait`, answer when it is complete or paused, or after so
-        many seconds; with `after` too, a rollout by steps is also answered as soon as its `step` is
-        a different one."""
-        principal = await edge.principal(request)
-
-        def is_over(progress: Mapping[str, JSON]) -> bool:
+        principal: Principal, rollout_id: str, *, wait: float = 0.0, after: int | None = None
+    ) -> rollouts_api.RolloutProgress:
+        def is_over(progress: rollouts_api.RolloutProgress) -> bool:
             stepwise = progress["policy"] is not None and after is not None
-            return bool(progress["done"]) or (stepwise and progress["step"] != after)
+            return progress["done"] or (stepwise and progress["step"] != after)
 
         with edge.waiting(principal, wait):
-            found = await long_poll(
+            return await long_poll(
                 edge.store.view,
                 lambda: rollouts.inspect(principal, rollout_id),
                 is_over,
                 wait,
                 _rest_s,
             )
-        return edge.answer(found)
 
-    @router.post("/{rollout_id}/pause")
-    async def pause_rollout(request: Request, rollout_id: str) -> Response:
-        """Release to no more tasks until it is resumed."""
-        return edge.answer(await actions.pause(await edge.context(request), rollout_id))
+    @router.write(rollouts_api.pause_rollout)
+    async def pause_rollout(
+        context: RequestContext, rollout_id: str
+    ) -> Result[rollouts_api.RolloutChanged]:
+        return await actions.pause(context, rollout_id)
 
-    @router.post("/{rollout_id}/resume")
-    async def resume_rollout(request: Request, rollout_id: str) -> Response:
-        """Continue a paused rollout; failed tasks are tried again."""
-        return edge.answer(await actions.resume(await edge.context(request), rollout_id))
+    @router.write(rollouts_api.resume_rollout)
+    async def resume_rollout(
+        context: RequestContext, rollout_id: str
+    ) -> Result[rollouts_api.RolloutChanged]:
+        return await actions.resume(context, rollout_id)
 
-    @router.post("/{rollout_id}/rollback")
-    async def roll_rollout_back(request: Request, rollout_id: str) -> Response:
-        """Undo what an unfinished rollout has changed so far, for all tasks at once."""
-        return edge.answer(await actions.rollback(await edge.context(request), rollout_id))
+    @router.write(rollouts_api.roll_back_rollout)
+    async def roll_back_rollout(
+        context: RequestContext, rollout_id: str
+    ) -> Result[rollouts_api.RolloutChanged]:
+        return await actions.rollback(context, rollout_id)
 
     return router
 
 
-def _rest_s(progress: Mapping[str, JSON]) -> float:
+def _rest_s(progress: rollouts_api.RolloutProgress) -> float:
     """Return the pause before the next read, so that one read covers many reports: its cost grows
     with the number of tasks."""
-    total = progress["total"]
-    return PAUSE_PER_TASK_S * total if isinstance(total, int) else 0.0
+    return PAUSE_PER_TASK_S * progress["total"]

@@ -26,10 +26,13 @@ from strongroom.cluster.cli.arguments import (
     label,
     verbs_of,
 )
-from strongroom.cluster.cli.service_spec import config_reference, reference
+from strongroom.cluster.cli.service_spec import config_reference, reference, update_request
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect, path_of
 from strongroom.cluster.client.output import ExitCode, complain, say
-from strongroom.cluster.protocol.answers import Answer, nested, number, rows
+from strongroom.cluster.protocol.api import services as api
+from strongroom.cluster.protocol.api.configs import inspect_config
+from strongroom.cluster.protocol.api.secrets import inspect_secret
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     InvalidReference,
@@ -83,7 +86,7 @@ def add_commands(parser: Parser) -> None:
 
 
 def _print_metadata(_args: Namespace) -> int:
-    def described(options: Sequence[tuple[str, str]]) -> Answer:
+    def described(options: Sequence[tuple[str, str]]) -> dict[str, object]:
         parameters = [
             {"name": name, "description": text, "required": name == "service", "type": "string"}
             for name, text in options
@@ -134,12 +137,12 @@ def _up(args: Namespace) -> int:
     timeout_s = duration(args.timeout[-1]) if args.timeout else DEFAULT_TIMEOUT_S
     # Compose passes lists in random order, and another order would be another spec.
     references = [*map(reference, sorted(args.secret)), *map(config_reference, sorted(args.config))]
-    wanted: Answer = {
-        "name": name,
-        "references": references,
-        "constraints": [f"node.name=={node}"],
-        "labels": {**dict(map(label, args.label)), LABEL: owner},
-    }
+    wanted = ServiceDraft(
+        name=name,
+        references=references,
+        constraints=[f"node.name=={node}"],
+        labels={**dict(map(label, args.label)), LABEL: owner},
+    )
     try:
         connection = connect(args)
     except NotFound as error:
@@ -152,14 +155,16 @@ def _up(args: Namespace) -> int:
     if found is None:
         _require_node(connection, node)
         require_sources(connection, references)
-        found = connection.write("POST", "/v1/services", wanted)
+        spec_number = connection.send(api.create_service(body=wanted))["spec_number"]
         say(f"service {name} created")
     elif references or _owner(found) == owner:
         if _owner(found) != owner:
             raise AlreadyExists(_whose(found, owner))
         require_sources(connection, references)
-        found = _update(connection, found, wanted)
-    return await_files(connection, name, node, number(found, "spec_number"), timeout_s)
+        spec_number = _update(connection, found, wanted)["spec_number"]
+    else:
+        spec_number = found["spec_number"]
+    return await_files(connection, name, node, spec_number, timeout_s)
 
 
 def _down(args: Namespace) -> int:
@@ -175,7 +180,7 @@ def _down(args: Namespace) -> int:
     if found is None or _owner(found) != owner:
         say(f"service {name} was not created by this project on {node}, and stays as it is")
         return ExitCode.DONE
-    connection.write("DELETE", path_of("services", name))
+    connection.send(api.remove_service(name))
     say(f"service {name} removed")
     return ExitCode.DONE
 
@@ -187,17 +192,17 @@ def _named(args: Namespace) -> tuple[str, str, str]:
     return name, node, f"{args.project_name}@{node}"
 
 
-def _find(connection: Connection, name: str) -> Answer | None:
+def _find(connection: Connection, name: str) -> api.Service | None:
     """Return the service if it is in the operator's reach."""
-    found = connection.rows("/v1/services", "services", [("prefix", name)])
+    found = [one for page in connection.pages(api.list_services()) for one in page["services"]]
     return next((one for one in found if one.get("name") == name), None)
 
 
-def _owner(service: Answer) -> object:
-    return nested(nested(service, "spec"), "labels").get(LABEL)
+def _owner(service: api.Service) -> str | None:
+    return service["spec"]["labels"].get(LABEL)
 
 
-def _other_node(service: Answer, owner: str) -> str:
+def _other_node(service: api.Service, owner: str) -> str:
     """Return the node for which the same project created the service, if it is another; else ""."""
     project, at, node = owner.partition("@")
     found_project, found_at, found_node = str(_owner(service)).partition("@")
@@ -205,7 +210,7 @@ def _other_node(service: Answer, owner: str) -> str:
     return found_node if same and found_node != node else ""
 
 
-def _whose(service: Answer, owner: str) -> str:
+def _whose(service: api.Service, owner: str) -> str:
     """Return why `owner` may not change a service, and what to do."""
     name, other = service.get("name"), _other_node(service, owner)
     if other:
@@ -232,17 +237,14 @@ def _require_node(connection: Connection, node: str) -> None:
         return
 
 
-def _update(connection: Connection, service: Answer, wanted: Answer) -> Answer:
+def _update(
+    connection: Connection, service: api.Service, wanted: ServiceDraft
+) -> api.ServiceChanged:
     """Set what the compose file says; everything else stays as operators set it."""
-    spec = {**nested(service, "spec"), **wanted}
-    if spec.get("replicas") is None:
-        spec.pop("replicas", None)  # a global spec shows null, which 0.1.0 refuses
-    update = {"spec": spec, "expected_spec_number": number(service, "spec_number")}
-    path = f"{path_of('services', str(wanted['name']))}?skip_same=true"
-    answer = connection.write("PUT", path, update)
-    if answer.get("unchanged") is not True:
-        say(f"service {wanted['name']} updated")
-    return answer
+    response = connection.send(update_request(service, wanted))
+    if not response.get("unchanged"):
+        say(f"service {wanted.name} updated")
+    return response
 
 
 def await_files(
@@ -251,13 +253,13 @@ def await_files(
     """Wait until the node has every file of the spec. After a start, it may need a moment."""
     began_s = connection.clock.monotonic_s()
     while True:
-        answer = connection.get(path_of("services", name, "tasks"))
-        here = next((one for one in rows(answer, "tasks") if one.get("node") == node), None)
+        response = connection.send(api.list_tasks(name))
+        here = next((one for one in response["tasks"] if one.get("node") == node), None)
         if here is not None and _is_complete(here, spec_number):
             say(f"the files of {name} are on {node}")
             return ExitCode.DONE
         if connection.clock.monotonic_s() - began_s >= timeout_s:
-            reason = _obstacle(answer, here, node)
+            reason = _obstacle(response, here, node)
             return complain(
                 f"the files of {name} are not on {node} after {timeout_s:g} s: {reason}",
                 ExitCode.STILL_WAITING,
@@ -265,7 +267,7 @@ def await_files(
         time.sleep(PAUSE_S)
 
 
-def _is_complete(task: Answer, spec_number: int) -> bool:
+def _is_complete(task: api.Task, spec_number: int) -> bool:
     """Return whether the node has every file, by its last report. A node that is down has none."""
     if task.get("node_state") != "ready" or task.get("spec_number") != spec_number:
         return False
@@ -276,15 +278,15 @@ def _is_complete(task: Answer, spec_number: int) -> bool:
     return all(
         one.get("version_mounted") is not None
         and one.get("version_mounted") == one.get("version_desired")
-        for one in rows(task, "references")
+        for one in task["references"]
     )
 
 
-def _obstacle(answer: Answer, here: Answer | None, node: str) -> str:
+def _obstacle(response: api.TaskList, here: api.Task | None, node: str) -> str:
     if here is None:
-        elsewhere = [str(one.get("node")) for one in rows(answer, "tasks")]
+        elsewhere = [str(one.get("node")) for one in response["tasks"]]
         return str(
-            answer.get("waiting")
+            response.get("waiting")
             or f"the service is on {', '.join(elsewhere) or 'no node'}; is {node} this machine's "
             "name in `strongroom node ls`?"
         )
@@ -305,14 +307,14 @@ volumes:
   {name}-secrets: {{driver: strongroom, driver_opts: {{service: {name}}}}}"""
 
 
-def require_sources(connection: Connection, wanted: Iterable[Answer]) -> None:
+def require_sources(connection: Connection, wanted: Iterable[ReferenceDraft]) -> None:
     """Raise InvalidReference if secrets or configs are missing; it names all, with the command."""
     missing = []
     for one in wanted:
-        kind, source = "config" if one.get("config") else "secret", str(one["source"])
+        kind, source = "config" if one.config else "secret", one.source
         try:
-            connection.get(path_of(f"{kind}s", source))
-        except (NotFound, PermissionDenied):  # the second is a deployer's answer for both
+            connection.send(inspect_config(source) if one.config else inspect_secret(source))
+        except (NotFound, PermissionDenied):  # the second is a deployer's response for both
             missing.append(f"`strongroom {kind} create {source} FILE`")
     if missing:
         raise InvalidReference(
@@ -323,7 +325,7 @@ def require_sources(connection: Connection, wanted: Iterable[Answer]) -> None:
 
 def explain_volume(connection: Connection, name: str) -> None:
     """Print the lines that a compose file needs, and on which machines the files are."""
-    tasks = rows(connection.get(path_of("services", name, "tasks")), "tasks")
+    tasks = connection.send(api.list_tasks(name))["tasks"]
     nodes = " or ".join(str(task.get("node")) for task in tasks)
     for line in _LINES.format(name=name, nodes=nodes or "its node").splitlines():
         say(line)

@@ -10,7 +10,6 @@ import sys
 import time
 from argparse import Namespace
 from collections.abc import Iterator
-from dataclasses import asdict
 from typing import Final
 
 from strongroom.cluster.cli.arguments import (
@@ -22,22 +21,29 @@ from strongroom.cluster.cli.arguments import (
     count,
     verbs_of,
 )
-from strongroom.cluster.cli.bulk import add_filter, for_each, inspect, matching
-from strongroom.cluster.cli.exposure import print_files
-from strongroom.cluster.cli.rollout import follow
+from strongroom.cluster.cli.bulk import (
+    add_filter,
+    for_each,
+    inspect_each,
+    matches,
+)
+from strongroom.cluster.cli.rollout import change_of, follow
 from strongroom.cluster.cli.service_spec import (
     add_change_flags,
     add_spec_flags,
-    changed_spec,
     changes_spec,
     contradiction,
-    draft_of,
+    new_service,
     refuse_changes,
+    spec_changes,
+    update_request,
 )
+from strongroom.cluster.cli.service_tasks import show_tasks
 from strongroom.cluster.cli.signing_policy import policy_for_new, update_policy
 from strongroom.cluster.cli.update_flags import add_health_flags
-from strongroom.cluster.client.connection import Connection, Query, connect, path_of
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
     cell,
     complain,
@@ -46,8 +52,8 @@ from strongroom.cluster.client.output import (
     say,
     warn,
 )
-from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.answers import Answer, nested, rows
+from strongroom.cluster.protocol.api import services as api
+from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.dev_paths import get_dev_directory
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -59,44 +65,32 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.printable import printable
 from strongroom.cluster.protocol.service_ids import IdRange
 
-_COLUMNS = (
-    ("NAME", "name"),
-    ("TASKS", "tasks"),
-    ("SECRETS", "secrets"),
-    ("CONSTRAINTS", "constraints"),
-    ("SPEC", "spec_number"),
-    ("UPDATED", "updated_at"),
+
+def _describe_tasks(service: api.Service) -> str:
+    desired = "global" if service["spec"].get("global") else service.get("tasks_desired")
+    failing = f" ({service['tasks_failing']} failing)" if service.get("tasks_failing") else ""
+    return f"{service.get('tasks_running')}/{desired}{failing}"
+
+
+def _sources(service: api.Service, *, config: bool) -> list[str | None]:
+    references = service["spec"]["references"]
+    return [one.get("source") for one in references if bool(one.get("config")) is config]
+
+
+_COLUMNS: Columns[api.Service] = (
+    ("NAME", lambda service: service.get("name")),
+    ("TASKS", _describe_tasks),
+    ("SECRETS", lambda service: _sources(service, config=False)),
+    ("CONFIGS", lambda service: _sources(service, config=True)),
+    ("CONSTRAINTS", lambda service: service["spec"].get("constraints")),
+    ("SPEC", lambda service: service.get("spec_number")),
+    ("UPDATED", lambda service: service.get("updated_at")),
 )
-_TASK_COLUMNS = (
-    ("NODE", "node"),
-    ("NODE STATE", "node_state"),
-    ("DESIRED", "desired_state"),
-    ("SECRET", "source"),
-    ("TARGET", "target"),
-    ("VERSION", "version_desired"),
-    ("MOUNTED", "version_mounted"),
-    ("SINCE", "since"),
-    ("HEALTH", "health"),
-    ("ERROR", "error"),
-    ("REASON", "reason"),
-)
-_NO_TASK: Final[answers.Answer] = {
-    "node_state": "ready",
-    "desired_state": "not placed",
-    "reason": "",
-    "since": None,
-    "spec_number": None,
-    "health": "",
-    "health_detail": "",
-    "health_since": None,
-    "references": [],
-}
-"""The other fields of a row for a node that has held containers of a service, but no task."""
-_NAME_COLUMNS = (
-    ("NAME", "name"),
-    ("LABELS", "labels"),
-    ("REMOVED", "removed_at"),
-    ("TAKEN BY", "taken_by"),
+_NAME_COLUMNS: Columns[api.ReservedName] = (
+    ("NAME", lambda reserved: reserved.get("name")),
+    ("LABELS", lambda reserved: reserved.get("labels")),
+    ("REMOVED", lambda reserved: reserved.get("removed_at")),
+    ("TAKEN BY", lambda reserved: reserved.get("taken_by")),
 )
 _UPDATE_ATTEMPTS = 3
 
@@ -143,7 +137,7 @@ def add_commands(parser: Parser) -> None:
 
     for name, run, help_text in (
         ("inspect", _inspect, "show a service's spec and the previous one"),
-        ("ps", _tasks, "list a service's tasks (one per node), with their files and health"),
+        ("ps", show_tasks, "list a service's tasks (one per node), with their files and health"),
     ):
         verb = verbs.add_parser(name, help=help_text)
         verb.add_argument("names", metavar="NAME", nargs="+", help="one or more service names")
@@ -195,15 +189,15 @@ def add_commands(parser: Parser) -> None:
 
 
 def _create(args: Namespace) -> int:
-    draft = draft_of(args)
+    body = new_service(args)
     connection = connect(args)
     if args.volume:
         from strongroom.cluster.cli.compose import explain_volume, require_sources
 
-        require_sources(connection, answers.rows(draft, "references") if args.secret else ())
+        require_sources(connection, body.references if args.secret else ())
     with policy_for_new(args, "service"):
-        answer = connection.write("POST", "/v1/services", draft)
-    code = follow(args, connection, answer, f"service {args.name}", service=args.name)
+        response = connection.send(api.create_service(body=body))
+    code = follow(args, connection, change_of(response), f"service {args.name}", service=args.name)
     if args.volume and args.format == "table" and not args.quiet:
         explain_volume(connection, args.name)
     is_delivered = code == ExitCode.DONE and not args.detach
@@ -227,171 +221,86 @@ def _update(args: Namespace) -> int:
     connection = connect(args)
     for _attempt in range(_UPDATE_ATTEMPTS - 1):
         try:
-            answer = _update_once(connection, args)
+            response = _update_once(connection, args)
         except StaleVersion:
             # The spec changed after it was read: apply the change to the new spec.
             continue
         break
     else:
-        answer = _update_once(connection, args)
-    if answer.get("unchanged") is True:
+        response = _update_once(connection, args)
+    if response.get("unchanged") is True:
         line = f"nothing to change: service {args.name} has this spec already"
-        print_result(args, answer, line, "name")
+        print_result(args, response, line, name=response.get("name"))
         return ExitCode.DONE
-    return follow(args, connection, answer, _spec(answer), service=args.name)
+    return follow(args, connection, change_of(response), _spec(response), service=args.name)
 
 
-def _update_once(connection: Connection, args: Namespace) -> answers.Answer:
-    service = connection.get(path_of("services", args.name))
-    spec = changed_spec(args.name, answers.nested(service, "spec"), args)
-    update = {"spec": spec, "expected_spec_number": answers.number(service, "spec_number")}
-    path = f"{path_of('services', args.name)}?skip_same=true"
-    return connection.write("PUT", path, update)
+def _update_once(connection: Connection, args: Namespace) -> api.ServiceChanged:
+    service = connection.send(api.inspect_service(args.name))
+    return connection.send(update_request(service, spec_changes(args, service["spec"])))
 
 
 def _roll_back(args: Namespace) -> int:
     connection = connect(args)
-    answer = connection.write("POST", path_of("services", args.name, "rollback"))
-    return follow(args, connection, answer, _spec(answer), service=args.name)
+    response = connection.send(api.roll_back_service(args.name))
+    return follow(args, connection, change_of(response), _spec(response), service=args.name)
 
 
-def _spec(answer: answers.Answer) -> str:
-    return f"spec {answers.number(answer, 'spec_number')}"
+def _spec(response: api.ServiceChanged) -> str:
+    return f"spec {response['spec_number']}"
 
 
 def _list(args: Namespace) -> int:
-    services = matching(args.filter, connect(args).rows("/v1/services", "services"), "spec")
-    rows = services if args.format == "json" else [{**row, **_summary(row)} for row in services]
-    columns = list(_COLUMNS)
-    if any(row.get("configs") for row in rows):
-        columns.insert(columns.index(("SECRETS", "secrets")) + 1, ("CONFIGS", "configs"))
-    print_rows(args, rows, columns)
+    services = [
+        one
+        for page in connect(args).pages(api.list_services())
+        for one in page["services"]
+        if matches(args.filter, one.get("name"), one["spec"].get("labels"))
+    ]
+    has_configs = any(_sources(one, config=True) for one in services)
+    print_rows(args, services, [one for one in _COLUMNS if has_configs or one[0] != "CONFIGS"])
     return ExitCode.DONE
 
 
 def _inspect(args: Namespace) -> int:
-    return inspect(args, connect(args), args.names, lambda name: path_of("services", name))
-
-
-def _tasks(args: Namespace) -> int:
-    connection = connect(args)
-    found: list[answers.Answer] = []
-
-    def look(name: str) -> None:
-        answer = connection.get(path_of("services", name, "tasks"))
-        tasks = answers.rows(answer, "tasks")
-        if not args.quiet:
-            tasks = [*_with_held(tasks, answer), *answers.rows(answer, "ended")]
-        rows = tasks
-        if args.format != "json" and not args.quiet:
-            rows = [*_by_reference(tasks), *_waiting(answer)]
-        found.extend({"service": name, **row} if len(args.names) > 1 else row for row in rows)
-
-    code = for_each(args.names, look)
-    columns = (("SERVICE", "service"), *_TASK_COLUMNS) if len(args.names) > 1 else _TASK_COLUMNS
-    print_files(args, found, columns, key="node")
-    return code
+    return inspect_each(args, args.names, api.inspect_service)
 
 
 def _remove(args: Namespace) -> int:
-    query = [("keep_name", "false")] if args.give_up_name else []
     connection = connect(args)
 
     def remove(name: str) -> None:
-        answer = connection.write("DELETE", path_of("services", name), query=query)
-        print_result(args, answer, f"service {name} removed", "name")
+        response = connection.send(api.remove_service(name, keep_name=not args.give_up_name))
+        print_result(args, response, f"service {name} removed", name=response.get("name"))
 
     return for_each(args.names, remove)
 
 
 def _ids(args: Namespace) -> int:
-    wanted = IdRange.parse(args.range) if args.range is not None else None
-    connection = connect(args)
-    if wanted is None:
-        answer = connection.get("/v1/service-ids")
-    else:
-        answer = connection.write("PUT", "/v1/service-ids", asdict(wanted))
-    ids = f"{answers.number(answer, 'first')}-{answers.number(answer, 'last')}"
-    print_result(args, answer, f"services have uids and gids from {ids}", "first")
+    request = api.show_service_ids()
+    if args.range is not None:
+        wanted = IdRange.parse(args.range)
+        request = api.change_service_ids(
+            body=api.ServiceIdsChange(first=wanted.first, last=wanted.last)
+        )
+    ids = connect(args).send(request)
+    line = f"services have uids and gids from {ids['first']}-{ids['last']}"
+    print_result(args, ids, line, name=ids["first"])
     return ExitCode.DONE
 
 
 def _names(args: Namespace) -> int:
     connection = connect(args)
     if not args.give_up:
-        print_rows(args, connection.rows("/v1/service-names", "names"), _NAME_COLUMNS)
+        pages = connection.pages(api.list_service_names())
+        print_rows(args, [one for page in pages for one in page["names"]], _NAME_COLUMNS)
         return ExitCode.DONE
     for name in args.give_up:
-        answer = connection.write("DELETE", path_of("service-names", name))
-        print_result(args, answer, f"name {name} is free for any deployer", "name")
+        response = connection.send(api.release_service_name(name))
+        print_result(
+            args, response, f"name {name} is free for any deployer", name=response.get("name")
+        )
     return ExitCode.DONE
-
-
-def _summary(service: answers.Answer) -> answers.Answer:
-    """Return the fields of a service that the table shows differently."""
-    spec = answers.nested(service, "spec")
-    references = answers.rows(spec, "references")
-    desired = "global" if spec.get("global") else service.get("tasks_desired")
-    failing = f" ({service['tasks_failing']} failing)" if service.get("tasks_failing") else ""
-    return {
-        "tasks": f"{service.get('tasks_running')}/{desired}{failing}",
-        "secrets": [one.get("source") for one in references if not one.get("config")],
-        "configs": [one.get("source") for one in references if one.get("config")],
-        "constraints": spec.get("constraints"),
-    }
-
-
-def _by_reference(tasks: list[answers.Answer]) -> list[answers.Answer]:
-    """Return a row for each reference of each task, and one for a task without references."""
-    return [
-        {**task, **one, **_named(one), "health": _health(task)}
-        for task in tasks
-        for one in (answers.rows(task, "references") or [{}])
-    ]
-
-
-def _with_held(tasks: list[answers.Answer], answer: answers.Answer) -> list[answers.Answer]:
-    """Return the tasks with their held containers, and a row for each other node that has some."""
-    by_node: dict[object, list[answers.Answer]] = {}
-    for one in answers.rows(answer, "held") if answer.get("held") else ():
-        by_node.setdefault(one.get("node_id"), []).append(one)
-    placed = {task.get("node_id") for task in tasks}
-    others: list[answers.Answer] = [
-        {"node": held[0].get("node"), "node_id": node_id, **_NO_TASK}
-        for node_id, held in by_node.items()
-        if node_id not in placed
-    ]
-    return [_add_held(row, by_node.get(row.get("node_id"), [])) for row in (*tasks, *others)]
-
-
-def _add_held(row: answers.Answer, held: list[answers.Answer]) -> answers.Answer:
-    if not held:
-        return row
-    names = list(dict.fromkeys(str(one["container"]) for one in held if one.get("container")))
-    if len(names) > 1:
-        subject = f"containers {', '.join(names)} are"
-    else:
-        subject = f"container {names[0]} is" if names else f"volume {held[0].get('volume')} is"
-    error = row.get("error")
-    then = f"{error}; {subject} held" if error else f"{subject} held: {held[0].get('reason')}"
-    return {**row, "held": held, "error": then}
-
-
-def _waiting(answer: answers.Answer) -> list[answers.Answer]:
-    """Return a row for the tasks without a node, if there are any."""
-    reason = answer.get("waiting")
-    return [{"desired_state": "waiting", "reason": reason}] if reason else []
-
-
-def _named(one: answers.Answer) -> answers.Answer:
-    """Return the source with a mark for configs: a config and a secret may share a name."""
-    return {"source": f"{one.get('source')} (config)"} if one.get("config") else {}
-
-
-def _health(task: answers.Answer) -> object:
-    """Return the result of the service's check, with the reason if there is one."""
-    detail = task.get("health_detail")
-    return f"{task.get('health')}: {detail}" if detail else task.get("health")
 
 
 TAIL: Final = 100
@@ -445,7 +354,7 @@ def _tail(text: str) -> int:
 
 def _logs(args: Namespace) -> int:
     log = _Log(args)
-    for line in log.followed() if args.follow else log.look():
+    for line in log.followed() if args.follow else log.poll():
         _show(args, line)
     return ExitCode.DONE
 
@@ -458,13 +367,13 @@ class _Log:
         self._cursors: dict[str, float] = {}
         self._complained: dict[str, str] = {}
 
-    def followed(self) -> Iterator[Answer]:
+    def followed(self) -> Iterator[api.LogLine]:
         """Yield lines without end; keep trying if managers fail or are busy."""
         lost_at: float | None = None
         while True:
             connection = connect(self._args)
             try:
-                yield from self.look(connection)
+                yield from self.poll(connection)
                 lost_at = None
             except TooManyRequests:
                 lost_at = None
@@ -475,36 +384,36 @@ class _Log:
                     raise
             time.sleep(POLL_S)
 
-    def look(self, connection: Connection | None = None) -> Iterator[Answer]:
+    def poll(self, connection: Connection | None = None) -> Iterator[api.LogLine]:
         """Yield the new lines of every node that can be reached."""
         connection = connection or connect(self._args)
-        path = path_of("services", self._args.name, "logs")
-        answer = connection.get(path, self._query())
-        lines = self._taken(answer)
-        for address, nodes in sorted(_elsewhere(answer).items()):
+        response = connection.send(self._request())
+        lines = self._take_lines(response)
+        for address, nodes in sorted(_elsewhere(response).items()):
             if not address:
                 self._complain(nodes, "it is not connected to any manager")
                 continue
             try:
-                lines += self._taken(connection.get_of(address, path, self._query()))
+                lines += self._take_lines(connection.send_to((address,), self._request()))
             except PermissionDenied:
                 raise
             except (ClusterError, TimeoutError) as error:
                 self._complain(nodes, f"its manager at {address} does not answer: {error}")
         yield from sorted(lines, key=lambda line: str(line.get("at")))
 
-    def _query(self) -> Query:
-        query = [("tail", str(MAX_LINES if self._cursors else self._args.tail))]
-        query += [("after", f"{node}:{cursor!r}") for node, cursor in self._cursors.items()]
-        return query + [("node", name) for name in self._args.node]
+    def _request(self) -> ApiRequest[api.Logs]:
+        return api.read_logs(
+            self._args.name,
+            tail=MAX_LINES if self._cursors else self._args.tail,
+            after=[f"{node}:{cursor!r}" for node, cursor in self._cursors.items()],
+            node=self._args.node,
+        )
 
-    def _taken(self, answer: Answer) -> list[Answer]:
-        for node, cursor in nested(answer, "cursors").items():
-            if isinstance(cursor, int | float):
-                self._cursors[node] = float(cursor)
-        for one in rows(answer, "silent"):
+    def _take_lines(self, response: api.Logs) -> list[api.LogLine]:
+        self._cursors |= {node: float(cursor) for node, cursor in response["cursors"].items()}
+        for one in response["silent"]:
             self._complain([cell(one.get("node"))], cell(one.get("reason")))
-        return rows(answer, "lines")
+        return response["lines"]
 
     def _complain(self, nodes: list[str], reason: str) -> None:
         """Warn once that a node's output is missing, with the reason."""
@@ -514,25 +423,25 @@ class _Log:
                 warn(f"no output from {node}: {reason}")
 
 
-def _elsewhere(answer: Answer) -> dict[str, list[str]]:
+def _elsewhere(response: api.Logs) -> dict[str, list[str]]:
     """Return the nodes whose sessions other managers have, by the manager's address."""
     found: dict[str, list[str]] = {}
-    for one in rows(answer, "elsewhere"):
-        found.setdefault(str(one.get("manager") or ""), []).append(cell(one.get("node")))
+    for one in response["elsewhere"]:
+        found.setdefault(one.get("manager") or "", []).append(cell(one.get("node")))
     return found
 
 
-def _show(args: Namespace, line: Answer) -> None:
+def _show(args: Namespace, line: api.LogLine) -> None:
     if args.format == "json":
         say(json.dumps(line))
         return
     text = printable(str(line.get("text")))
     at = f"{cell(line.get('at'))} " if args.timestamps else ""
-    shown = f"{at}{args.name}@{cell(line.get('node'))} | {text}"
+    labelled = f"{at}{args.name}@{cell(line.get('node'))} | {text}"
     if args.quiet:
-        shown = text
+        labelled = text
     if line.get("stream") == "stderr":
-        sys.stderr.write(f"{printable(shown)}\n")
+        sys.stderr.write(f"{printable(labelled)}\n")
         sys.stderr.flush()
     else:
-        say(shown)
+        say(labelled)

@@ -1,7 +1,7 @@
 """Builds a service's spec from flags, and applies flags to an existing spec. Pure.
 
-A draft contains only what the flags name. The manager sets defaults and validates it, with its
-references to secrets and configs.
+A request body contains only what the flags name. The manager sets defaults and validates it, with
+its references to secrets and configs.
 """
 
 from argparse import ArgumentTypeError, BooleanOptionalAction, Namespace
@@ -25,7 +25,20 @@ from strongroom.cluster.cli.update_flags import (
     given_update,
 )
 from strongroom.cluster.client.output import warn
-from strongroom.cluster.protocol.answers import Answer, nested, rows, texts
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.service_specs import (
+    OnChange,
+    OnChangeDraft,
+    ReferenceDraft,
+    ServiceDraft,
+    ServiceSpec,
+)
+from strongroom.cluster.protocol.api.services import (
+    Service,
+    ServiceChanged,
+    ServiceUpdate,
+    update_service,
+)
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.labels import without_labels
 
@@ -155,38 +168,52 @@ def contradiction(args: Namespace) -> str:
     return ""
 
 
-def draft_of(args: Namespace) -> Answer:
-    """Return the draft of a new service."""
-    return {"name": args.name, **_given(args, {})}
+def new_service(args: Namespace) -> ServiceDraft:
+    """Return the request body for a new service."""
+    return _given(args, None)
 
 
-def changed_spec(name: str, spec: Answer, args: Namespace) -> Answer:
-    """Return the present spec with the changes that the flags name.
+def update_request(service: Service, changes: ServiceDraft) -> ApiRequest[ServiceChanged]:
+    """Return the request that applies changes to a service that was read; the rest stays."""
+    # A global spec shows null for its replicas, which managers of 0.1.0 refuse.
+    present = {
+        key: value for key, value in service["spec"].items() if (key, value) != ("replicas", None)
+    }
+    body = ServiceUpdate(spec=changes.over(present), expected_spec_number=service["spec_number"])
+    return update_service(changes.name, body=body, skip_same=True)
+
+
+def spec_changes(args: Namespace, spec: ServiceSpec) -> ServiceDraft:
+    """Return the fields of the present spec that the flags change.
 
     Flags that replace a list apply first, then those that add or remove entries.
     """
-    draft = {**spec, **_given(args, spec)}
-    draft["references"] = changed_references(rows(draft, "references"), args)
-    kept = _without(texts(draft, "constraints"), args.constraint_rm, f"{name} has no constraint")
-    draft["constraints"] = [*dict.fromkeys((*kept, *args.constraint_add))]
+    given, name = _given(args, spec), args.name
+    replaces_references = args.secret is not None or args.config is not None
+    references = changed_references(
+        given.references if replaces_references else references_of(spec), args
+    )
+    constraints = _without(
+        args.constraint or spec["constraints"], args.constraint_rm, f"{name} has no constraint"
+    )
+    changes = ServiceDraft(
+        references=references, constraints=[*dict.fromkeys((*constraints, *args.constraint_add))]
+    ).over(given)
     if args.placement_pref_add or args.placement_pref_rm:
-        present = texts(draft, "placement_prefs") if "placement_prefs" in draft else ()
-        kept = _without(present, args.placement_pref_rm, f"{name} has no placement preference")
-        draft["placement_prefs"] = [*dict.fromkeys((*kept, *args.placement_pref_add))]
-    present_labels = {key: str(value) for key, value in nested(draft, "labels").items()}
-    labels, absent = without_labels(present_labels, args.label_rm)
-    draft["labels"] = {**labels, **dict(args.label_add)}
+        present = args.placement_pref or spec.get("placement_prefs", [])
+        staying = _without(present, args.placement_pref_rm, f"{name} has no placement preference")
+        preferences = [*dict.fromkeys((*staying, *args.placement_pref_add))]
+        changes = ServiceDraft(placement_prefs=preferences).over(changes)
+    labels, absent = without_labels(given.labels or spec["labels"], args.label_rm)
+    changes = ServiceDraft(labels={**labels, **dict(args.label_add)}).over(changes)
     warn_of_absent(f"service {name}", absent)
     if args.on_change_rm:
-        draft["on_change"] = None
+        changes = ServiceDraft(on_change=None).over(changes)
     if args.health_none:
-        draft["health"] = None
+        changes = ServiceDraft(health=None).over(changes)
     if args.account_rm:
-        draft["account"] = ""
-    if draft.get("replicas") is None:
-        # A global spec shows null here, which managers of 0.1.0 refuse.
-        draft.pop("replicas", None)
-    return {"name": name, **draft}
+        changes = ServiceDraft(account="").over(changes)
+    return changes
 
 
 def _without(present: Sequence[str], removed: Sequence[str], missing: str) -> list[str]:
@@ -200,11 +227,15 @@ def _without(present: Sequence[str], removed: Sequence[str], missing: str) -> li
 
 def changes_spec(args: Namespace) -> bool:
     """Return whether a flag of `service update` concerns the spec."""
-    empty: Answer = {"references": [], "constraints": [], "labels": {}}
-    removed = (args.constraint_rm, args.placement_pref_rm, args.label_rm, args.account_rm)
-    changed = args.on_change_rm or args.health_none or any(removed)
+    entries = (
+        *(args.secret_add, args.config_add, args.constraint_add, args.placement_pref_add),
+        *(args.secret_rm, args.config_rm, args.constraint_rm, args.placement_pref_rm),
+        *(args.label_add, args.label_rm),
+    )
+    if args.on_change_rm or args.health_none or args.account_rm or any(entries):
+        return True
     try:
-        return changed or changed_spec(args.name, empty, args) != {"name": args.name, **empty}
+        return _given(args, None).to_json() != ServiceDraft(name=args.name).to_json()
     except InvalidRequest:
         return True
 
@@ -217,42 +248,43 @@ def refuse_changes(args: Namespace) -> None:
         )
 
 
-def _given(args: Namespace, present: Mapping[str, object]) -> Answer:
-    """Return the parts of a spec that flags name."""
-    given: Answer = {
-        "references": given_references(args, present),
-        "constraints": args.constraint,
-        "placement_prefs": args.placement_pref,
-        "uid": args.uid,
-        "gid": args.gid,
-        "account": args.account,
-        "labels": dict(args.label) or None,
-        "certificate": args.certificate,
-        "logs": args.logs,
-        "on_change": _on_change(args, present.get("on_change")),
-        "update": given_update(args, present.get("update")),
-        "health": given_health(args, present.get("health")),
-    }
-    if args.is_global:
-        given["global"] = True
-    elif args.replicas is not None:
-        given |= {"replicas": args.replicas, "global": False}
-    return {key: value for key, value in given.items() if value is not None}
+def _given(args: Namespace, present: ServiceSpec | None) -> ServiceDraft:
+    """Return the service's name and the parts of a spec that flags name."""
+    given = ServiceDraft(
+        name=args.name,
+        constraints=args.constraint,
+        placement_prefs=args.placement_pref,
+        replicas=args.replicas,
+        uid=args.uid,
+        gid=args.gid,
+        account=args.account,
+        certificate=args.certificate,
+        logs=args.logs,
+        on_change=_on_change(args, present.get("on_change") if present else None),
+        health=given_health(args, present.get("health") if present else None),
+    ).without_nulls()
+    if args.secret is not None or args.config is not None:
+        given = ServiceDraft(references=_given_references(args, present)).over(given)
+    if args.label:
+        given = ServiceDraft(labels=dict(args.label)).over(given)
+    if (update := given_update(args, present.get("update") if present else None)) is not None:
+        given = ServiceDraft(update=update).over(given)
+    if args.is_global or args.replicas is not None:
+        given = ServiceDraft(global_=args.is_global).over(given)
+    return given
 
 
-def _on_change(args: Namespace, present: object) -> Answer | None:
-    timeout: Answer = {}
-    if args.on_change_timeout is not None:
-        timeout = {"timeout_s": args.on_change_timeout}
+def _on_change(args: Namespace, present: OnChange | None) -> OnChangeDraft | None:
+    timeout = OnChangeDraft(timeout_s=args.on_change_timeout).without_nulls()
     if args.on_change_signal:
-        return {"signal": args.on_change_signal, **timeout}
+        return timeout.over(OnChangeDraft(signal=args.on_change_signal))
     if args.on_change_command:
-        return {"command": command_of(args.on_change_command), **timeout}
-    if not timeout:
+        return timeout.over(OnChangeDraft(command=command_of(args.on_change_command)))
+    if args.on_change_timeout is None:
         return None
-    if not isinstance(present, dict):
+    if present is None:
         raise InvalidRequest("--on-change-timeout needs --on-change-signal or --on-change-command")
-    return {**present, **timeout}
+    return timeout.over(present)
 
 
 # References to secrets and configs. The flags of one kind do not affect references of the other.
@@ -267,18 +299,48 @@ _READ: Final[Mapping[str, Callable[[str], object]]] = {
 }
 _ALSO_CALLED: Final = {"src": "source", "dst": "target", "destination": "target"}
 """Names of fields that Docker takes too."""
-_CALLED: Final = {"on-lease-loss": "on_lease_loss", "lease": "lease_s"}
-"""The API's names of fields whose flag has another name."""
 
 
-def reference(text: str) -> Answer:
+def reference(text: str) -> ReferenceDraft:
     """Return the reference in `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=,version=`.
 
     A bare `previous` also mounts the version before.
     """
-    if "=" not in text and "," not in text:
-        return {"source": text}
-    fields: Answer = {}
+    return _reference_of(_parse_reference(text))
+
+
+def config_reference(text: str) -> ReferenceDraft:
+    """Return the reference to a config in `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=`."""
+    flags = _parse_reference(text)
+    if flags.version is not None or flags.previous:
+        raise ArgumentTypeError("takes no version or previous: a config has only one version")
+    return ReferenceDraft(source=flags.source, config=True).over(_reference_of(flags))
+
+
+def _reference_of(flags: Namespace) -> ReferenceDraft:
+    return ReferenceDraft(
+        source=flags.source,
+        target=flags.target,
+        uid=flags.uid,
+        gid=flags.gid,
+        mode=flags.mode,
+        version=flags.version,
+        on_lease_loss=flags.on_lease_loss,
+        lease_s=flags.lease,
+        previous=flags.previous,
+    ).without_nulls()
+
+
+def _parse_reference(text: str) -> Namespace:
+    """Return the parts of a reference like flags: None for those that are not given."""
+    fields = {"source": text} if "=" not in text and "," not in text else _split_reference(text)
+    return Namespace(
+        **{key.replace("-", "_"): fields.get(key) for key in (*_REFERENCE_FIELDS, "previous")}
+    )
+
+
+def _split_reference(text: str) -> Mapping[str, object]:
+    fields: dict[str, object] = {}
     for part in text.split(","):
         if part == "previous" and part not in fields:
             fields[part] = True
@@ -293,15 +355,7 @@ def reference(text: str) -> Answer:
         fields[key] = _READ.get(key, str)(value)
     if "source" not in fields:
         raise ArgumentTypeError("has no source; write source=NAME,target=FILE")
-    return {_CALLED.get(key, key): value for key, value in fields.items()}
-
-
-def config_reference(text: str) -> Answer:
-    """Return the reference to a config in `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=`."""
-    found = reference(text)
-    if not {"version", "previous"}.isdisjoint(found):
-        raise ArgumentTypeError("takes no version or previous: a config has only one version")
-    return {**found, "config": True}
+    return fields
 
 
 def add_reference_flags(parser: Parser) -> None:
@@ -345,20 +399,25 @@ def add_reference_changes(parser: Parser) -> None:
         )
 
 
-def given_references(args: Namespace, present: Mapping[str, object]) -> list[Answer] | None:
-    """Return the references from `--secret` and `--config`, or None without these flags.
+def references_of(spec: ServiceSpec) -> list[ReferenceDraft]:
+    """Return the references of a spec that was read, to be sent back unchanged."""
+    return [ReferenceDraft(source=one["source"]).over(one) for one in spec["references"]]
+
+
+def _given_references(args: Namespace, present: ServiceSpec | None) -> list[ReferenceDraft]:
+    """Return the references from `--secret` and `--config`.
 
     If only one of them is given, the references of the other kind come from the present spec.
     """
-    if args.secret is None and args.config is None:
-        return None
-    kept = rows(dict(present), "references") if "references" in present else []
-    secrets = _of_kind(kept, config=False) if args.secret is None else args.secret
-    configs = _of_kind(kept, config=True) if args.config is None else args.config
+    existing = references_of(present) if present is not None else []
+    secrets = _of_kind(existing, config=False) if args.secret is None else args.secret
+    configs = _of_kind(existing, config=True) if args.config is None else args.config
     return [*secrets, *configs]
 
 
-def changed_references(references: Sequence[Answer], args: Namespace) -> list[Answer]:
+def changed_references(
+    references: Sequence[ReferenceDraft], args: Namespace
+) -> list[ReferenceDraft]:
     """Return the references after the changes of the `-add` and `-rm` flags."""
     return [
         *_changed(_of_kind(references, config=False), args.secret_add, args.secret_rm),
@@ -366,16 +425,16 @@ def changed_references(references: Sequence[Answer], args: Namespace) -> list[An
     ]
 
 
-def _of_kind(references: Sequence[Answer], *, config: bool) -> list[Answer]:
-    return [one for one in references if bool(one.get("config")) is config]
+def _of_kind(references: Sequence[ReferenceDraft], *, config: bool) -> list[ReferenceDraft]:
+    return [one for one in references if one.config is config]
 
 
 def _changed(
-    references: Sequence[Answer], added: Sequence[Answer], removed: Sequence[str]
-) -> list[Answer]:
+    references: Sequence[ReferenceDraft], added: Sequence[ReferenceDraft], removed: Sequence[str]
+) -> list[ReferenceDraft]:
     by_target = {_target(one): one for one in references}
     for name in removed:
-        gone = [target for target, one in by_target.items() if name in {target, one["source"]}]
+        gone = [target for target, one in by_target.items() if name in {target, one.source}]
         if not gone:
             raise InvalidRequest(
                 f"the service has no reference to {name}; see `strongroom service inspect NAME`"
@@ -385,5 +444,5 @@ def _changed(
     return [*({**by_target, **{_target(one): one for one in added}}).values()]
 
 
-def _target(one: Answer) -> str:
-    return str(one.get("target") or one["source"])
+def _target(one: ReferenceDraft) -> str:
+    return one.target or one.source

@@ -5,11 +5,12 @@ A request contains only what the flags name. The manager sets defaults and valid
 
 import json
 from argparse import ArgumentTypeError, Namespace
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, count, duration, positive
-from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.protocol.api.rollouts import UpdatePolicy
+from strongroom.cluster.protocol.api.service_specs import Health, HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _ACTIONS: Final = ("pause", "continue", "rollback")
@@ -23,13 +24,6 @@ _POLICY: Final = {
         "TIME",
         "timeout: a task that takes longer than this to apply the change has failed",
     ),
-}
-_SECONDS: Final = frozenset({"delay", "monitor", "patience"})
-_HEALTH_TERMS: Final = {
-    "interval": "interval_s",
-    "timeout": "timeout_s",
-    "retries": "retries",
-    "replace": "replace_after_s",
 }
 
 
@@ -126,55 +120,56 @@ def command_word(text: str) -> tuple[str, ...]:
     return tuple(words)
 
 
-def policy_of(args: Namespace, prefix: str = "") -> Answer:
-    """Return the policy from the flags, in the API's form."""
-    given: Answer = {}
-    for name in (*_POLICY, "on_failure"):
-        value = getattr(args, f"{prefix.replace('-', '_')}{name}")
-        if value is not None:
-            given[f"{name}_s" if name in _SECONDS else name] = value
-    return given
+def has_step_flags(args: Namespace) -> bool:
+    """Return whether a policy's flag without a prefix, other than --on-failure, was given."""
+    return any(getattr(args, name) is not None for name in _POLICY)
 
 
-def policy_query(args: Namespace) -> list[tuple[str, str]]:
-    """Return the same for a request whose body is a value."""
-    return [(key, str(value)) for key, value in policy_of(args).items()]
-
-
-def given_update(args: Namespace, present: object) -> Answer | None:
+def given_update(args: Namespace, present: UpdatePolicy | None) -> UpdateDraft | None:
     """Return the present policy with the changes from the flags, or None if there are none."""
-    given = policy_of(args, "update-")
-    if not given:
-        return None
-    return {**(present if isinstance(present, Mapping) else {}), **given}
+    given = UpdateDraft(
+        parallelism=args.update_parallelism,
+        delay_s=args.update_delay,
+        canary=args.update_canary,
+        monitor_s=args.update_monitor,
+        patience_s=args.update_patience,
+        on_failure=args.update_on_failure,
+    ).without_nulls()
+    return given.over(present) if given.to_json() else None
 
 
-def given_health(args: Namespace, present: object) -> Answer | None:
+def given_health(args: Namespace, present: Health | None) -> HealthDraft | None:
     """Return the health check after the flags: a new kind, or the present one with new timing."""
-    terms: Answer = {}
-    for flag, field in _HEALTH_TERMS.items():
-        value = getattr(args, f"health_{flag}")
-        if value is not None:
-            terms[field] = value
-    kind: Answer = {}
-    if args.health_cmd:
-        kind = {"command": command_of(args.health_cmd)}
-    elif args.health_url:
-        kind = {"url": args.health_url}
-    elif args.health_process:
-        kind = {"process": True}
-    if kind:
-        return {**_terms_of(present), **kind, **terms}
-    if not terms:
+    timing = HealthDraft(
+        interval_s=args.health_interval,
+        timeout_s=args.health_timeout,
+        retries=args.health_retries,
+        replace_after_s=args.health_replace,
+    ).without_nulls()
+    if (kind := _health_kind(args)) is not None:
+        return timing.over(kind.over(_timing_of(present) if present is not None else None))
+    if not timing.to_json():
         return None
-    if not isinstance(present, Mapping):
+    if present is None:
         raise InvalidRequest(
             "--health-interval, -timeout, -retries and -replace need a health check; add "
             "--health-cmd, --health-url or --health-process"
         )
-    return {**present, **terms}
+    return timing.over(present)
 
 
-def _terms_of(present: object) -> Answer:
-    known = present if isinstance(present, Mapping) else {}
-    return {field: known[field] for field in _HEALTH_TERMS.values() if field in known}
+def _health_kind(args: Namespace) -> HealthDraft | None:
+    if args.health_cmd:
+        return HealthDraft(command=command_of(args.health_cmd))
+    if args.health_url:
+        return HealthDraft(url=args.health_url)
+    return HealthDraft(process=True) if args.health_process else None
+
+
+def _timing_of(health: Health) -> HealthDraft:
+    return HealthDraft(
+        interval_s=health["interval_s"],
+        timeout_s=health["timeout_s"],
+        retries=health["retries"],
+        replace_after_s=health["replace_after_s"],
+    )

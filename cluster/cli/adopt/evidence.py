@@ -15,15 +15,15 @@ from strongroom.cluster.cli.adopt.moves import Move, fill
 from strongroom.cluster.cli.adopt.originals import Original
 from strongroom.cluster.cli.adopt.override import overridden_environment, overridden_words
 from strongroom.cluster.cli.adopt.project import Tree, mapping, sequence
-from strongroom.cluster.protocol.answers import Answer, number, rows, text
+from strongroom.cluster.protocol.api.secrets import Secret
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 def read_backup(
-    paths: Sequence[Path], key: OpeningKey, names: Sequence[str], secrets: Mapping[str, Answer]
+    paths: Sequence[Path], key: OpeningKey, names: Sequence[str], secrets: Mapping[str, Secret]
 ) -> dict[str, bytes]:
     """Verify a backup, and return from it the value that each of these secrets has now."""
-    wanted = {name: (text(secrets[name], "id"), _primary_version(secrets[name])) for name in names}
+    wanted = {name: (secrets[name]["id"], _primary_version(secrets[name])) for name in names}
     found = read_verified_values(paths, key, wanted.values())
     if missing := [name for name, version in wanted.items() if version not in found]:
         raise InvalidRequest(
@@ -34,7 +34,7 @@ def read_backup(
 
 
 def require_originals_stored(
-    originals: Sequence[Original], values: Mapping[str, bytes], secrets: Mapping[str, Answer]
+    originals: Sequence[Original], values: Mapping[str, bytes], secrets: Mapping[str, Secret]
 ) -> None:
     """Raise InvalidRequest if a file has another value than a secret that was never rotated."""
     for one in originals:
@@ -46,9 +46,9 @@ def require_originals_stored(
             )
 
 
-def _primary_version(secret: Answer) -> int:
-    versions = rows(secret, "versions")
-    return next(number(one, "number") for one in versions if one.get("state") == "primary")
+def _primary_version(secret: Secret) -> int:
+    versions = secret["versions"]
+    return next(one["number"] for one in versions if one.get("state") == "primary")
 
 
 def containers_of(move: Move, containers: Sequence[Tree]) -> list[Tree]:

@@ -8,15 +8,19 @@ secret goes to a further service only if it is known to have that service's valu
 import socket
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from strongroom.cluster.cli.adopt.moves import Adoption, Move
 from strongroom.cluster.cli.adopt.planning import Plan
 from strongroom.cluster.cli.importing import has_value
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
-from strongroom.cluster.client.connection import Connection, path_of
+from strongroom.cluster.cli.service_spec import references_of, update_request
+from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.pki.value_mark import marked, salt_of
-from strongroom.cluster.protocol.answers import Answer, nested, number, rows, text
+from strongroom.cluster.protocol.answers import text
+from strongroom.cluster.protocol.api import configs, secrets, services
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     NodeNotFound,
@@ -27,6 +31,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
 
 LABEL: Final = "adopted"
+
+Response = TypeVar("Response")
 
 
 def choose_node(connection: Connection, named: str | None) -> str:
@@ -52,9 +58,9 @@ def derive_owner(connection: Connection, project: str, node: str, directory: Pat
     return f"{project[:64]}@{mark[:10].hex()}"
 
 
-def is_owned(found: Answer, owner: str) -> bool:
-    """Return whether a secret, config or service's spec is this project's."""
-    return nested(found, "labels").get(LABEL) == owner
+def is_owned(labels: Mapping[str, str], owner: str) -> bool:
+    """Return whether the secret, config or service with these labels is this project's."""
+    return labels.get(LABEL) == owner
 
 
 class Objects:
@@ -66,13 +72,22 @@ class Objects:
             one.secret: SecretBytes(one.value.encode(errors="surrogateescape")) for one in plan.new
         }
         self._changed = {one.service for one in plan.new}
-        self._existing = {
-            kind: {
-                text(one, "name").lower(): one
-                for one in connection.rows(f"/v1/{kind}s", f"{kind}s")
-            }
-            for kind in ("secret", "config", "service")
+        pages = connection.pages
+        existing_secrets = _fetch_secrets(connection)
+        existing_configs = [
+            one for page in pages(configs.list_configs()) for one in page["configs"]
+        ]
+        self._services = {
+            one["name"].lower(): one
+            for page in pages(services.list_services())
+            for one in page["services"]
         }
+        self._labels = {
+            "secret": {one["name"].lower(): one["labels"] for one in existing_secrets},
+            "config": {one["name"].lower(): one["labels"] for one in existing_configs},
+            "service": {name: one["spec"]["labels"] for name, one in self._services.items()},
+        }
+        """The labels of each object that exists, by kind and by name in lower case."""
 
     def check(self) -> None:
         """Raise ClusterError if an object is in the way, or one of an earlier run is gone."""
@@ -84,7 +99,7 @@ class Objects:
             for name in move.secret_files().values():
                 self._require_own("secret", name, is_new=name in self._values)
         for name, value in self._values.items():
-            if self._find("secret", name) and not has_value(self._connection, name, value):
+            if self._exists("secret", name) and not has_value(self._connection, name, value):
                 raise AlreadyExists(
                     f"secret {name} is this project's, but is not known to have the value in the "
                     "files; choose a new name with --secret-name, or remove the secret"
@@ -93,89 +108,84 @@ class Objects:
     def create(self, labels: Mapping[str, str]) -> dict[str, int]:
         """Create what is missing; return the spec's number of each service that has to wait."""
         labels = {**labels, LABEL: self._adoption.owner}
-        query = [("label", f"{key}={value}") for key, value in labels.items()]
+        pairs = [f"{key}={value}" for key, value in labels.items()]
         for name, value in self._values.items():
-            if not self._find("secret", name):
+            if not self._exists("secret", name):
                 request_id = marked(Entropy().id(), self._connection.context.key_pem, name, value)
-                warn_if_exposed(self._post("secret", name, None, query, value, request_id))
+                secret = secrets.create_secret(body=value, name=name, label=pairs)
+                warn_if_exposed(self._create("secret", name, secret, request_id))
         specs = {}
         for move in self._adoption.moves:
             if move.service in self._changed:
                 for template in set(move.templates().values()):
-                    if not self._find("config", name := move.config_name(template)):
-                        driver = [*query, ("template_driver", "golang")]
-                        self._post("config", name, None, driver, SecretBytes(template.encode()))
-                specs[move.name] = number(self._declare_service(move, labels), "spec_number")
+                    if not self._exists("config", name := move.config_name(template)):
+                        config = configs.create_config(
+                            body=SecretBytes(template.encode()),
+                            name=name,
+                            label=pairs,
+                            template_driver="golang",
+                        )
+                        self._create("config", name, config)
+                specs[move.name] = self._declare_service(move, labels)["spec_number"]
         return specs
 
-    def _declare_service(self, move: Move, labels: Mapping[str, str]) -> Answer:
-        references: list[Answer] = [
-            {"source": secret, "target": target} for target, secret in move.secret_files().items()
+    def _declare_service(self, move: Move, labels: Mapping[str, str]) -> services.ServiceChanged:
+        references = [
+            ReferenceDraft(source=secret, target=target)
+            for target, secret in move.secret_files().items()
         ]
         references += [
-            {"source": move.config_name(template), "target": target, "config": True}
+            ReferenceDraft(source=move.config_name(template), target=target, config=True)
             for target, template in move.templates().items()
         ]
-        found = self._find("service", move.name)
+        found = self._services.get(move.name.lower())
         if found is None:
-            draft: Answer = {
-                "name": move.name,
-                "references": references,
-                "constraints": [f"node.name=={self._adoption.node}"],
-                "labels": dict(labels),
-            }
-            return self._post("service", move.name, draft, [])
-        # What operators have set since stays; only templates are replaced.
-        spec = {**nested(found, "spec"), "name": move.name}
-        by_target = {one["target"]: one for one in references}
-        for one in rows(spec, "references"):
-            if not one.get("config") or one["target"] not in by_target:
-                by_target[one["target"]] = one
-        spec["references"] = list(by_target.values())
-        if spec.get("replicas") is None:
-            spec.pop("replicas", None)
-        update = {"spec": spec, "expected_spec_number": number(found, "spec_number")}
-        path = f"{path_of('services', move.name)}?skip_same=true"
-        return self._connection.write("PUT", path, update)
-
-    def _post(
-        self,
-        kind: str,
-        name: str,
-        content: Answer | None,
-        query: list[tuple[str, str]],
-        value: SecretBytes | None = None,
-        request_id: str | None = None,
-    ) -> Answer:
-        query = query if content else [("name", name), *query]
-        try:
-            return self._connection.write(
-                "POST", f"/v1/{kind}s", content, query=query, value=value, request_id=request_id
+            body = ServiceDraft(
+                name=move.name,
+                references=references,
+                constraints=[f"node.name=={self._adoption.node}"],
+                labels=dict(labels),
             )
+            return self._create("service", move.name, services.create_service(body=body))
+        # What operators have set since stays; only templates are replaced.
+        by_target = {one.target: one for one in references}
+        for one in references_of(found["spec"]):
+            if not one.config or one.target not in by_target:
+                by_target[one.target] = one
+        changes = ServiceDraft(name=move.name, references=list(by_target.values()))
+        return self._connection.send(update_request(found, changes))
+
+    def _create(
+        self, kind: str, name: str, request: ApiRequest[Response], request_id: str | None = None
+    ) -> Response:
+        try:
+            return self._connection.send(request, request_id=request_id)
         except AlreadyExists:  # its labels hide it from this operator
             raise _foreign(kind, name) from None
 
-    def _find(self, kind: str, name: str) -> Answer | None:
-        return self._existing[kind].get(name.lower())
+    def _exists(self, kind: str, name: str) -> bool:
+        return name.lower() in self._labels[kind]
 
     def _require_own(self, kind: str, name: str, *, is_new: bool) -> None:
-        found = self._find(kind, name)
-        if found is None and not is_new:
+        labels = self._labels[kind].get(name.lower())
+        if labels is None and not is_new:
             raise NotFound(
                 f"the override needs {kind} {name}, which this cluster does not show you; check "
                 "--context, or restore a backup; while the original values are in the files, you "
                 "can also delete the override and begin again"
             )
-        if found is not None:
-            labelled = nested(found, "spec") if kind == "service" else found
-            if not is_owned(labelled, self._adoption.owner):
-                raise _foreign(kind, name)
+        if labels is not None and not is_owned(labels, self._adoption.owner):
+            raise _foreign(kind, name)
 
 
-def fetch_own_secrets(connection: Connection, adoption: Adoption) -> dict[str, Answer]:
+def fetch_own_secrets(connection: Connection, adoption: Adoption) -> dict[str, secrets.Secret]:
     """Return the adoption's secrets by name."""
-    found = connection.rows("/v1/secrets", "secrets")
-    return {text(one, "name"): one for one in found if is_owned(one, adoption.owner)}
+    found = _fetch_secrets(connection)
+    return {one["name"]: one for one in found if is_owned(one["labels"], adoption.owner)}
+
+
+def _fetch_secrets(connection: Connection) -> list[secrets.Secret]:
+    return [one for page in connection.pages(secrets.list_secrets()) for one in page["secrets"]]
 
 
 def _foreign(kind: str, name: str) -> AlreadyExists:

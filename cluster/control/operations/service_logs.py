@@ -13,7 +13,8 @@ from typing import Final, Protocol
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.operations.services import get_service, service_resource
 from strongroom.cluster.control.policy import Action, Principal
-from strongroom.cluster.control.requests import JSON, Requests
+from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.protocol.api.services import LOG_NODES, LogLine, Logs, NodeElsewhere
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -24,8 +25,6 @@ from strongroom.cluster.protocol.wire import LOG_LINES, LogChunk
 from strongroom.cluster.store.records import ManagerState, ServiceRecord, TaskState
 from strongroom.cluster.system import iso_time
 
-NODES: Final = 32
-"""Nodes that one request asks at most; `nodes` selects others."""
 MAX_CONCURRENT: Final = 8
 """Requests that one manager answers at the same time."""
 RESERVED: Final = 2
@@ -67,11 +66,12 @@ class ServiceLogs:
         tail: int,
         after: Mapping[str, float],
         nodes: Sequence[str] = (),
-    ) -> dict[str, JSON]:
+    ) -> Logs:
         """Audit the read, and return a service's last lines from the nodes connected here.
 
-        `after`: the cursors of an earlier answer, by node id; those nodes return only newer lines.
-        `nodes`: names of the nodes to ask; empty: all. Raises Conflict if the service has no log.
+        `after`: the cursors of an earlier response, by node id; those nodes return only newer
+        lines. `nodes`: names of the nodes to ask; empty: all. Raises Conflict if the service has no
+        log.
         """
         if not 0 <= tail <= LOG_LINES:
             raise InvalidRequest(f"the number of lines ranges from 0 to {LOG_LINES}")
@@ -108,14 +108,14 @@ class ServiceLogs:
 
     async def _read(
         self, service: ServiceRecord, tail: int, after: Mapping[str, float], names: Sequence[str]
-    ) -> dict[str, JSON]:
+    ) -> Logs:
         placed = self._placed(service, names)
         here = [node_id for node_id in placed if self._source.is_here(node_id)]
-        asked = here[:NODES]
+        requested = here[:LOG_NODES]
         chunks: dict[NodeId, LogChunk] = {}
-        silent = dict.fromkeys(here[NODES:], "not asked")
+        silent = dict.fromkeys(here[LOG_NODES:], "not asked")
 
-        async def ask(node_id: NodeId) -> None:
+        async def fetch(node_id: NodeId) -> None:
             try:
                 chunk = await self._source.fetch(
                     node_id, ServiceId(service.id), tail, after.get(node_id)
@@ -129,8 +129,8 @@ class ServiceLogs:
                 chunks[node_id] = chunk
 
         async with asyncio.TaskGroup() as group:
-            for node_id in asked:
-                group.create_task(ask(node_id))
+            for node_id in requested:
+                group.create_task(fetch(node_id))
         return {
             "lines": _merged({placed[node_id]: chunk for node_id, chunk in chunks.items()}),
             "cursors": {node_id: chunk.cursor_s for node_id, chunk in chunks.items()},
@@ -148,10 +148,10 @@ class ServiceLogs:
                 found[stored.record.node_id] = node.record.name
         return {i: name for i, name in found.items() if not names or name in names}
 
-    def _elsewhere(self, node_ids: Sequence[NodeId]) -> list[dict[str, JSON]]:
+    def _elsewhere(self, node_ids: Sequence[NodeId]) -> list[NodeElsewhere]:
         """Return the managers to which the other nodes are connected, "" where unknown."""
         view = self._requests.store.view
-        found: list[dict[str, JSON]] = []
+        found: list[NodeElsewhere] = []
         for node_id in node_ids:
             node, status = view.nodes.get(node_id), view.node_statuses.get(node_id)
             manager = view.managers.get(status.record.manager_id) if status is not None else None
@@ -161,7 +161,7 @@ class ServiceLogs:
         return found
 
 
-def _merged(chunks: Mapping[str, LogChunk]) -> list[JSON]:
+def _merged(chunks: Mapping[str, LogChunk]) -> list[LogLine]:
     """Return the lines of several nodes in the order of their own clocks."""
     lines = [(line.time_s, node, line) for node, chunk in chunks.items() for line in chunk.lines]
     # Sorting is stable: lines of one node with equal times keep their order.
@@ -172,7 +172,7 @@ def _merged(chunks: Mapping[str, LogChunk]) -> list[JSON]:
     ]
 
 
-def _moment(time_s: float) -> JSON:
+def _moment(time_s: float) -> str | None:
     """Return a time that a node reported, or None if it is no valid time."""
     try:
         return iso_time(time_s)

@@ -16,13 +16,21 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.pages import WHOLE, Listed, Paging, page_of, page_through
+from strongroom.cluster.control.pages import WHOLE, Page, Paging, page_of, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.held_containers import describe_missing_service, held_shown
+from strongroom.cluster.control.rules.held_containers import (
+    describe_missing_service,
+    held_containers_response,
+)
 from strongroom.cluster.control.rules.placement import shortage_reason
-from strongroom.cluster.control.rules.responses import service_shown, tasks_shown
+from strongroom.cluster.control.rules.responses import service_response, tasks_response
 from strongroom.cluster.control.rules.rollouts import (
     AT_ONCE,
     UNCHANGED,
@@ -31,12 +39,7 @@ from strongroom.cluster.control.rules.rollouts import (
     took_back_previous,
     update_rollout,
 )
-from strongroom.cluster.control.rules.service_draft import (
-    ReferenceDraft,
-    ServiceDraft,
-    check_usable,
-    spec_of,
-)
+from strongroom.cluster.control.rules.service_draft import check_usable, spec_of
 from strongroom.cluster.control.rules.service_ids import (
     action_for,
     check_unclaimed,
@@ -45,8 +48,10 @@ from strongroom.cluster.control.rules.service_ids import (
     range_of,
     restored_spec,
 )
-from strongroom.cluster.control.rules.signatures import signed_by_shown
-from strongroom.cluster.control.rules.task_history import ended_shown
+from strongroom.cluster.control.rules.signatures import signed_by_field
+from strongroom.cluster.control.rules.task_history import ended_tasks_response
+from strongroom.cluster.protocol.api import services as api
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -135,7 +140,7 @@ class ServiceNames:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    def list(self, principal: Principal, paging: Paging = WHOLE) -> Listed:
+    def list(self, principal: Principal, paging: Paging = WHOLE) -> Page[api.ReservedName]:
         """Return the names that are reserved for the caller's labels, or a page of them."""
         self._requests.check(principal, Action.SERVICE_LIST, Resource(Kind.SERVICE.value))
         paging.check()
@@ -144,9 +149,9 @@ class ServiceNames:
             for stored in self._requests.store.view.names_kept()
             if stored.record.name > paging.after and in_reach(principal, _labels(stored.record))
         )
-        return page_through(found, paging, _shown_name)
+        return page_through(found, paging, _reserved_name_response)
 
-    async def give_up(self, context: RequestContext, name: str) -> Answer:
+    async def give_up(self, context: RequestContext, name: str) -> Result[api.NameReleased]:
         """Free the name of a removed service for all operators. Raises NotFound, Conflict."""
         check_service_name(name)
 
@@ -157,7 +162,7 @@ class ServiceNames:
                 labels = service.record.spec.labels
             return [Resource(Kind.SERVICE.value, name, labels)]
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.NameReleased]:
             claim = view.names.get(name_id(Kind.SERVICE, name))
             if claim is None:
                 raise NotFound(f"no name {name!r} is kept; see `strongroom service names`")
@@ -173,7 +178,7 @@ def _labels(claim: NameRecord) -> dict[str, str]:
     return claim.kept.labels if claim.kept is not None else {}
 
 
-def _shown_name(claim: Stored[NameRecord]) -> dict[str, JSON]:
+def _reserved_name_response(claim: Stored[NameRecord]) -> api.ReservedName:
     kept = claim.record.kept
     return {
         "name": claim.record.name,
@@ -189,20 +194,20 @@ class ServiceIds:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    def show(self, principal: Principal) -> dict[str, JSON]:
+    def show(self, principal: Principal) -> api.ServiceIds:
         """Return the range; every operator may see it."""
         self._requests.check(principal, Action.STATUS_READ, _CLUSTER)
-        return _shown_ids(range_of(self._requests.store.view))
+        return _ids_response(range_of(self._requests.store.view))
 
-    async def change(self, context: RequestContext, ids: IdRange) -> Answer:
+    async def change(self, context: RequestContext, ids: IdRange) -> Result[api.ServiceIds]:
         """Change the range for new services; existing ones keep their ids.
 
         Raises Conflict until the upgrade is finished.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.ServiceIds]:
             if ids == range_of(view):
-                return Decision((), _shown_ids(ids))
+                return Decision((), _ids_response(ids))
             require_format(view, FORMAT_2, "another range of ids")
             stored = view.cluster.get(CLUSTER_ID)
             if stored is None:
@@ -210,12 +215,12 @@ class ServiceIds:
             after = msgspec.structs.replace(
                 stored.record, first_service_id=ids.first, last_service_id=ids.last
             )
-            return Decision([Replace(stored, after)], _shown_ids(ids))
+            return Decision([Replace(stored, after)], _ids_response(ids))
 
         return await self._requests.run_once(context, Action.SERVICE_IDS, _CLUSTER, decide)
 
 
-def _shown_ids(ids: IdRange) -> dict[str, JSON]:
+def _ids_response(ids: IdRange) -> api.ServiceIds:
     return {"first": ids.first, "last": ids.last}
 
 
@@ -228,24 +233,26 @@ class Services:
         self.ids = ServiceIds(requests)
         self.names = ServiceNames(requests)
 
-    async def create(self, context: RequestContext, draft: ServiceDraft) -> Answer:
+    async def create(
+        self, context: RequestContext, body: ServiceDraft
+    ) -> Result[api.ServiceChanged]:
         """Store a new service; placement then creates its tasks.
 
         Raises AlreadyExists, InvalidReference.
         """
-        check_service_name(draft.name)
+        check_service_name(body.name)
         principal = context.principal
 
-        def decide(view: View) -> Decision:
-            check_name_free(view, principal, draft.name)
+        def decide(view: View) -> Decision[api.ServiceChanged]:
+            check_name_free(view, principal, body.name)
             service_id = ServiceId(self._entropy.id())
-            ids = first_ids(view, service_id, draft)
-            spec = spec_of(draft, ids, lambda named: _usable(view, principal, named))
+            ids = first_ids(view, service_id, body)
+            spec = spec_of(body, ids, lambda named: _usable(view, principal, named))
             check_unclaimed(view, principal, service_id, spec.uid, spec.gid)
             now_s = self._requests.clock.now_s()
             record = ServiceRecord(
                 id=service_id,
-                name=draft.name,
+                name=body.name,
                 spec=spec,
                 created_at=now_s,
                 updated_at=now_s,
@@ -254,58 +261,62 @@ class Services:
             rollout = update_rollout(view, None, record, self._entropy.id(), context.principal.name)
             steps: list[Step] = [
                 Create(record),
-                claim_name(view, principal, draft.name, service_id),
+                claim_name(view, principal, body.name, service_id),
                 Create(rollout),
                 *_claims(view, None, spec),
             ]
             return Decision(steps, _changed(record, rollout), status=201)
 
-        resource = Resource(Kind.SERVICE.value, draft.name, draft.labels)
-        action = action_for(Action.SERVICE_CREATE, draft)
+        resource = Resource(Kind.SERVICE.value, body.name, body.labels)
+        action = action_for(Action.SERVICE_CREATE, body)
         return await self._requests.run_once(context, action, resource, decide)
 
     async def update(
         self,
         context: RequestContext,
         name: str,
-        draft: ServiceDraft,
+        body: ServiceDraft,
         expected_spec_number: int | None = None,
         *,
         skip_same: bool = False,
-    ) -> Answer:
+    ) -> Result[api.ServiceChanged]:
         """Give a service a new spec, keep the previous one, and start a rollout.
 
-        `skip_same`: the same spec again changes nothing, and the answer says `unchanged`.
+        `skip_same`: the same spec again changes nothing, and the response says `unchanged`.
         Raises StaleVersion if `expected_spec_number` is not the current one.
         """
-        if draft.name not in {"", name}:
+        if body.name not in {"", name}:
             raise InvalidRequest("a service keeps its name; create another one instead")
 
         def resources(view: View) -> list[Resource]:
             before = service_resource(view, name)
-            return [before, Resource(Kind.SERVICE.value, name, draft.labels)]
+            return [before, Resource(Kind.SERVICE.value, name, body.labels)]
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.ServiceChanged]:
             stored = get_service(view, name)
             if expected_spec_number not in {None, stored.record.spec_number}:
                 raise StaleVersion
             check_reach(view, context.principal, stored.record.spec)
-            ids = next_ids(view, stored.record.spec, draft, action)
-            spec = spec_of(draft, ids, lambda named: _usable(view, context.principal, named))
+            ids = next_ids(view, stored.record.spec, body, action)
+            spec = spec_of(body, ids, lambda named: _usable(view, context.principal, named))
             if skip_same and spec == stored.record.spec:
                 # Kept as the previous spec, it would take the place of the one to roll back to.
-                number = stored.record.spec_number
-                same: dict[str, JSON] = {"id": stored.record.id, "name": name}
-                same |= {"spec_number": number, "rollout": None, "unchanged": True}
+                same: api.ServiceChanged = {
+                    "id": stored.record.id,
+                    "name": name,
+                    "spec_number": stored.record.spec_number,
+                    "rollout": None,
+                    "unchanged": True,
+                }
                 return Decision([], same)
             return self._respecified(view, context, stored, spec)
 
         found = self._requests.store.view.service_by_name(name)
         before = found.record.spec if found is not None else None
-        action = action_for(Action.SERVICE_UPDATE, draft, before)
+        action = action_for(Action.SERVICE_UPDATE, body, before)
         return await self._requests.run_once(context, action, resources, decide)
 
-    async def rollback(self, context: RequestContext, name: str) -> Answer:
+    async def rollback(self, context: RequestContext, name: str) -> Result[api.ServiceChanged]:
         """Swap a service's spec with the previous one.
 
         Raises Conflict if there is none, and InvalidReference if it needs a secret that is removed.
@@ -318,7 +329,7 @@ class Services:
             labels = previous.labels if previous is not None else found.labels
             return [found, Resource(Kind.SERVICE.value, name, labels)]
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.ServiceChanged]:
             stored = get_service(view, name)
             previous = stored.record.previous_spec
             if previous is None:
@@ -339,13 +350,15 @@ class Services:
 
         return await self._requests.run_once(context, Action.SERVICE_ROLLBACK, resources, decide)
 
-    async def remove(self, context: RequestContext, name: str, *, keep_name: bool = True) -> Answer:
+    async def remove(
+        self, context: RequestContext, name: str, *, keep_name: bool = True
+    ) -> Result[api.ServiceRemoved]:
         """Remove a service: its nodes delete its files. Raises ServiceNotFound.
 
         `keep_name`: reserve the name for operators with access to its labels.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.ServiceRemoved]:
             stored = get_service(view, name)
             service_id = ServiceId(stored.record.id)
             tasks = view.tasks_of_service(service_id)[:TASKS_PER_WRITE]
@@ -360,25 +373,25 @@ class Services:
             context, Action.SERVICE_REMOVE, lambda view: [service_resource(view, name)], decide
         )
 
-    def tasks(self, principal: Principal, name: str) -> list[dict[str, JSON]]:
+    def tasks(self, principal: Principal, name: str) -> list[api.Task]:
         """Return a service's tasks with the versions desired and mounted (`service ps`)."""
         view = self._requests.store.view
         self._requests.check(principal, Action.SERVICE_TASKS, service_resource(view, name))
         if view.service_by_name(name) is None and (held := describe_missing_service(view, name)):
             raise ServiceNotFound(held)
-        return tasks_shown(view, get_service(view, name).record)
+        return tasks_response(view, get_service(view, name).record)
 
-    def held_containers(self, principal: Principal, name: str) -> list[dict[str, JSON]]:
+    def held_containers(self, principal: Principal, name: str) -> list[api.HeldContainer]:
         """Return the containers that wait for a service's files, also on nodes without a task."""
         view = self._requests.store.view
         self._requests.check(principal, Action.SERVICE_TASKS, service_resource(view, name))
-        return held_shown(view, name)
+        return held_containers_response(view, name)
 
-    def ended_tasks(self, principal: Principal, name: str) -> list[dict[str, JSON]]:
+    def ended_tasks(self, principal: Principal, name: str) -> list[api.Task]:
         """Return a service's recently ended tasks with the reasons, newest first."""
         view = self._requests.store.view
         self._requests.check(principal, Action.SERVICE_TASKS, service_resource(view, name))
-        return ended_shown(view, ServiceId(get_service(view, name).record.id))
+        return ended_tasks_response(view, ServiceId(get_service(view, name).record.id))
 
     def waiting(self, principal: Principal, name: str) -> str:
         """Return why tasks of a service have no node; "" if all have one."""
@@ -393,7 +406,7 @@ class Services:
         *,
         labels: Sequence[str] = (),
         prefix: str = "",
-    ) -> Listed:
+    ) -> Page[api.Service]:
         """Return the services that the caller may see, by name; the rest as in `Secrets.list`."""
         self._requests.check(principal, Action.SERVICE_LIST, Resource(Kind.SERVICE.value))
         view = self._requests.store.view
@@ -402,17 +415,20 @@ class Services:
             paging,
             prefix,
             lambda one: in_reach(principal, one.spec.labels) and carries(one.spec.labels, labels),
-            lambda stored: service_shown(view, stored.record),
+            lambda stored: service_response(view, stored.record),
             scopes_of(principal),
         )
 
-    def inspect(self, principal: Principal, name: str) -> dict[str, JSON]:
+    def inspect(self, principal: Principal, name: str) -> api.Service:
         """Return a service, and why tasks of it have no node. Raises ServiceNotFound."""
         view = self._requests.store.view
         self._requests.check(principal, Action.SERVICE_INSPECT, service_resource(view, name))
         service = get_service(view, name).record
-        shown = service_shown(view, service) | signed_by_shown(view, service)
-        return {**shown, "waiting": shortage_reason(view, service)}
+        return {
+            **service_response(view, service),
+            **signed_by_field(view, service),
+            "waiting": shortage_reason(view, service),
+        }
 
     def _respecified(
         self,
@@ -421,7 +437,7 @@ class Services:
         stored: Stored[ServiceRecord],
         spec: ServiceSpec,
         change: PolicyChange = UNCHANGED,
-    ) -> Decision:
+    ) -> Decision[api.ServiceChanged]:
         before = stored.record
         check_unclaimed(view, context.principal, ServiceId(before.id), spec.uid, spec.gid)
         after = msgspec.structs.replace(
@@ -458,7 +474,7 @@ def service_resource(view: View, name: str) -> Resource:
     return Resource(Kind.SERVICE.value, name, labels)
 
 
-def _changed(service: ServiceRecord, rollout: RolloutRecord) -> dict[str, JSON]:
+def _changed(service: ServiceRecord, rollout: RolloutRecord) -> api.ServiceChanged:
     return {
         "id": service.id,
         "name": service.name,

@@ -9,7 +9,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
-from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.protocol.api.services import HeldContainer
 from strongroom.cluster.store.records import EngineState, HeldStart, NodeRecord, NodeState
 from strongroom.cluster.store.view import View
 
@@ -28,7 +28,7 @@ class _Held(NamedTuple):
     start: HeldStart
 
 
-def held_shown(view: View, service: str) -> list[dict[str, JSON]]:
+def held_containers_response(view: View, service: str) -> list[HeldContainer]:
     """Return the containers that are held for a service's name, on any node."""
     return [
         {

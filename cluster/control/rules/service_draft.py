@@ -8,11 +8,16 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final
 
-import msgspec
-
 from strongroom.cluster.control.rules.constraints import check_constraints, check_preferences
 from strongroom.cluster.control.rules.service_ids import Ids
 from strongroom.cluster.protocol.addresses import parse_loopback_url
+from strongroom.cluster.protocol.api.service_specs import (
+    HealthDraft,
+    OnChangeDraft,
+    ReferenceDraft,
+    ServiceDraft,
+    UpdateDraft,
+)
 from strongroom.cluster.protocol.errors import InvalidName, InvalidReference, InvalidRequest
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber, check_name, check_target
 from strongroom.cluster.protocol.labels import check_labels
@@ -20,6 +25,7 @@ from strongroom.cluster.protocol.service_ids import check_id
 from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
 from strongroom.cluster.store.records import (
     ConfigRecord,
+    FailureAction,
     Health,
     LeaseLoss,
     OnChange,
@@ -35,7 +41,7 @@ MAX_COMMAND_PARTS: Final = 32
 MAX_COMMAND_BYTES: Final = 4096
 
 
-def check_command(parts: tuple[str, ...], of: str) -> tuple[str, ...]:
+def check_command(parts: Sequence[str], of: str) -> tuple[str, ...]:
     """Return a command: a program and its arguments, never a line for a shell.
 
     Raises InvalidRequest, which names its owner by `of`.
@@ -52,7 +58,7 @@ def check_command(parts: tuple[str, ...], of: str) -> tuple[str, ...]:
             f"the command of {of} starts with an absolute path, without a shell, and takes at "
             f"most {MAX_COMMAND_PARTS} parts and {MAX_COMMAND_BYTES} bytes"
         )
-    return parts
+    return tuple(parts)
 
 
 MIN_LEASE_S: Final = 30.0
@@ -89,43 +95,50 @@ MAX_RETRIES: Final = 100
 MIN_REPLACE_S: Final = 10.0
 
 
-class HealthDraft(Health, frozen=True, forbid_unknown_fields=True):
-    """A health check in a request: a misspelt field is refused."""
-
-
-class UpdateDraft(UpdatePolicy, frozen=True, forbid_unknown_fields=True):
-    """An update policy in a request: a misspelt field is refused."""
-
-
-def checked_health(draft: Health | None) -> Health | None:
+def checked_health(body: HealthDraft | None) -> Health | None:
     """Return a health check as it is stored. Raises InvalidRequest."""
-    if draft is None:
+    if body is None:
         return None
-    if sum((bool(draft.command), bool(draft.url), draft.process)) != 1:
+    if sum((bool(body.command), bool(body.url), body.process)) != 1:
         raise InvalidRequest("a health check takes one of command, url and process")
-    _check_range("interval of a health check", draft.interval_s, MIN_INTERVAL_S, MAX_INTERVAL_S)
-    _check_range("timeout of a health check", draft.timeout_s, MIN_TIMEOUT_S, MAX_UPDATE_TIMEOUT_S)
-    if not 1 <= draft.retries <= MAX_RETRIES:
+    _check_range("interval of a health check", body.interval_s, MIN_INTERVAL_S, MAX_INTERVAL_S)
+    _check_range("timeout of a health check", body.timeout_s, MIN_TIMEOUT_S, MAX_UPDATE_TIMEOUT_S)
+    if not 1 <= body.retries <= MAX_RETRIES:
         raise InvalidRequest(f"the retries of a health check range from 1 to {MAX_RETRIES}")
-    if draft.replace_after_s:
+    if body.replace_after_s:
         what = "time until an unhealthy task is replaced"
-        _check_range(what, draft.replace_after_s, MIN_REPLACE_S, LONGEST_S)
-    if draft.command:
-        check_command(draft.command, "a health check")
-    if draft.url:
-        parse_loopback_url(draft.url)
-    return msgspec.convert(draft, Health, from_attributes=True)
+        _check_range(what, body.replace_after_s, MIN_REPLACE_S, LONGEST_S)
+    if body.command:
+        check_command(body.command, "a health check")
+    if body.url:
+        parse_loopback_url(body.url)
+    return Health(
+        command=tuple(body.command),
+        url=body.url,
+        process=body.process,
+        interval_s=body.interval_s,
+        timeout_s=body.timeout_s,
+        retries=body.retries,
+        replace_after_s=body.replace_after_s,
+    )
 
 
-def checked_update(draft: UpdatePolicy) -> UpdatePolicy:
+def checked_update(policy: UpdatePolicy | UpdateDraft) -> UpdatePolicy:
     """Return an update policy as it is stored. Raises InvalidRequest."""
-    for what, tasks in (("parallelism", draft.parallelism), ("canary", draft.canary)):
+    for what, tasks in (("parallelism", policy.parallelism), ("canary", policy.canary)):
         if not 0 <= tasks <= MAX_TASKS:
             raise InvalidRequest(f"the {what} of an update ranges from 0 to {MAX_TASKS} tasks")
-    _check_range("delay of an update", draft.delay_s, 0.0, LONGEST_S)
-    _check_range("monitor time of an update", draft.monitor_s, 0.0, LONGEST_S)
-    _check_range("patience of an update", draft.patience_s, 1.0, LONGEST_S)
-    return msgspec.convert(draft, UpdatePolicy, from_attributes=True)
+    _check_range("delay of an update", policy.delay_s, 0.0, LONGEST_S)
+    _check_range("monitor time of an update", policy.monitor_s, 0.0, LONGEST_S)
+    _check_range("patience of an update", policy.patience_s, 1.0, LONGEST_S)
+    return UpdatePolicy(
+        parallelism=policy.parallelism,
+        delay_s=policy.delay_s,
+        canary=policy.canary,
+        monitor_s=policy.monitor_s,
+        patience_s=policy.patience_s,
+        on_failure=FailureAction(policy.on_failure),
+    )
 
 
 def _check_range(what: str, seconds: float, least_s: float, most_s: float) -> None:
@@ -145,95 +158,42 @@ _MAX_MODE: Final = 0o777
 _ISSUED: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
 
 
-class ReferenceDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A reference of a service to a secret or config."""
-
-    source: str
-    target: str = ""
-    """Empty: the name in `source`."""
-    uid: int | None = None
-    gid: int | None = None
-    mode: int | str = "0440"
-    """A number (288), or octal text ("0440")."""
-    version: int | str = "primary"
-    """"primary", which follows rotations, or a version's number."""
-    on_lease_loss: LeaseLoss = LeaseLoss.KEEP
-    lease_s: float | None = None
-    """How long the file stays without a renewed lease; null: the node's lease."""
-    previous: bool = False
-    """Whether `TARGET.previous` holds the previous version while that is active."""
-    config: bool = False
-    """Whether `source` is a config's name."""
-
-
-class OnChangeDraft(OnChange, frozen=True, forbid_unknown_fields=True):
-    """An on_change in a request: a misspelt field is refused."""
-
-
-class ServiceDraft(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A service as an operator describes it. The spec that the API shows is one too."""
-
-    name: str = ""
-    """May be omitted where the path has it."""
-    references: tuple[ReferenceDraft, ...] = ()
-    constraints: tuple[str, ...] = ()
-    placement_prefs: tuple[str, ...] = ()
-    replicas: int | None = 1
-    """None only if the service is global."""
-    is_global: bool = msgspec.field(default=False, name="global")
-    """One task on every node that fits; `replicas` is ignored."""
-    uid: int | None = None
-    """Omitted: a new service gets one of its own, an existing one keeps its uid."""
-    gid: int | None = None
-    """Omitted: a new service gets its uid, an existing one keeps its gid."""
-    account: str | None = None
-    """An existing account of the nodes to run as; only an admin may set it. Omitted: unchanged."""
-    labels: dict[str, str] = {}
-    on_change: OnChangeDraft | None = None
-    update: UpdateDraft = UpdateDraft()
-    health: HealthDraft | None = None
-    certificate: bool = False
-    """Whether the service gets `tls.crt`, `tls.key` and `ca.crt`."""
-    logs: bool = False
-    """Whether `service logs` shows its output under `exec`."""
-
-
 FindSource = Callable[[ReferenceDraft], VersionedRecord | None]
 """Returns the secret or config that a reference names, or None if it does not exist or the caller
 may not use it."""
 
 
-def spec_of(draft: ServiceDraft, ids: Ids, find_source: FindSource) -> ServiceSpec:
-    """Return the spec for a draft. Raises InvalidReference, InvalidRequest, InvalidName."""
-    if len(draft.references) > MAX_REFERENCES:
+def spec_of(body: ServiceDraft, ids: Ids, find_source: FindSource) -> ServiceSpec:
+    """Return the spec for a request body. Raises InvalidReference, InvalidRequest, InvalidName."""
+    if len(body.references) > MAX_REFERENCES:
         raise InvalidReference(
             f"a service takes at most {MAX_REFERENCES} references to secrets and configs"
         )
-    if draft.replicas is None and not draft.is_global:
+    if body.replicas is None and not body.global_:
         raise InvalidRequest("replicas are null only for a global service; set `global`, or 1")
-    if draft.replicas is not None and not 0 <= draft.replicas <= MAX_REPLICAS:
+    if body.replicas is not None and not 0 <= body.replicas <= MAX_REPLICAS:
         raise InvalidRequest(f"replicas range from 0 to {MAX_REPLICAS}")
-    references = tuple(_reference(reference, find_source) for reference in draft.references)
-    sources = [find_source(named) for named in draft.references]
+    references = tuple(_reference(reference, find_source) for reference in body.references)
+    sources = [find_source(named) for named in body.references]
     for source in sources:
         if isinstance(source, ConfigRecord) and source.template is not None:
             _check_inserted(source, references, sources)
-    _check_targets(references, reserved=CERTIFICATE_TARGETS if draft.certificate else ())
+    _check_targets(references, reserved=CERTIFICATE_TARGETS if body.certificate else ())
     return ServiceSpec(
         references=references,
-        constraints=check_constraints(draft.constraints),
-        placement_prefs=check_preferences(draft.placement_prefs),
-        replicas=None if draft.is_global else draft.replicas,
+        constraints=check_constraints(body.constraints),
+        placement_prefs=check_preferences(body.placement_prefs),
+        replicas=None if body.global_ else body.replicas,
         uid=ids.uid,
         gid=ids.gid,
         account=ids.account,
         own_ids=ids.own,
-        labels=check_labels(draft.labels),
-        on_change=_on_change(draft.on_change),
-        update=checked_update(draft.update),
-        health=checked_health(draft.health),
-        certificate=draft.certificate,
-        logs=draft.logs,
+        labels=check_labels(body.labels),
+        on_change=_on_change(body.on_change),
+        update=checked_update(body.update),
+        health=checked_health(body.health),
+        certificate=body.certificate,
+        logs=body.logs,
     )
 
 
@@ -256,31 +216,32 @@ def check_usable(reference: SecretReference, secret: VersionedRecord | None) -> 
     return secret
 
 
-def _reference(draft: ReferenceDraft, find_source: FindSource) -> SecretReference:
-    check_name(draft.source)
-    if draft.config and (draft.previous or draft.version != "primary"):
+def _reference(body: ReferenceDraft, find_source: FindSource) -> SecretReference:
+    check_name(body.source)
+    if body.config and (body.previous or body.version != "primary"):
         raise InvalidReference(
-            f"config {draft.source!r} has one version; `version` and `previous` go with secrets"
+            f"config {body.source!r} has one version; `version` and `previous` go with secrets"
         )
-    secret = find_source(draft)
+    secret = find_source(body)
     try:
-        for name, owner in (("uid", draft.uid), ("gid", draft.gid)):
+        for name, owner in (("uid", body.uid), ("gid", body.gid)):
             if owner is not None:
                 check_id(name, owner)
     except InvalidRequest as error:
         raise InvalidReference(error.message) from None
+    on_lease_loss = LeaseLoss(body.on_lease_loss)
     reference = SecretReference(
         secret_id=SecretId(secret.id if secret is not None else ""),
-        source=draft.source,
-        target=_target(draft.target or draft.source),
-        uid=draft.uid,
-        gid=draft.gid,
-        mode=_mode(draft.mode),
-        version=_version(draft.version),
-        on_lease_loss=draft.on_lease_loss,
-        lease_s=checked_lease(draft.source, draft.on_lease_loss, draft.lease_s),
-        previous=draft.previous,
-        config=draft.config,
+        source=body.source,
+        target=_target(body.target or body.source),
+        uid=body.uid,
+        gid=body.gid,
+        mode=_mode(body.mode),
+        version=_version(body.version),
+        on_lease_loss=on_lease_loss,
+        lease_s=checked_lease(body.source, on_lease_loss, body.lease_s),
+        previous=body.previous,
+        config=body.config,
     )
     if reference.previous:
         _check_previous(reference)
@@ -367,16 +328,16 @@ def _check_targets(references: tuple[SecretReference, ...], *, reserved: Sequenc
         seen.add(target)
 
 
-def _on_change(draft: OnChangeDraft | None) -> OnChange | None:
-    if draft is None:
+def _on_change(body: OnChangeDraft | None) -> OnChange | None:
+    if body is None:
         return None
-    if bool(draft.signal) is bool(draft.command):
+    if bool(body.signal) is bool(body.command):
         raise InvalidRequest("on_change takes a signal or a command, and not both")
-    if not 0 < draft.timeout_s <= MAX_TIMEOUT_S:
+    if not 0 < body.timeout_s <= MAX_TIMEOUT_S:
         raise InvalidRequest(f"the timeout of on_change is at most {MAX_TIMEOUT_S:.0f} seconds")
-    if draft.signal:
-        return OnChange(signal=_signal(draft.signal), timeout_s=draft.timeout_s)
-    return OnChange(command=check_command(draft.command, "on_change"), timeout_s=draft.timeout_s)
+    if body.signal:
+        return OnChange(signal=_signal(body.signal), timeout_s=body.timeout_s)
+    return OnChange(command=check_command(body.command, "on_change"), timeout_s=body.timeout_s)
 
 
 def _signal(text: str) -> str:

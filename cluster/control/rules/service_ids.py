@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -20,6 +20,7 @@ from strongroom.cluster.control.policy import Action, Principal, in_reach
 from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.constraints import check_constraints
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.protocol.service_ids import NOBODY, IdRange, check_id
@@ -34,10 +35,6 @@ from strongroom.cluster.store.records import (
     name_id,
 )
 from strongroom.cluster.store.view import Stored, View
-
-if TYPE_CHECKING:
-    from strongroom.cluster.control.rules.service_draft import ServiceDraft
-
 
 # Ownership of ids when several teams share the nodes.
 #
@@ -110,20 +107,20 @@ class Ids(NamedTuple):
     """See `ServiceSpec.own_ids`."""
 
 
-def action_for(usual: Action, draft: "ServiceDraft", before: ServiceSpec | None = None) -> Action:
+def action_for(usual: Action, body: ServiceDraft, before: ServiceSpec | None = None) -> Action:
     """Return the action to authorise for a change: `usual`, or `SERVICE_ACCOUNT`.
 
     With an account, new nodes need that right too: there, the account may belong to another team.
     """
     had = before.account if before is not None else ""
-    account = had if draft.account is None else draft.account
+    account = had if body.account is None else body.account
     if before is None or account != had:
         return Action.SERVICE_ACCOUNT if account else usual
-    is_wider = not set(before.constraints) <= set(check_constraints(draft.constraints))
+    is_wider = not set(before.constraints) <= set(check_constraints(body.constraints))
     return Action.SERVICE_ACCOUNT if account and is_wider else usual
 
 
-def first_ids(view: View, service_id: ServiceId, draft: "ServiceDraft") -> Ids:
+def first_ids(view: View, service_id: ServiceId, body: ServiceDraft) -> Ids:
     """Return the ids of a new service: the requested ones, else those of the removed service that
     had the name, else a free uid.
 
@@ -131,31 +128,31 @@ def first_ids(view: View, service_id: ServiceId, draft: "ServiceDraft") -> Ids:
     finished.
     """
     # 0.1.0 documented this id as the default, so it counts as not set.
-    uid, gid = (None if asked == NOBODY else asked for asked in (draft.uid, draft.gid))
+    uid, gid = (None if requested == NOBODY else requested for requested in (body.uid, body.gid))
     if uid is None:
-        former = _ids_of_name(view, draft.name) if gid is None else None
+        former = _ids_of_name(view, body.name) if gid is None else None
         uid, gid = former or (free_id(view, service_id), gid)
     ids = Ids(uid, uid if gid is None else gid)
     _check(view, ids, None)
-    return ids._replace(account=_account(view, draft, ""), own=_are_own(view, ids))
+    return ids._replace(account=_account(view, body, ""), own=_are_own(view, ids))
 
 
-def next_ids(view: View, before: ServiceSpec, draft: "ServiceDraft", action: Action) -> Ids:
+def next_ids(view: View, before: ServiceSpec, body: ServiceDraft, action: Action) -> Ids:
     """Return the ids of a changed service; ids that are not requested stay as they are.
 
     `action`: the action that was authorised. Raises InvalidRequest for a new id outside the range,
     Conflict if the change now needs another action.
     """
-    if action_for(action, draft, before) is not action:
+    if action_for(action, body, before) is not action:
         raise Conflict("the service was changed meanwhile; look again and retry")
     had = Ids(before.uid, before.gid)
     ids = Ids(
-        before.uid if draft.uid is None else draft.uid,
-        before.gid if draft.gid is None else draft.gid,
+        before.uid if body.uid is None else body.uid,
+        before.gid if body.gid is None else body.gid,
     )
     _check(view, ids, had)
     own = before.own_ids if ids == had else _are_own(view, ids)
-    return ids._replace(account=_account(view, draft, before.account), own=own)
+    return ids._replace(account=_account(view, body, before.account), own=own)
 
 
 def restored_spec(present: ServiceSpec, former: ServiceSpec) -> ServiceSpec:
@@ -214,16 +211,16 @@ def _are_own(view: View, ids: Ids) -> bool:
     return view.format >= FORMAT_2 and ids.uid in allowed and ids.gid in allowed
 
 
-def _account(view: View, draft: "ServiceDraft", had: str) -> str:
-    if draft.account is None or draft.account == had:
+def _account(view: View, body: ServiceDraft, had: str) -> str:
+    if body.account is None or body.account == had:
         return had
-    if draft.account:
-        if _ACCOUNT.fullmatch(draft.account) is None:
+    if body.account:
+        if _ACCOUNT.fullmatch(body.account) is None:
             raise InvalidRequest("an account is named as in the nodes' passwd, such as postgres")
-        if draft.account == "root":
+        if body.account == "root":
             raise InvalidRequest("a service never runs as root; name another account")
         require_format(view, FORMAT_2, "an account for a service")
-    return draft.account
+    return body.account
 
 
 def _has_given_volumes(view: View) -> bool:

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.protocol.api.services import Task
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.store.records import (
     EndedState,
@@ -77,10 +77,14 @@ def nodes_to_avoid(view: View, now_s: float) -> dict[str, frozenset[str]]:
     return {service_id: nodes for service_id, nodes in found.items() if nodes}
 
 
-def ended_shown(view: View, service_id: ServiceId) -> list[dict[str, JSON]]:
+def ended_tasks_response(view: View, service_id: ServiceId) -> list[Task]:
     """Return the ended tasks of a service for `service ps`, the newest first."""
     stored = view.task_histories.get(service_id)
-    return [_shown(view, one) for one in stored.record.ended] if stored is not None else []
+    return (
+        [_ended_task_response(view, one) for one in stored.record.ended]
+        if stored is not None
+        else []
+    )
 
 
 def _kept(ended: Sequence[EndedTask], now_s: float) -> tuple[EndedTask, ...]:
@@ -106,7 +110,7 @@ def _ended(view: View, ending: Ending, now_s: float) -> EndedTask:
     )
 
 
-def _shown(view: View, ended: EndedTask) -> dict[str, JSON]:
+def _ended_task_response(view: View, ended: EndedTask) -> Task:
     """Return the same fields as for a running task, so that one list can show both."""
     presence = view.node_statuses.get(ended.node_id)
     return {
