@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection
-from strongroom.cluster.client.connection import Query, connect
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import ExitCode, cell, say, warn
-from strongroom.cluster.protocol.answers import Answer, parse_line
+from strongroom.cluster.protocol.api.events import EventLine, follow_events
 from strongroom.cluster.protocol.errors import MalformedMessage, Unavailable
 
 FIELDS: Final = ("type", "action", "name")
@@ -68,17 +68,17 @@ def _events(args: Namespace) -> int:
     return ExitCode.DONE
 
 
-def _past(args: Namespace) -> Iterator[Answer]:
-    """Yield the events up to now; raise MalformedMessage if the answer breaks off."""
+def _past(args: Namespace) -> Iterator[EventLine]:
+    """Yield the events up to now; raise MalformedMessage if the response breaks off."""
     reached = None
-    for batch, revision in _batches(connect(args).lines("/v1/events", _query(args, args.since))):
+    for batch, revision in _batches(_read_lines(connect(args), args, args.since)):
         reached = revision
         yield from batch
     if reached is None:
         raise MalformedMessage("the manager's answer is incomplete; run the command again")
 
 
-def _followed(args: Namespace) -> Iterator[Answer]:
+def _followed(args: Namespace) -> Iterator[EventLine]:
     """Yield events without end; continue at another manager if one fails."""
     reached: str | None = args.since
     turn = 0
@@ -86,7 +86,7 @@ def _followed(args: Namespace) -> Iterator[Answer]:
     while True:
         connection = connect(args)
         try:
-            lines = connection.lines("/v1/events", _query(args, reached), turn=turn)
+            lines = _read_lines(connection, args, reached, turn)
             for batch, revision in _batches(lines):
                 reached, lost_at = revision, None
                 yield from batch
@@ -104,12 +104,11 @@ def _followed(args: Namespace) -> Iterator[Answer]:
         time.sleep(PAUSE_S)
 
 
-def _batches(lines: Iterator[bytes]) -> Iterator[tuple[list[Answer], str]]:
+def _batches(lines: Iterator[EventLine]) -> Iterator[tuple[list[EventLine], str]]:
     """Yield the events of one or more complete revisions, with the last of these revisions."""
-    batch: list[Answer] = []
-    for line in lines:
-        content = parse_line(line, "events")
-        if "type" in content:
+    batch: list[EventLine] = []
+    for content in lines:
+        if content.get("type") is not None:
             batch.append(content)
         else:
             revision = str(content.get("revision"))
@@ -119,16 +118,22 @@ def _batches(lines: Iterator[bytes]) -> Iterator[tuple[list[Answer], str]]:
             batch = []
 
 
-def _query(args: Namespace, since: str | None) -> Query:
-    query: list[tuple[str, str]] = [*args.filter]
-    if args.follow:
-        query.append(("follow", "true"))
-    if since is not None:
-        query.append(("since", since))
-    return query
+def _read_lines(
+    connection: Connection, args: Namespace, since: str | None, turn: int = 0
+) -> Iterator[EventLine]:
+    wanted = {field: [value for key, value in args.filter if key == field] for field in FIELDS}
+    request = follow_events(
+        type=wanted["type"],
+        action=wanted["action"],
+        name=wanted["name"],
+        follow=args.follow,
+        since=since,
+    )
+    for line in connection.lines(request.path, request.query, turn=turn):
+        yield request.parse_line(line, "events")
 
 
-def _show(args: Namespace, event: Answer) -> None:
+def _show(args: Namespace, event: EventLine) -> None:
     if args.format == "json":
         say(json.dumps(event))
     elif args.quiet:
@@ -137,10 +142,8 @@ def _show(args: Namespace, event: Answer) -> None:
         say(_line(event))
 
 
-def _line(event: Answer) -> str:
-    attributes = event.get("attributes")
-    pairs = attributes.items() if isinstance(attributes, dict) else ()
-    changes = [f"{key}={cell(value)}" for key, value in pairs]
+def _line(event: EventLine) -> str:
+    changes = [f"{key}={cell(value)}" for key, value in event.get("attributes", {}).items()]
     who = cell(event.get("by"))
     by = who.removeprefix("spiffe://").partition("/")[2] if who.startswith("spiffe://") else who
     words = [

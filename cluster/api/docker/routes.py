@@ -28,11 +28,12 @@ from strongroom.cluster.api.routes_events import HeldStream
 from strongroom.cluster.control.callers import principal_of
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.operations.configs import Configs
-from strongroom.cluster.control.operations.events import EventFilter, Events, Line
+from strongroom.cluster.control.operations.events import EventFilter, Events
 from strongroom.cluster.control.operations.nodes import Nodes
 from strongroom.cluster.control.operations.secrets import Secrets
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.protocol.api.events import EventLine
 from strongroom.cluster.protocol.errors import (
     ConfigInUse,
     Conflict,
@@ -121,11 +122,13 @@ class _Reading:
     def _wants_past(self) -> bool:
         return self.first_s is not None or self.last_s is not None
 
-    async def open(self) -> AsyncGenerator[Line, None]:
+    async def open(self) -> AsyncGenerator[EventLine, None]:
         """Return the first lines. Raises the refusals that are to be the response's status."""
         return await self.events.open(self.who, self.wanted, follow=not self._wants_past)
 
-    async def lines(self, first: AsyncGenerator[Line, None]) -> AsyncGenerator[Line, None]:
+    async def lines(
+        self, first: AsyncGenerator[EventLine, None]
+    ) -> AsyncGenerator[EventLine, None]:
         """Yield the first lines and, if these were the past, all that come after it."""
         reached = None
         async with contextlib.aclosing(first):
@@ -144,7 +147,7 @@ class _Reading:
                     return
                 yield line
 
-    async def encoded(self, lines: AsyncGenerator[Line, None]) -> AsyncIterator[bytes]:
+    async def encoded(self, lines: AsyncGenerator[EventLine, None]) -> AsyncIterator[bytes]:
         """Yield the events as Docker's engine sends them, a line each."""
         at_s = 0.0
         async for line in lines:

@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, sees_all
-from strongroom.cluster.control.requests import JSON, Requests
+from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.protocol.api.events import Attributes, EventLine
 from strongroom.cluster.protocol.errors import HistoryGone, InvalidRequest
 from strongroom.cluster.protocol.ids import Revision, ServiceId
 from strongroom.cluster.store.record_history import AuditedChange, RecordHistory, RevisionChanges
@@ -43,12 +44,6 @@ KINDS: Final = (
 )  # fmt: skip
 TYPES: Final = ("secret", "config", "service", "node", "manager", "operator")
 ACTIONS: Final = ("create", "update", "remove")
-
-Line = Mapping[str, JSON]
-"""An event, or `{"revision": ...}` alone: all events up to there were sent.
-
-With `"history_starts": true` events up to there existed, and can no longer be read.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +83,7 @@ class Event:
     action: str
     id: str
     name: str
-    attributes: Mapping[str, JSON] = field(default_factory=dict)
+    attributes: Attributes = field(default_factory=dict)
     labels: tuple[Mapping[str, str], ...] = ()
     """The object's, before and after; a deployer sees the event if either matches. Never shown."""
 
@@ -130,7 +125,7 @@ class Events:
         *,
         since: str | None = None,
         follow: bool = False,
-    ) -> AsyncGenerator[Line, None]:
+    ) -> AsyncGenerator[EventLine, None]:
         """Return the events after revision `since`: up to now, or without end with `follow`.
 
         Without `since`: from now on with `follow`, else everything that is kept. `who` is called
@@ -166,7 +161,7 @@ class Events:
         who: Callable[[], Principal],
         wanted: EventFilter,
         up_to: int | None,
-    ) -> AsyncGenerator[Line, None]:
+    ) -> AsyncGenerator[EventLine, None]:
         store, clock = self._requests.store, self._requests.clock
         reached, sent_s = past.since, clock.monotonic_s()
         if past.cut:
@@ -176,7 +171,7 @@ class Events:
             yield {"revision": str(store.revision(reached))}
         async with contextlib.aclosing(_with_keepalive(past.revisions())) as revisions:
             async for batch in revisions:
-                found: list[Line] = []
+                found: list[EventLine] = []
                 if batch is not None:
                     if up_to is not None and batch.revision > up_to:
                         return
@@ -193,7 +188,7 @@ class Events:
 
     async def _events(
         self, batch: RevisionChanges, who: Callable[[], Principal], wanted: EventFilter
-    ) -> list[Line]:
+    ) -> list[EventLine]:
         if not batch.changes:
             return []
         store = self._requests.store
@@ -202,7 +197,7 @@ class Events:
         principal = who()
         self._requests.check(principal, Action.EVENT_LIST, RESOURCE)
         revision = str(store.revision(batch.revision))
-        lines: list[Line] = []
+        lines: list[EventLine] = []
         for one in batch.changes:
             event = self._event_of(one)
             if event is not None and wanted.matches(event) and event.visible_to(principal):
@@ -223,7 +218,7 @@ class Events:
         stored = self._requests.store.view.services.get(ServiceId(service_id))
         if stored is None:
             return None
-        attributes: dict[str, JSON] = {
+        attributes: Attributes = {
             "node": self._name_of_node(node_id),
             "on_change_error.old": old,
             "on_change_error.new": after.on_change_error,
@@ -238,7 +233,7 @@ class Events:
         return stored.record.name if stored is not None else node_id
 
 
-def _line(revision: str, event: Event, audited: AuditedChange) -> Line:
+def _line(revision: str, event: Event, audited: AuditedChange) -> EventLine:
     entry = audited.entry
     return {
         "revision": revision,
@@ -318,10 +313,10 @@ def _labels(records: Sequence[Record]) -> tuple[Mapping[str, str], ...]:
     return tuple(found)
 
 
-def _changes(before: Record | None, after: Record | None) -> dict[str, JSON]:
+def _changes(before: Record | None, after: Record | None) -> Attributes:
     """Return the changed attributes as Swarm names them: `NAME.old` and `NAME.new`."""
     old, new = _attributes(before), _attributes(after)
-    changes: dict[str, JSON] = {}
+    changes: Attributes = {}
     for name, value in new.items():
         if old.get(name) == value:
             continue
@@ -331,7 +326,7 @@ def _changes(before: Record | None, after: Record | None) -> dict[str, JSON]:
     return changes
 
 
-def _backup(manager: ManagerRecord) -> dict[str, JSON]:
+def _backup(manager: ManagerRecord) -> Attributes:
     """Return the time of the last good scheduled backup, and why there is no newer one."""
     backup = manager.backup
     if backup is None:
@@ -340,7 +335,7 @@ def _backup(manager: ManagerRecord) -> dict[str, JSON]:
     return {name: value for name, value in found.items() if value is not None}
 
 
-def _attributes(record: Record | None) -> dict[str, JSON]:
+def _attributes(record: Record | None) -> Attributes:
     match record:
         case SecretRecord():
             warned = record.primary.warned
