@@ -24,18 +24,14 @@ from strongroom.cluster.control.operations.operators import Operators
 from strongroom.cluster.control.operations.tokens import Tokens
 from strongroom.cluster.control.operations.upgrade import Upgrade
 from strongroom.cluster.control.pages import Paging
-from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.requests import JSON, RequestContext, Result
+from strongroom.cluster.protocol.api import exposure as exposure_api
+from strongroom.cluster.protocol.api import topology
 from strongroom.cluster.seal.unlock import UnlockKeyHalf
 from strongroom.cluster.store.records import Availability, OperatorRole, TokenRole
 
 WAIT_LIMIT_S: Final = 30.0
-
-
-class Eviction(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How to evict a node."""
-
-    rotate: bool = False
-    """Whether to rotate or mark every live version that it held."""
 
 
 def key_routes(edge: Edge, keys: Keys, root_key: RootKey) -> Router:
@@ -62,60 +58,48 @@ def key_routes(edge: Edge, keys: Keys, root_key: RootKey) -> Router:
 
 def exposure_routes(edge: Edge, exposure: Exposure, evictions: Evictions) -> Router:
     """Return the routes on where secrets are, and on evictions."""
-    router = Router(prefix="/v1")
+    router = Router(edge)
 
-    @router.get("/secrets/{name}/where", tags=["secrets"])
-    async def where_secret_is(
-        request: Request,
+    @router.read(exposure_api.locate_secret)
+    async def locate_secret(
+        principal: Principal,
         name: str,
-        version: Annotated[int | None, Query(ge=1)] = None,
-        nodes: Annotated[int | None, Query(ge=1, le=1_000)] = None,
+        *,
+        version: int | None = None,
+        nodes: int | None = None,
         nodes_after: str = "",
         node: str = "",
-    ) -> Response:
-        """Show which nodes may have had which version of a secret, for which service, and since
-        when; also of a removed secret. With `nodes`, only for so many nodes whose names contain
-        `node`; `nodes_next` is the `nodes_after` of the next ones, or null."""
-        principal = await edge.principal(request)
+    ) -> exposure_api.SecretExposure:
         page = NodePage(nodes, nodes_after, node) if nodes is not None else None
-        return edge.answer(exposure.where(principal, name, version, page))
+        return exposure.where(principal, name, version, page)
 
-    @router.get("/deliveries", tags=["secrets"])
-    async def matrix_of_deliveries(
-        request: Request,
-        limit: Annotated[int, Query(ge=1, le=100)] = 20,
+    @router.read(exposure_api.list_deliveries)
+    async def list_deliveries(
+        principal: Principal,
+        *,
+        limit: int = 20,
         after: str = "",
         prefix: str = "",
         node: str = "",
         nodes_after: str = "",
-    ) -> Response:
-        """Show a page of secrets with a page of the nodes that may have had any of them. `node` is
-        a part of the nodes' names; `nodes_next` is the `nodes_after` of the next nodes, or null."""
-        principal = await edge.principal(request)
-        matrix = exposure.matrix(
+    ) -> exposure_api.DeliveryMatrix:
+        return exposure.matrix(
             principal, Paging(limit, after), prefix=prefix, node=node, nodes_after=nodes_after
         )
-        return edge.answer(matrix)
 
-    @router.get("/topology", tags=["nodes"])
-    async def show_topology(request: Request) -> Response:
-        """Show which node is connected to which manager. Each has the newest version of every
-        secret that was sent there; of more than 12 nodes, show groups of them."""
-        return edge.answer(exposure.topology(await edge.principal(request)))
+    @router.read(topology.show_topology)
+    async def show_topology(principal: Principal) -> topology.Topology:
+        return exposure.topology(principal)
 
-    @router.get("/nodes/{name}/exposure", tags=["nodes"])
-    async def exposure_of_node(request: Request, name: str) -> Response:
-        """Show every secret version that a node may have received, and which are still live; also
-        of an evicted node."""
-        return edge.answer(exposure.of_node(await edge.principal(request), name))
+    @router.read(exposure_api.show_node_exposure)
+    async def show_node_exposure(principal: Principal, name: str) -> exposure_api.NodeExposure:
+        return exposure.of_node(principal, name)
 
-    @router.post("/nodes/{name}/evict", tags=["nodes"])
-    async def evict_node(request: Request, name: str) -> Response:
-        """Evict a node; with `rotate`, also rotate the secrets that it held, and mark those without
-        a schedule. On a node that is evicted already, do what is left."""
-        context = await edge.context(request)
-        eviction = await decoded(request, Eviction)
-        return edge.answer(await evictions.evict(context, name, rotate=eviction.rotate))
+    @router.write(exposure_api.evict_node)
+    async def evict_node(
+        context: RequestContext, name: str, *, body: exposure_api.Eviction
+    ) -> Result[exposure_api.EvictionReport]:
+        return await evictions.evict(context, name, rotate=body.rotate)
 
     return router
 

@@ -6,7 +6,7 @@ dropped a file is only the node's own report.
 
 import time
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.cli.arguments import (
@@ -16,10 +16,11 @@ from strongroom.cluster.cli.arguments import (
     add_waiting,
     positive,
 )
-from strongroom.cluster.client.connection import PAUSE_S, Connection, connect, path_of
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import (
-    Column,
+    Columns,
     ExitCode,
+    Row,
     cell,
     complain,
     print_json,
@@ -28,7 +29,8 @@ from strongroom.cluster.client.output import (
     say,
     warn,
 )
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.api import exposure as api
+from strongroom.cluster.protocol.api.services import Volume
 from strongroom.cluster.protocol.errors import IntegrityError, Unavailable
 
 WIPE_S: Final = 4.0
@@ -36,32 +38,53 @@ WIPE_S: Final = 4.0
 _ROTATING: Final = "rotating"
 _MUST_ROTATE: Final = "must be rotated"
 
-_WHERE: Final = (
-    ("VERSION", "version"),
-    ("STATE", "version_state"),
-    ("NODE", "node"),
-    ("NODE STATE", "node_state"),
-    ("SERVICE", "service"),
-    ("SINCE", "since"),
-    ("ACKNOWLEDGED", "acked_at"),
-    ("DROPPED", "dropped_at"),
+
+def _secret_cell(receipt: api.Receipt) -> str:
+    """Return the name, with configs marked: a config and a secret may share a name."""
+    name = cell(receipt.get("secret"))
+    return f"{name} (config)" if receipt.get("config") else name
+
+
+def _in_use(receipt: api.Receipt) -> str:
+    """Return the cell IN USE; "no" only where nothing is left for the third party to revoke."""
+    if receipt.get("live"):
+        return "yes"
+    if receipt.get("revocation_owed"):
+        return "unrevoked"
+    return "unknown" if _is_removed_secret(receipt) else "no"
+
+
+_VERSION: Final[Columns[api.Receipt]] = (
+    ("VERSION", lambda receipt: receipt.get("version")),
+    ("STATE", lambda receipt: receipt.get("version_state")),
 )
-_EXPOSURE: Final = (
-    ("SECRET", "secret"),
-    ("VERSION", "version"),
-    ("STATE", "version_state"),
-    ("IN USE", "live"),
-    ("SERVICE", "service"),
-    ("SINCE", "since"),
-    ("ACKNOWLEDGED", "acked_at"),
-    ("DROPPED", "dropped_at"),
+_DELIVERY: Final[Columns[api.Receipt]] = (
+    ("SERVICE", lambda receipt: receipt.get("service")),
+    ("SINCE", lambda receipt: receipt.get("since")),
+    ("ACKNOWLEDGED", lambda receipt: receipt.get("acked_at")),
+    ("DROPPED", lambda receipt: receipt.get("dropped_at")),
 )
-_REPORT: Final = (
-    ("SECRET", "secret"),
-    ("IN USE", "versions"),
-    ("OUTCOME", "outcome"),
-    ("NEXT", "detail"),
+_WHERE: Final[Columns[api.Receipt]] = (
+    *_VERSION,
+    ("NODE", lambda receipt: receipt.get("node")),
+    ("NODE STATE", lambda receipt: receipt.get("node_state")),
+    *_DELIVERY,
 )
+_EXPOSURE: Final[Columns[api.Receipt]] = (
+    ("SECRET", _secret_cell),
+    *_VERSION,
+    ("IN USE", _in_use),
+    *_DELIVERY,
+)
+_REPORT: Final[Columns[api.SecretOutcome]] = (
+    ("SECRET", lambda row: row.get("secret")),
+    ("IN USE", lambda row: row.get("versions")),
+    ("OUTCOME", lambda row: row.get("outcome")),
+    ("NEXT", lambda row: row.get("detail")),
+)
+
+Place = tuple[str | None, Sequence[Volume] | None, str | None]
+"""A file's node, the volumes that hold it there, and the error that its row shows."""
 
 
 def add_where(verbs: Verbs) -> None:
@@ -113,114 +136,98 @@ def add_node_verbs(verbs: Verbs) -> None:
 
 
 def print_files(
-    args: Namespace, rows: Sequence[answers.Answer], columns: Sequence[Column], key: str = "name"
+    args: Namespace, rows: Sequence[Row], columns: Columns[Row], place_of: Callable[[Row], Place]
 ) -> None:
-    """Print a list of files on nodes, with the containers that read them if there are any."""
-    has_volumes = args.format != "json" and any(row.get("volumes") for row in rows)
-    if has_volumes:
-        rows = [{**row, "containers": _containers(row)} for row in rows]
-        columns = (*columns, ("CONTAINERS", "containers"))
-    print_rows(args, rows, columns, key)
-    if has_volumes:
-        for message in dict.fromkeys(one for row in rows for one in _volume_errors(row)):
-            warn(message)
+    """Print a table of files on nodes, with the containers that read them if there are any."""
+    # A waiting task has no volumes, nor has a response of an older manager.
+    if any(place_of(row)[1] for row in rows):
+        columns = (*columns, ("CONTAINERS", lambda row: _containers(place_of(row)[1] or ())))
+    print_rows(args, rows, columns)
+    for message in dict.fromkeys(one for row in rows for one in _volume_errors(place_of(row))):
+        warn(message)
 
 
-def _volumes(row: answers.Answer) -> Sequence[answers.Answer]:
-    # A waiting task has none, nor has an answer of an older manager.
-    return answers.rows(row, "volumes") if row.get("volumes") else ()
+def _place_of(receipt: api.Receipt) -> Place:
+    return receipt.get("node"), receipt.get("volumes"), None
 
 
-def _volume_errors(row: answers.Answer) -> list[str]:
+def _volume_errors(place: Place) -> list[str]:
     """Return the errors of a row's volumes that the row does not show itself."""
+    node, volumes, row_error = place
     return [
-        f"volume {cell(one.get('name'))} on node {cell(row.get('node'))}: {cell(one['error'])}"
-        for one in _volumes(row)
-        if one.get("error") and str(one["error"]) not in str(row.get("error"))
+        f"volume {cell(one.get('name'))} on node {cell(node)}: {one['error']}"
+        for one in volumes or ()
+        if one.get("error") and one["error"] not in (row_error or "")
     ]
 
 
-def _containers(row: answers.Answer) -> str:
-    return ", ".join(f"{one.get('name')} ({_readers(one)})" for one in _volumes(row))
+def _containers(volumes: Sequence[Volume]) -> str:
+    return ", ".join(f"{one.get('name')} ({_readers(one)})" for one in volumes)
 
 
-def _readers(volume: answers.Answer) -> str:
+def _readers(volume: Volume) -> str:
     """Return a volume's containers. One with a stale or covered file is in its error instead."""
     none = "none reads it" if volume.get("error") else "none runs"
-    return " ".join(answers.texts(volume, "containers")) or none
+    return " ".join(volume["containers"]) or none
 
 
 def _where(args: Namespace) -> int:
-    query = [("version", str(args.version))] if args.version is not None else []
-    answer = connect(args).get(path_of("secrets", args.name, "where"), query)
+    response = connect(args).send(api.locate_secret(args.name, version=args.version))
     if args.format == "json":
-        print_json(answer)
+        print_json(response)
         return ExitCode.DONE
-    rows = answers.rows(answer, "receipts")
+    rows = response["receipts"]
     if args.quiet:
         for node in dict.fromkeys(cell(row.get("node")) for row in rows):
             say(node)
         return ExitCode.DONE
-    print_files(args, rows, _WHERE)
-    _warn_about(answer, rows)
+    print_files(args, rows, _WHERE, _place_of)
+    _warn_about(response, rows)
     return ExitCode.DONE
 
 
-def _warn_about(answer: answers.Answer, rows: list[answers.Answer]) -> None:
-    name = cell(answer.get("name"))
+def _warn_about(response: api.SecretExposure, rows: list[api.Receipt]) -> None:
+    name = cell(response.get("name"))
     if not rows:
         warn(f"no node was ever issued secret {name}")
-    left_out = answers.number(answer, "left_out", 0)
+    left_out = response.get("left_out", 0)
     if left_out:
         warn(f"{left_out} older rows are not shown; select a version with --version N")
-    if answer.get("removed") is True:
+    if response.get("removed") is True:
         warn(f"secret {name} was removed; these rows are kept for a limited time")
-    if answer.get("must_rotate"):
-        warn(f"secret {name} {answer['must_rotate']}")
+    if response.get("must_rotate"):
+        warn(f"secret {name} {response['must_rotate']}")
 
 
 def _exposure(args: Namespace) -> int:
-    answer = connect(args).get(path_of("nodes", args.name, "exposure"))
-    rows = answers.rows(answer, "receipts")
+    response = connect(args).send(api.show_node_exposure(args.name))
+    rows = response["receipts"]
     if args.format == "json":
-        print_json(answer)
+        print_json(response)
     elif args.quiet:
         secrets = (row for row in rows if not row.get("config"))
         for secret in dict.fromkeys(cell(row.get("secret")) for row in secrets):
             say(secret)
     else:
-        say(f"node         {cell(answer.get('name'))} ({cell(answer.get('id'))})")
-        evicted_at = answer.get("evicted_at")
-        say(f"state        {cell(answer.get('state'))}{f', {evicted_at}' if evicted_at else ''}")
-        say(f"received     {_versions(answer, 'versions')}, {cell(answer.get('live'))} in use")
-        say(f"still holds  {cell(answer.get('held'))} by its own report")
-        for other in answers.texts(answer, "same_name"):
+        say(f"node         {cell(response.get('name'))} ({cell(response.get('id'))})")
+        evicted_at = response.get("evicted_at")
+        say(f"state        {cell(response.get('state'))}{f', {evicted_at}' if evicted_at else ''}")
+        received = _plural(response.get("versions", 0), "version")
+        say(f"received     {received}, {cell(response.get('live'))} in use")
+        say(f"still holds  {cell(response.get('held'))} by its own report")
+        for other in response["same_name"]:
             say(f"same name    {other}")
         say("")
-        print_files(args, [{**_named(row), "live": _in_use(row)} for row in rows], _EXPOSURE)
+        print_files(args, rows, _EXPOSURE, _place_of)
     return ExitCode.DONE
 
 
-def _named(row: answers.Answer) -> answers.Answer:
-    """Return a row for the table, with configs marked: a config and a secret may share a name."""
-    return {**row, "secret": f"{cell(row.get('secret'))} (config)"} if row.get("config") else row
-
-
-def _in_use(row: answers.Answer) -> str:
-    """Return the cell IN USE; "no" only where nothing is left for the third party to revoke."""
-    if row.get("live"):
-        return "yes"
-    if row.get("revocation_owed"):
-        return "unrevoked"
-    return "unknown" if _is_removed_secret(row) else "no"
-
-
-def _is_removed_secret(row: answers.Answer) -> bool:
+def _is_removed_secret(row: api.Receipt) -> bool:
     return row.get("version_state") == "removed" and not row.get("config")
 
 
-def _warn_of_removed(exposure: answers.Answer) -> None:
-    rows = answers.rows(exposure, "receipts")
+def _warn_of_removed(exposure: api.NodeExposure) -> None:
+    rows = exposure["receipts"]
     if names := sorted({cell(row.get("secret")) for row in rows if _is_removed_secret(row)}):
         warn(
             f"the node had secrets that have since been removed: {', '.join(names)}; removing a "
@@ -230,125 +237,134 @@ def _warn_of_removed(exposure: answers.Answer) -> None:
 
 def _evict(args: Namespace) -> int:
     connection = connect(args)
-    answer = connection.write(
-        "POST", path_of("nodes", args.name, "evict"), {"rotate": bool(args.rotate)}
+    response = connection.send(
+        api.evict_node(args.name, body=api.Eviction(rotate=bool(args.rotate)))
     )
     code, exposure = ExitCode.DONE, None
     try:
-        exposure = None if args.detach else _wait_for_wipe(connection, answer)
+        exposure = None if args.detach else _wait_for_wipe(connection, response)
         if args.rotate and not args.detach:
-            code, answer = _wait_for_rotations(args, connection, answer)
+            code, response = _wait_for_rotations(args, connection, response)
     except IntegrityError as error:
         code = complain(f"the eviction's progress is not known: {error.message}")
-    _print_eviction(args, answer, exposure)
+    _print_eviction(args, response, exposure)
     if exposure is not None:
         _warn_of_removed(exposure)
-    if answer.get("damaged"):
+    if response.get("damaged"):
         return complain(
-            f"a record of kind {', '.join(answers.texts(answer, 'damaged'))} is damaged, so "
+            f"a record of kind {', '.join(response['damaged'])} is damaged, so "
             "secrets of the node may still work; repeat this command after the repair, see "
             "docs/how-to/audit.md#integrity"
         )
     return code
 
 
-def _wait_for_wipe(connection: Connection, answer: answers.Answer) -> answers.Answer | None:
+def _wait_for_wipe(connection: Connection, response: api.EvictionReport) -> api.NodeExposure | None:
     """Return the node's exposure after its agent reported the wipe, or after `WIPE_S`."""
     end_s = connection.clock.monotonic_s() + WIPE_S
     while True:
-        exposure = _exposure_of(connection, answer)
-        held = exposure is None or answers.number(exposure, "held", 0) > 0
+        exposure = _exposure_of(connection, response)
+        held = exposure is None or exposure.get("held", 0) > 0
         if not held or connection.clock.monotonic_s() >= end_s:
             return exposure
         time.sleep(PAUSE_S)
 
 
-def _exposure_of(connection: Connection, answer: answers.Answer) -> answers.Answer | None:
+def _exposure_of(connection: Connection, response: api.EvictionReport) -> api.NodeExposure | None:
     try:
-        return connection.get(path_of("nodes", answers.text(answer, "id"), "exposure"))
+        return connection.send(api.show_node_exposure(response["id"]))
     except Unavailable:
         # The node is evicted already, so a short outage of the managers is no failure.
         return None
 
 
 def _wait_for_rotations(
-    args: Namespace, connection: Connection, answer: answers.Answer
-) -> tuple[ExitCode, answers.Answer]:
+    args: Namespace, connection: Connection, response: api.EvictionReport
+) -> tuple[ExitCode, api.EvictionReport]:
     """Wait until no version that the node had works any more, or only an operator can end that.
 
     Returns the eviction's report with what is known by then.
     """
-    report = {cell(row.get("secret")): row for row in answers.rows(answer, "secrets")}
+    report = {cell(row.get("secret")): row for row in response["secrets"]}
     started = {name for name, row in report.items() if row.get("outcome") == _ROTATING}
     waiting = set(started)
     end_s = connection.clock.monotonic_s() + args.timeout
     while waiting:
-        exposure = _exposure_of(connection, answer)
+        exposure = _exposure_of(connection, response)
         if exposure is not None:
-            outcomes = _present_outcomes(exposure)
-            waiting = {one for one in started if outcomes.get(one, {}).get("outcome") == _ROTATING}
-            report |= {one: _updated(report[one], outcomes.get(one, {})) for one in started}
+            outcomes = _present_outcomes(exposure, report)
+            waiting = {
+                one
+                for one in started & outcomes.keys()
+                if outcomes[one].get("outcome") == _ROTATING
+            }
+            report |= {one: _updated(report[one], outcomes.get(one)) for one in started}
         if not waiting or connection.clock.monotonic_s() >= end_s:
             break
         time.sleep(PAUSE_S)
     left = {name for name in started if report[name].get("outcome") == _MUST_ROTATE}
-    answer = {
-        **answer,
-        "rotating": answers.number(answer, "rotating", 0) - len(left),
-        "must_rotate": answers.number(answer, "must_rotate", 0) + len(left),
+    response = {
+        **response,
+        "rotating": response.get("rotating", 0) - len(left),
+        "must_rotate": response.get("must_rotate", 0) + len(left),
         "secrets": list(report.values()),
     }
     if failed := sorted(name for name in left if report[name].get("is_primary")):
         why = f"not rotated: {', '.join(failed)}; see `strongroom secret rotation {failed[0]}`"
-        return complain(why), answer
+        return complain(why), response
     if waiting:
         why = (
             f"still rotating after {args.timeout:g} s: {', '.join(sorted(waiting))}; the "
             f"rotations continue, see `strongroom secret rotation {min(waiting)}`"
         )
-        return complain(why, ExitCode.STILL_WAITING), answer
-    return ExitCode.DONE, answer
+        return complain(why, ExitCode.STILL_WAITING), response
+    return ExitCode.DONE, response
 
 
-def _present_outcomes(exposure: answers.Answer) -> dict[str, answers.Answer]:
+def _present_outcomes(
+    exposure: api.NodeExposure, report: Mapping[str, api.SecretOutcome]
+) -> dict[str, api.SecretOutcome]:
     """Return the outcome of each secret by its name."""
-    if "secrets" in exposure:
-        return {cell(row.get("secret")): row for row in answers.rows(exposure, "secrets")}
+    if (outcomes := exposure.get("secrets")) is not None:
+        return {row["secret"]: row for row in outcomes}
     # An older manager tells only whether the node had the primary version.
     return {
-        cell(row.get("secret")): {"outcome": _ROTATING}
-        for row in answers.rows(exposure, "receipts")
-        if row.get("version_state") == "primary" and not row.get("config")
+        row["secret"]: {**report[row["secret"]], "outcome": _ROTATING}
+        for row in exposure["receipts"]
+        if row.get("version_state") == "primary"
+        and not row.get("config")
+        and row["secret"] in report
     }
 
 
-def _updated(row: answers.Answer, present: answers.Answer) -> answers.Answer:
+def _updated(row: api.SecretOutcome, present: api.SecretOutcome | None) -> api.SecretOutcome:
     """Return a row of the report for a secret that was rotating."""
-    if present.get("outcome") in {_ROTATING, _MUST_ROTATE}:
+    if present is not None and present.get("outcome") in {_ROTATING, _MUST_ROTATE}:
         return {**row, **present}
-    detail = present.get("detail")
+    detail = present.get("detail") if present is not None else ""
     return {**row, "is_primary": False, "detail": f"done: {detail}" if detail else "done"}
 
 
 def _print_eviction(
-    args: Namespace, answer: answers.Answer, exposure: answers.Answer | None
+    args: Namespace, response: api.EvictionReport, exposure: api.NodeExposure | None
 ) -> None:
-    name = cell(answer.get("name"))
+    name = cell(response.get("name"))
     if args.format == "json":
-        print_json({**answer, "exposure": exposure})
+        print_json({**response, "exposure": exposure})
         return
     if args.quiet:
         say(name)
         return
     say(f"node {name} is evicted: it gets no more secrets and cannot reconnect")
     if exposure is not None:
-        held = answers.number(exposure, "held", 0)
+        held = exposure.get("held", 0)
         say(_wiped(held))
     if args.rotate:
-        _print_report(answer)
-    elif exposure is not None and answers.number(exposure, "live", 0):
+        _print_report(response)
+    elif exposure is not None and exposure.get("live", 0):
+        live = _plural(exposure["live"], "version")
         say(
-            f"it may have received {_versions(exposure, 'live')} still in use; see `strongroom "
+            f"it may have received {live} still in use; see `strongroom "
             f"node exposure {name}`, or rotate them with `strongroom node evict {name} --rotate`"
         )
 
@@ -362,23 +378,19 @@ def _wiped(held: int) -> str:
     )
 
 
-def _print_report(answer: answers.Answer) -> None:
-    rows = answers.rows(answer, "secrets")
+def _print_report(response: api.EvictionReport) -> None:
+    rows = response["secrets"]
     say(
-        f"rotating {cell(answer.get('rotating'))}, must be rotated "
-        f"{cell(answer.get('must_rotate'))}, nothing to do {cell(answer.get('settled'))} "
-        f"(operation {cell(answer.get('operation'))})"
+        f"rotating {cell(response.get('rotating'))}, must be rotated "
+        f"{cell(response.get('must_rotate'))}, nothing to do {cell(response.get('settled'))} "
+        f"(operation {cell(response.get('operation'))})"
     )
     if rows:
         say("")
         print_table(
             [heading for heading, _ in _REPORT],
-            [[cell(row.get(key)) for _, key in _REPORT] for row in rows],
+            [[cell(read(row)) for _, read in _REPORT] for row in rows],
         )
-
-
-def _versions(answer: answers.Answer, key: str) -> str:
-    return _plural(answers.number(answer, key, 0), "version")
 
 
 def _plural(number: int, what: str) -> str:

@@ -3,8 +3,8 @@ picture.
 
 The picture names the manager that each node is connected to, and the newest version of each secret
 that was sent to it. A small cluster is described node by node, a large one by groups of nodes, so
-that an answer has the same size for ten nodes and for thousands. Read-only, from receipts alone; no
-answer has a field that could hold a secret value.
+that a response has the same size for ten nodes and for thousands. Read-only, from receipts alone;
+no response has a field that could hold a secret value.
 """
 
 from collections import Counter, defaultdict
@@ -17,7 +17,7 @@ from strongroom.cluster.control.operations.nodes import scheduled_primary
 from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.pages import Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
-from strongroom.cluster.control.requests import JSON, Requests
+from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.eviction_damage import (
     intact_held_versions,
     with_damaged_secrets,
@@ -33,8 +33,15 @@ from strongroom.cluster.control.rules.receipts import (
     must_rotate,
     namesakes,
     node_state,
-    receipts_shown,
+    receipts_response,
     version_state,
+)
+from strongroom.cluster.protocol.api import exposure as api
+from strongroom.cluster.protocol.api.topology import (
+    NodeGroup,
+    PlacedService,
+    Topology,
+    TopologyNode,
 )
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.records import (
@@ -60,14 +67,14 @@ EVICTED_S: Final = 600.0
 AWAY: Final = 12
 """Names of nodes without a connection in a large cluster."""
 ROWS: Final = 10_000
-"""Most rows of an answer, the newest versions first; the counts are of all."""
+"""Most rows of a response, the newest versions first; the counts are of all."""
 
 NODES: Final = 12
 """Nodes on a page of the matrix."""
 _GONE: Final = frozenset({EVICTED, REMOVED})
 
 
-def topology(view: View, now_s: float) -> dict[str, JSON]:
+def topology(view: View, now_s: float) -> Topology:
     """Return the nodes one by one, or in groups by the manager that they are connected to."""
     nodes = sorted(
         (
@@ -78,8 +85,7 @@ def topology(view: View, now_s: float) -> dict[str, JSON]:
         key=lambda node: (node.name, node.id),
     )
     if len(nodes) <= DETAILED:
-        shown: list[JSON] = [_node(view, node) for node in nodes]
-        return {"found": len(nodes), "nodes": shown}
+        return {"found": len(nodes), "nodes": [_node(view, node) for node in nodes]}
     present = [node for node in nodes if node.revoked_at is None]
     connected: defaultdict[str, list[NodeId]] = defaultdict(list)
     away = []
@@ -91,7 +97,7 @@ def topology(view: View, now_s: float) -> dict[str, JSON]:
             away.append(node.name)
     change = _newest_change(view)
     wanted, reached = _spread(view, change)
-    groups: list[JSON] = [
+    groups: list[NodeGroup] = [
         {
             "manager": _manager(view, manager_id),
             "nodes": len(ids),
@@ -117,7 +123,7 @@ def topology(view: View, now_s: float) -> dict[str, JSON]:
     }
 
 
-def _node(view: View, node: NodeRecord) -> dict[str, JSON]:
+def _node(view: View, node: NodeRecord) -> TopologyNode:
     node_id = NodeId(node.id)
     state = node_state(view, node_id)
     status = view.node_statuses.get(node_id)
@@ -145,7 +151,7 @@ def _services(view: View, node_id: NodeId, *, evicted: bool) -> list[tuple[str, 
     return sorted((one.record.name, ServiceId(one.record.id)) for one in found if one is not None)
 
 
-def _service(view: View, node_id: NodeId, service_id: ServiceId, name: str) -> dict[str, JSON]:
+def _service(view: View, node_id: NodeId, service_id: ServiceId, name: str) -> PlacedService:
     newest: dict[SecretId, ReceiptRecord] = {}
     for stored in view.receipts_of_task(service_id, node_id):
         receipt = stored.record
@@ -215,8 +221,8 @@ class NodePage:
     part: str = ""
     """A part of the nodes' names."""
 
-    def of(self, receipts: Iterable[ReceiptRecord]) -> tuple[frozenset[str], dict[str, JSON]]:
-        """Return the names on the page, and for the answer their number and the next `after`."""
+    def of(self, receipts: Iterable[ReceiptRecord]) -> tuple[frozenset[str], api.NodePaging]:
+        """Return the names on the page, and for the response their number and the next `after`."""
         found = sorted({one.node_name for one in receipts if self.part in one.node_name})
         names = [name for name in found if name > self.after][: self.limit]
         more = names[-1] if names and names[-1] != found[-1] else None
@@ -235,7 +241,7 @@ class Exposure:
         name: str,
         version: int | None = None,
         page: NodePage | None = None,
-    ) -> dict[str, JSON]:
+    ) -> api.SecretExposure:
         """Return where a secret's versions are or were: each receipt, and counts by version.
 
         `name`: a name, also of a removed secret, or an id. `page`: only the receipts of these
@@ -252,18 +258,18 @@ class Exposure:
             if version is None or one.record.version == version
         ]
         counted = _counted(secret, receipts)
-        shown_name = secret.name if secret is not None else receipts_name(receipts, name)
-        paged: dict[str, JSON] = {}
+        found_name = secret.name if secret is not None else receipts_name(receipts, name)
+        paged: api.NodePaging = {}
         if page is not None:
             names, paged = page.of(receipts)
             receipts = [one for one in receipts if one.node_name in names]
         return {
             "id": secret_id,
-            "name": shown_name,
+            "name": found_name,
             "removed": secret is None,
             "must_rotate": must_rotate(secret) if secret is not None else "",
             "versions": counted,
-            "receipts": receipts_shown(view, _newest(receipts), principal),
+            "receipts": receipts_response(view, _newest(receipts), principal),
             "left_out": max(0, len(receipts) - ROWS),
             **paged,
         }
@@ -276,7 +282,7 @@ class Exposure:
         prefix: str = "",
         node: str = "",
         nodes_after: str = "",
-    ) -> dict[str, JSON]:
+    ) -> api.DeliveryMatrix:
         """Return a page of secrets, with their receipts for a page of the nodes that had any of
         them.
 
@@ -290,17 +296,13 @@ class Exposure:
             paging,
             prefix,
             lambda secret: in_reach(principal, secret.labels),
-            lambda stored: {
-                "id": stored.record.id,
-                "name": stored.record.name,
-                "must_rotate": must_rotate(stored.record),
-            },
+            lambda stored: _without_receipts(stored.record),
             scopes_of(principal),
         )
         receipts = {
-            str(secret["id"]): [
+            secret["id"]: [
                 one.record
-                for one in view.receipts_of_secret(SecretId(str(secret["id"])))
+                for one in view.receipts_of_secret(SecretId(secret["id"]))
                 if node in one.record.node_name
             ]
             for secret in page.entries
@@ -312,9 +314,9 @@ class Exposure:
             "secrets": [
                 {
                     **secret,
-                    "receipts": receipts_shown(
+                    "receipts": receipts_response(
                         view,
-                        _newest([r for r in receipts[str(secret["id"])] if r.node_name in columns]),
+                        _newest([r for r in receipts[secret["id"]] if r.node_name in columns]),
                         principal,
                     ),
                 }
@@ -326,12 +328,12 @@ class Exposure:
             "nodes_next": names[-1] if names and names[-1] != found[-1] else None,
         }
 
-    def topology(self, principal: Principal) -> dict[str, JSON]:
+    def topology(self, principal: Principal) -> Topology:
         """Return the nodes with what was last sent to them, or groups of nodes."""
         self._requests.check(principal, Action.NODE_EXPOSURE, Resource(Kind.NODE.value))
         return topology(self._requests.store.view, self._requests.clock.now_s())
 
-    def of_node(self, principal: Principal, name: str) -> dict[str, JSON]:
+    def of_node(self, principal: Principal, name: str) -> api.NodeExposure:
         """Return every version that a node may have received, and which of them are live.
 
         `name`: a name, also of an evicted node, or an id. For an evicted node, `secrets` has the
@@ -352,9 +354,18 @@ class Exposure:
         }
 
 
+def _without_receipts(secret: SecretRecord) -> api.SecretDeliveries:
+    return {
+        "id": secret.id,
+        "name": secret.name,
+        "must_rotate": must_rotate(secret),
+        "receipts": [],
+    }
+
+
 def node_exposure(
     view: View, node_id: NodeId, reused: Collection[tuple[SecretId, VersionNumber]]
-) -> dict[str, JSON]:
+) -> api.NodeExposure:
     """Return every version that a node may have received.
 
     `reused`: those that count as live because their value is in use as another version.
@@ -380,15 +391,15 @@ def node_exposure(
         "same_name": namesakes(view, node_id, name),
         "receipts": [
             {**row, "live": True} if (row["secret_id"], row["version"]) in reused else row
-            for row in receipts_shown(view, receipts)
+            for row in receipts_response(view, receipts)
         ],
     }
 
 
-def _eviction(view: View, held: Versions) -> list[dict[str, JSON]]:
+def _eviction(view: View, held: Versions) -> list[api.EvictionPreview]:
     """Return the secrets that `node evict --rotate` would rotate or mark, with the versions in use
     that the node may have."""
-    rows: list[dict[str, JSON]] = [
+    rows: list[api.EvictionPreview] = [
         {
             "secret": stored.record.name,
             "versions": sorted(numbers),
@@ -398,7 +409,7 @@ def _eviction(view: View, held: Versions) -> list[dict[str, JSON]]:
         if (stored := view.secrets.get(secret_id)) is not None
         if (numbers := [number for number in had if is_live(stored.record, number)])
     ]
-    return sorted(rows, key=lambda row: str(row["secret"]))
+    return sorted(rows, key=lambda row: row["secret"])
 
 
 def receipts_name(receipts: Iterable[ReceiptRecord], otherwise: str) -> str:
@@ -426,7 +437,7 @@ def _live(view: View, receipt: ReceiptRecord) -> bool:
 
 def _counted(
     secret: SecretRecord | None, receipts: Iterable[ReceiptRecord]
-) -> list[dict[str, JSON]]:
+) -> list[api.VersionCount]:
     """Return a row for each version with receipts, the newest first."""
     issued: Counter[VersionNumber] = Counter()
     acked: Counter[VersionNumber] = Counter()

@@ -24,7 +24,14 @@ from strongroom.cluster.control.operations.exposed_values import ExposedValues
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.pages import WHOLE, Listed, Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    JSON,
+    Answer,
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
 from strongroom.cluster.control.rules.eviction_damage import (
     damaged_kinds,
     intact_held_versions,
@@ -43,6 +50,7 @@ from strongroom.cluster.control.rules.receipts import (
 )
 from strongroom.cluster.control.rules.task_history import Ending, history_steps
 from strongroom.cluster.control.rules.versions import with_overlaps_ended
+from strongroom.cluster.protocol.api.exposure import EvictionReport, SecretOutcome
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, NodeNotFound
 from strongroom.cluster.protocol.ids import (
     ID_SIZE,
@@ -239,7 +247,9 @@ class Evictions:
         self._nodes = nodes
         self._scheduled = scheduled
 
-    async def evict(self, context: RequestContext, name: str, *, rotate: bool) -> Answer:
+    async def evict(
+        self, context: RequestContext, name: str, *, rotate: bool
+    ) -> Result[EvictionReport]:
         """Evict a node; with `rotate`, mark or rotate each live version that it held.
 
         Returns a report. For a node that is evicted already, does what is left. Raises
@@ -254,9 +264,9 @@ class Evictions:
                 f"node {name[:64]} is evicted, but its secrets are not known: {error.message}"
             ) from error
         damaged = damaged_kinds(self._requests.store.view) if rotate else []
-        return Answer(200, {**body, "damaged": damaged} if damaged else body)
+        return Result(200, {**body, "damaged": damaged} if damaged else body)
 
-    async def _rotate_held(self, context: RequestContext, node_id: NodeId) -> list[dict[str, JSON]]:
+    async def _rotate_held(self, context: RequestContext, node_id: NodeId) -> list[SecretOutcome]:
         """Mark and rotate what an evicted node held; return each secret's outcome."""
         # After the barrier the view has every receipt that other managers committed.
         await self._requests.store.barrier()
@@ -346,7 +356,7 @@ class Evictions:
                 failed[secret_id] = error.message
         return failed
 
-    def _body(self, node_id: NodeId, report: list[dict[str, JSON]]) -> dict[str, JSON]:
+    def _body(self, node_id: NodeId, report: list[SecretOutcome]) -> EvictionReport:
         view = self._requests.store.view
         stored = view.nodes.get(node_id)
         receipts = view.receipts_of_node(node_id)
@@ -426,5 +436,5 @@ def scheduled_primary(
     return stored.record if stored.record.primary.number in numbers else None
 
 
-def _count(report: Iterable[dict[str, JSON]], outcome: str) -> int:
+def _count(report: Iterable[SecretOutcome], outcome: str) -> int:
     return sum(row["outcome"] == outcome for row in report)

@@ -7,9 +7,9 @@ receipts, and does not keep the other secrets from being rotated.
 from collections.abc import Iterable
 from typing import Final
 
-from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.eviction_report import MUST_ROTATE
 from strongroom.cluster.control.rules.receipts import held_versions
+from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records import Kind
 from strongroom.cluster.store.view import View
@@ -33,8 +33,8 @@ def intact_held_versions(view: View, node_id: NodeId) -> dict[SecretId, frozense
 
 
 def with_damaged_secrets(
-    view: View, node_id: NodeId, outcomes: Iterable[dict[str, JSON]]
-) -> list[dict[str, JSON]]:
+    view: View, node_id: NodeId, outcomes: Iterable[SecretOutcome]
+) -> list[SecretOutcome]:
     """Return `outcomes` and a row for each secret of the node whose record is damaged, by name."""
     names = {
         one.record.secret_id: one.record.secret_name
@@ -42,7 +42,7 @@ def with_damaged_secrets(
         if not one.record.config and view.secrets.is_damaged(one.record.secret_id)
     }
     held = held_versions(view, node_id) if names else {}
-    damaged: list[dict[str, JSON]] = [
+    damaged: list[SecretOutcome] = [
         {
             "secret": name,
             "versions": sorted(held[secret_id]),
@@ -52,4 +52,4 @@ def with_damaged_secrets(
         }
         for secret_id, name in names.items()
     ]
-    return sorted([*outcomes, *damaged], key=lambda row: str(row["secret"]))
+    return sorted([*outcomes, *damaged], key=lambda row: row["secret"])

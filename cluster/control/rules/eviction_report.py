@@ -7,7 +7,6 @@ themselves, the secret is `ROTATING`; if it takes an operator, `MUST_ROTATE`.
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
-from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.retention import needed_versions
 from strongroom.cluster.control.rules.revocations import (
     RevocationState,
@@ -17,6 +16,7 @@ from strongroom.cluster.control.rules.revocations import (
 from strongroom.cluster.control.rules.rotation import latest_rotation, open_rotation, pinned_now
 from strongroom.cluster.control.rules.rotation_report import describe_revocation
 from strongroom.cluster.control.rules.versions import find_version, in_overlap
+from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records import CLUSTER_ID, RotationStep, SecretRecord, VersionState
@@ -38,7 +38,7 @@ def eviction_outcomes(
     held: Mapping[SecretId, Collection[VersionNumber]],
     now_s: float,
     failed: Mapping[SecretId, str] | None = None,
-) -> list[dict[str, JSON]]:
+) -> list[SecretOutcome]:
     """Return the outcome for each secret that still exists, by name.
 
     `held`: the versions that the node may have had; `failed`: why rotations did not start.
@@ -53,7 +53,7 @@ def eviction_outcomes(
         except IntegrityError:
             detail = "not known, because a record is damaged; see `strongroom status`"
             rows.append(_row(stored.record, numbers, MUST_ROTATE, detail))
-    return sorted(rows, key=lambda row: str(row["secret"]))
+    return sorted(rows, key=lambda row: row["secret"])
 
 
 def _outcome(
@@ -62,7 +62,7 @@ def _outcome(
     numbers: Collection[VersionNumber],
     now_s: float,
     failure: str,
-) -> dict[str, JSON]:
+) -> SecretOutcome:
     remaining = sorted(_replaced_versions(view, secret, numbers, now_s))
     is_primary = secret.primary.number in numbers
     if is_primary:
@@ -79,7 +79,7 @@ def _outcome(
 
 def _row(
     secret: SecretRecord, versions: Collection[VersionNumber], outcome: str, detail: str
-) -> dict[str, JSON]:
+) -> SecretOutcome:
     return {
         "secret": secret.name,
         "versions": sorted(set(versions)),

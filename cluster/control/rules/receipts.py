@@ -9,7 +9,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from strongroom.cluster.control.policy import Principal, in_reach
-from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.protocol.api.exposure import Receipt
+from strongroom.cluster.protocol.api.services import Volume
 from strongroom.cluster.protocol.errors import IntegrityError, NodeNotFound, SecretNotFound
 from strongroom.cluster.protocol.ids import (
     FORMER_MANAGER,
@@ -163,27 +164,25 @@ def _may_work(secret: SecretRecord, version: SecretVersion) -> bool:
     )
 
 
-def receipts_shown(
+def receipts_response(
     view: View, receipts: Iterable[ReceiptRecord], principal: Principal | None = None
-) -> list[dict[str, JSON]]:
-    """Return receipts for an answer, sorted by secret, newest version, node and service.
+) -> list[Receipt]:
+    """Return receipts for a response, sorted by secret, newest version, node and service.
 
     `principal`: services outside this operator's labels are shown without a name. The operator must
     know which nodes may have the secret, but not for which services.
     """
     states: dict[NodeId, str] = {}
-    shown = []
+    rows = []
     for receipt in receipts:
         if receipt.node_id not in states:
             states[receipt.node_id] = node_state(view, receipt.node_id)
-        row = _shown(view, receipt, states[receipt.node_id])
+        row = _receipt_response(view, receipt, states[receipt.node_id])
         if principal is not None and not _is_known(view, principal, receipt):
             row["service"], row["volumes"] = "", []
-        shown.append(row)
-    shown.sort(
-        key=lambda row: (str(row["secret"]), -_number(row), str(row["node"]), str(row["service"]))
-    )
-    return shown
+        rows.append(row)
+    rows.sort(key=lambda row: (row["secret"], -row["version"], row["node"], row["service"]))
+    return rows
 
 
 def _is_known(view: View, principal: Principal, receipt: ReceiptRecord) -> bool:
@@ -205,7 +204,7 @@ def is_source_damaged(view: View, receipt: ReceiptRecord) -> bool:
     return False
 
 
-def _shown(view: View, receipt: ReceiptRecord, state: str) -> dict[str, JSON]:
+def _receipt_response(view: View, receipt: ReceiptRecord, state: str) -> Receipt:
     is_damaged = is_source_damaged(view, receipt)
     stored = None if is_damaged else view.source(receipt.secret_id)
     secret = stored.record if stored is not None else None
@@ -230,21 +229,16 @@ def _shown(view: View, receipt: ReceiptRecord, state: str) -> dict[str, JSON]:
         "acked_at": iso_time(receipt.acked_at),
         "dropped_at": iso_time(receipt.dropped_at),
         "held": receipt.dropped_at is None,
-        "volumes": volumes_shown(view, task_id(receipt.service_id, receipt.node_id))
+        "volumes": volumes_response(view, task_id(receipt.service_id, receipt.node_id))
         if receipt.dropped_at is None
         else [],
     }
 
 
-def volumes_shown(view: View, task: str) -> list[JSON]:
+def volumes_response(view: View, task: str) -> list[Volume]:
     """Return the container volumes that hold a task's files, by the agent's last report."""
     stored = view.task_statuses.get_intact(task)
     return [
         {"name": one.name, "containers": list(one.containers), "error": one.error}
         for one in (stored.record.volumes if stored is not None else ())
     ]
-
-
-def _number(row: dict[str, JSON]) -> int:
-    number = row["version"]
-    return number if isinstance(number, int) else 0
