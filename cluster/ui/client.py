@@ -1,6 +1,6 @@
 """Asks the managers for a page, as the operator who started `strongroom ui`.
 
-Only reads: there is no method that writes, and none that fetches a value.
+Only reads: it sends no request that writes, and none that fetches a value.
 """
 
 from argparse import Namespace
@@ -11,7 +11,8 @@ from typing import Any, Final, TypeVar
 
 from strongroom.cluster.client.connection import Query, connect
 from strongroom.cluster.protocol.answers import Answer
-from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.errors import InvariantViolation, PermissionDenied
 
 AT_ONCE: Final = 8
 """Requests of one page that run at the same time."""
@@ -36,6 +37,12 @@ class PageClient:
         """What the operator's role may not see on this page."""
         self.kept = kept if kept is not None else {}
         """What a view keeps for its next drawing, for as long as the command runs."""
+
+    def send(self, request: ApiRequest[R]) -> R:
+        """Return a manager's response to a read."""
+        if request.method != "GET":
+            raise InvariantViolation("the web page only reads")
+        return self._connection.send(request)
 
     def get(self, path: str, query: Query = ()) -> Answer:
         """Return a manager's answer."""

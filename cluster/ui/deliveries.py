@@ -1,11 +1,11 @@
-"""New."""
+"""Derives from receipts what each node has or had of a secret, now or at a past moment. Pure."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from strongroom.cluster.protocol.answers import Answer, number, text
+from strongroom.cluster.protocol.api.exposure import Receipt
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 KEPT_DAYS: Final = 90
@@ -24,6 +24,12 @@ class Delivery:
     state: str
 
 
+class ReceiptWithState(Receipt):
+    """A receipt with the state of its delivery."""
+
+    delivery: str
+
+
 def moment(at: str) -> str | None:
     """Return what a form's field for date and time holds as a time of the managers; "" is now."""
     if not at:
@@ -35,7 +41,7 @@ def moment(at: str) -> str | None:
     return f"{at}:00.000Z"
 
 
-def known_at(receipts: Iterable[Answer], at: str | None) -> list[Answer]:
+def known_at(receipts: Iterable[Receipt], at: str | None) -> list[Receipt]:
     """Return the receipts that existed at a moment, without what happened later."""
     if at is None:
         return list(receipts)
@@ -46,11 +52,11 @@ def known_at(receipts: Iterable[Answer], at: str | None) -> list[Answer]:
             "dropped_at": _until(row.get("dropped_at"), at),
         }
         for row in receipts
-        if text(row, "since") <= at
+        if row["since"] <= at
     ]
 
 
-def state_of(receipt: Answer, newest_confirmed: int) -> str:
+def state_of(receipt: Receipt, newest_confirmed: int) -> str:
     """Return one of the states above. `newest_confirmed`: of the same node and service; 0: none."""
     if receipt.get("dropped_at"):
         return "dropped"
@@ -58,37 +64,37 @@ def state_of(receipt: Answer, newest_confirmed: int) -> str:
         return "may have"
     if not receipt.get("acked_at"):
         return "sent"
-    return "superseded" if number(receipt, "version") < newest_confirmed else "mounted"
+    return "superseded" if receipt["version"] < newest_confirmed else "mounted"
 
 
-def with_states(receipts: Sequence[Answer]) -> list[Answer]:
+def with_states(receipts: Sequence[Receipt]) -> list[ReceiptWithState]:
     """Return the receipts, each with its `delivery`."""
     newest: dict[tuple[str, object, object], int] = {}
     for row in receipts:
         if row.get("acked_at"):
             key = _holder(row)
-            newest[key] = max(newest.get(key, 0), number(row, "version"))
+            newest[key] = max(newest.get(key, 0), row["version"])
     return [{**row, "delivery": state_of(row, newest.get(_holder(row), 0))} for row in receipts]
 
 
-def by_node(receipts: Sequence[Answer]) -> dict[str, list[Delivery]]:
+def by_node(receipts: Sequence[Receipt]) -> dict[str, list[Delivery]]:
     """Return what each node has of one secret; of versions that were dropped only the newest."""
     found: dict[str, set[Delivery]] = {}
     for row in with_states(receipts):
-        delivery = Delivery(number(row, "version"), text(row, "delivery"))
-        found.setdefault(text(row, "node"), set()).add(delivery)
-    return {node: _shown(deliveries) for node, deliveries in found.items()}
+        delivery = Delivery(row["version"], row["delivery"])
+        found.setdefault(row["node"], set()).add(delivery)
+    return {node: _visible(deliveries) for node, deliveries in found.items()}
 
 
-def _shown(deliveries: set[Delivery]) -> list[Delivery]:
+def _visible(deliveries: set[Delivery]) -> list[Delivery]:
     ordered = sorted(deliveries, key=lambda one: (_ORDER.index(one.state), -one.version))
     held = [one for one in ordered if one.state != "dropped"]
     return held or ordered[:1]
 
 
-def _holder(receipt: Answer) -> tuple[str, object, object]:
-    return text(receipt, "node"), receipt.get("service"), receipt.get("secret_id")
+def _holder(receipt: Receipt) -> tuple[str, object, object]:
+    return receipt["node"], receipt.get("service"), receipt.get("secret_id")
 
 
-def _until(time: object, at: str) -> str | None:
-    return time if isinstance(time, str) and time <= at else None
+def _until(time: str | None, at: str) -> str | None:
+    return time if time is not None and time <= at else None

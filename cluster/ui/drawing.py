@@ -1,4 +1,4 @@
-"""Places the boxes and lines of the live picture. Pure: answers in, coordinates out.
+"""Places the boxes and lines of the live picture. Pure: responses in, coordinates out.
 
 Up to a dozen nodes stand around the managers, each with its services. Of more, each manager has a
 group of small squares, one for each node that is connected to it.
@@ -11,7 +11,14 @@ from collections.abc import Mapping, Sequence
 from math import ceil, sqrt
 from typing import Final, NamedTuple
 
-from strongroom.cluster.protocol.answers import Answer, number, rows, text, texts
+from strongroom.cluster.protocol.answers import Answer, text
+from strongroom.cluster.protocol.api.topology import (
+    NodeGroup,
+    PlacedService,
+    SentVersion,
+    Topology,
+    TopologyNode,
+)
 
 WIDTH: Final = 1600
 EDGE: Final = 6
@@ -74,7 +81,7 @@ class Secret(NamedTuple):
     """The newest version of a secret that was sent for a service."""
 
     title: Words
-    answer: Answer
+    version: SentVersion
     route: str
     """An SVG path from the manager that sent it to the node; "" without that manager."""
 
@@ -93,7 +100,7 @@ class Node(NamedTuple):
 
     box: Box
     title: Words
-    answer: Answer
+    node: TopologyNode
     state: Words | None
     """None: it is connected."""
     services: Sequence[Service]
@@ -107,18 +114,19 @@ class Manager(NamedTuple):
 
     box: Box
     title: Words
-    answer: Answer
+    manager: Answer
 
 
 class Group(NamedTuple):
     """The nodes that are connected to one manager, or to none."""
 
     box: Box
-    answer: Answer
+    group: NodeGroup
     squares: Mapping[str, str]
     """For each state of the nodes an SVG path with a square for each of them."""
     cable: str
     names: Sequence[Words] = ()
+    is_lost: bool = False
 
 
 class Picture(NamedTuple):
@@ -130,20 +138,20 @@ class Picture(NamedTuple):
     groups: Sequence[Group] = ()
 
 
-def picture(managers: Sequence[Answer], topology: Answer) -> Picture:
+def picture(managers: Sequence[Answer], topology: Topology) -> Picture:
     """Return the picture of a cluster."""
-    if "groups" in topology:
+    if topology.get("groups") is not None:
         return _of_groups(managers, topology)
-    return _of_nodes(managers, rows(topology, "nodes"))
+    return _of_nodes(managers, topology["nodes"])
 
 
-def away(node: Answer) -> str:
+def away(node: TopologyNode) -> str:
     """Return why a node is not connected, and since when; "" if it is."""
-    state = text(node, "state")
+    state = node["state"]
     if state == "ready":
         return ""
     since = node.get("since")
-    if not isinstance(since, str) or state == "unknown":
+    if since is None or state == "unknown":
         return STATES.get(state, state)
     return f"{STATES.get(state, state)} {'at' if state == 'evicted' else 'since'} {since[11:16]}"
 
@@ -151,7 +159,7 @@ def away(node: Answer) -> str:
 # --- up to a dozen nodes --------------------------------------------------------------------------
 
 
-def _of_nodes(managers: Sequence[Answer], nodes: Sequence[Answer]) -> Picture:
+def _of_nodes(managers: Sequence[Answer], nodes: Sequence[TopologyNode]) -> Picture:
     above = nodes[: ceil(len(nodes) / 2)] if len(nodes) > ONE_ROW else []
     below = nodes[len(above) :]
     columns = max(len(above), len(below), 1)
@@ -163,7 +171,9 @@ def _of_nodes(managers: Sequence[Answer], nodes: Sequence[Answer]) -> Picture:
     width = _columns(columns, 0, 0, NODE_WIDTH)[0].width
     widest = max(columns * (width + GAP), len(managers) * (MANAGER_WIDTH + GAP))
     placed = _managers(managers, _spread(len(managers), level, min(widest, WIDTH - 2 * EDGE + GAP)))
-    boxes = {text(one.answer, "name"): one.box for one in placed if one.answer["state"] == "ready"}
+    boxes = {
+        text(one.manager, "name"): one.box for one in placed if one.manager["state"] == "ready"
+    }
     drawn = [
         _node(node, place, scale, boxes)
         for row, y, height in ((above, EDGE, top), (below, under, bottom))
@@ -196,12 +206,12 @@ def _spread(count: int, y: int, over: int) -> list[Box]:
     return [Box(left + at * share, y, width, MANAGER_HEIGHT) for at in range(count)]
 
 
-def _height(node: Answer, scale: float) -> int:
+def _height(node: TopologyNode, scale: float) -> int:
     """Return how high a node's content is."""
     return _node(node, Box(0, 0, NODE_WIDTH, 0), scale, {}).box.height
 
 
-def _node(node: Answer, place: Box, scale: float, managers: Mapping[str, Box]) -> Node:
+def _node(node: TopologyNode, place: Box, scale: float, managers: Mapping[str, Box]) -> Node:
     """Return a node; its box is as high as `place`, or as its content."""
     pad = round(18 * scale)
     inner = place.width - 2 * pad
@@ -211,18 +221,18 @@ def _node(node: Answer, place: Box, scale: float, managers: Mapping[str, Box]) -
         state = Words(y + round(24 * scale), round(32 * scale), away(node))
         y += round(46 * scale)
     services = []
-    for one in rows(node, "services"):
+    for one in node["services"]:
         services.append(_service(one, Box(place.x + pad, y, inner, 0), scale, managers, place))
         y = services[-1].box.bottom + pad
     more = None
-    if number(node, "more", 0) or not services:
-        told = f"{node.get('more')} more services" if services else "no service"
-        more = Words(y + round(24 * scale), round(30 * scale), told)
+    if node.get("more", 0) or not services:
+        label = f"{node.get('more')} more services" if services else "no service"
+        more = Words(y + round(24 * scale), round(30 * scale), label)
         y += round(46 * scale)
     size = round(42 * scale)
     return Node(
         place._replace(height=max(place.height, y - place.y)),
-        Words(place.y + round(52 * scale), size, shortened(text(node, "name"), inner, size)),
+        Words(place.y + round(52 * scale), size, shortened(node["name"], inner, size)),
         node,
         state,
         services,
@@ -232,21 +242,21 @@ def _node(node: Answer, place: Box, scale: float, managers: Mapping[str, Box]) -
 
 
 def _service(
-    service: Answer, place: Box, scale: float, managers: Mapping[str, Box], node: Box
+    service: PlacedService, place: Box, scale: float, managers: Mapping[str, Box], node: Box
 ) -> Service:
     size, line = round(32 * scale), round(46 * scale)
     y = place.y + line
     title = Words(
-        y - round(10 * scale), size, shortened(text(service, "name"), place.width - line // 2, size)
+        y - round(10 * scale), size, shortened(service["name"], place.width - line // 2, size)
     )
     secrets = []
-    for one in rows(service, "secrets"):
+    for one in service["secrets"]:
         y += line
-        name = shortened(text(one, "name"), place.width - round(130 * scale), size, LETTER)
+        name = shortened(one["name"], place.width - round(130 * scale), size, LETTER)
         route = _path(managers.get(str(one.get("sent_by"))), node)
         secrets.append(Secret(Words(y - round(12 * scale), size, name), one, route))
     more = None
-    if number(service, "more", 0):
+    if service.get("more", 0):
         y += line
         more = Words(y - round(12 * scale), size, f"{service.get('more')} more secrets")
     return Service(place._replace(height=y + round(8 * scale) - place.y), title, secrets, more)
@@ -270,9 +280,9 @@ def shortened(name: str, width: int, size: int, letter: float = BOLD_LETTER) -> 
 # --- more nodes -----------------------------------------------------------------------------------
 
 
-def _of_groups(managers: Sequence[Answer], topology: Answer) -> Picture:
-    groups = {str(one.get("manager")): one for one in rows(topology, "groups")}
-    lost = number(topology, "away_found", 0)
+def _of_groups(managers: Sequence[Answer], topology: Topology) -> Picture:
+    groups = {str(one.get("manager")): one for one in topology["groups"]}
+    lost = topology.get("away_found", 0)
     height = HEADING_HEIGHT + MOSAIC_HEIGHT
     under = EDGE + MANAGER_HEIGHT + CABLES
     columns = _columns(len(managers) + bool(lost), under, height, NODE_WIDTH)
@@ -280,28 +290,32 @@ def _of_groups(managers: Sequence[Answer], topology: Answer) -> Picture:
     placed = _managers(managers, over)
     drawn = []
     for manager, box in zip(placed, columns, strict=False):
-        answer = groups.get(text(manager.answer, "name"), {"nodes": 0})
-        reached, wanted = number(answer, "reached", 0), number(answer, "wanted", 0)
+        group = groups.get(text(manager.manager, "name"), _idle_group(0))
+        reached, wanted = group.get("reached", 0), group.get("wanted", 0)
         counts = {
             "reached": reached,
             "wanted": wanted - reached,
-            "idle": number(answer, "nodes", 0) - wanted,
+            "idle": group.get("nodes", 0) - wanted,
         }
-        drawn.append(Group(box, answer, _squares(box, counts), _path(manager.box, box)))
+        drawn.append(Group(box, group, _squares(box, counts), _path(manager.box, box)))
     if lost:
-        drawn.append(_lost(columns[-1], lost, texts(topology, "away")))
+        drawn.append(_lost(columns[-1], lost, topology["away"]))
     return Picture(under + height + EDGE, placed, groups=drawn)
 
 
 def _lost(box: Box, found: int, names: Sequence[str]) -> Group:
     """Return the group of the nodes without a connection, with some of their names."""
     size, line = 32, 44
-    shown = [shortened(name, box.width - GAP, size, LETTER) for name in names[:NAMES]]
-    if found > len(shown):
-        shown[NAMES - 1 :] = [f"{found - NAMES + 1} more"]
+    visible = [shortened(name, box.width - GAP, size, LETTER) for name in names[:NAMES]]
+    if found > len(visible):
+        visible[NAMES - 1 :] = [f"{found - NAMES + 1} more"]
     first = box.y + HEADING_HEIGHT + size
-    lines = [Words(first + at * line, size, name) for at, name in enumerate(shown)]
-    return Group(box, {"nodes": found, "lost": True}, {}, "", lines)
+    lines = [Words(first + at * line, size, name) for at, name in enumerate(visible)]
+    return Group(box, _idle_group(found), {}, "", lines, is_lost=True)
+
+
+def _idle_group(nodes: int) -> NodeGroup:
+    return {"manager": None, "nodes": nodes, "wanted": 0, "reached": 0}
 
 
 def _squares(box: Box, counts: Mapping[str, int]) -> dict[str, str]:

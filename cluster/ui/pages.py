@@ -22,7 +22,14 @@ from starlette.staticfiles import StaticFiles
 
 from strongroom.cluster.client.failures import explanation
 from strongroom.cluster.client.output import cell
-from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied
+from strongroom.cluster.protocol.api.checked import is_undeclared
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    InvariantViolation,
+    MalformedMessage,
+    NotFound,
+    PermissionDenied,
+)
 from strongroom.cluster.protocol.printable import printable
 from strongroom.cluster.system import Clock
 from strongroom.cluster.ui import views
@@ -76,6 +83,25 @@ class Drawn(NamedTuple):
     status: int
 
 
+class _Templates(Environment):
+    """Reads the fields of responses for templates, which mypy cannot check."""
+
+    def getattr(self, obj: object, attribute: str) -> object:
+        """Return a field as it came, or undefined if a manager of another release lacks it.
+
+        Raises InvariantViolation for a field that is not declared, so that a template cannot
+        silently show nothing after a field was renamed.
+        """
+        if not isinstance(obj, dict) or hasattr(dict, attribute):
+            return super().getattr(obj, attribute)
+        if is_undeclared(obj, attribute):
+            raise InvariantViolation(f"a template reads the undeclared field {attribute}")
+        try:
+            return super().getattr(obj, attribute)
+        except MalformedMessage:
+            return dict.get(obj, attribute, self.undefined(obj=obj, name=attribute))
+
+
 class Pages:
     """Draws the views for one operator."""
 
@@ -84,7 +110,7 @@ class Pages:
         self._clock = clock
         self._kept: dict[str, Any] = {}
         self._commands = Commands(getattr(args, "context", None))
-        self._templates = Environment(
+        self._templates = _Templates(
             loader=FileSystemLoader(_HERE / "templates"),
             autoescape=True,
             undefined=ChainableUndefined,  # a manager of another release may lack a field

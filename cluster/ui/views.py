@@ -1,4 +1,4 @@
-"""The views of the page: managers' answers in, the values of each template out."""
+"""The views of the page: managers' responses in, the values of each template out."""
 
 import socket
 from collections.abc import Mapping, Sequence
@@ -9,7 +9,11 @@ from typing import Final, NamedTuple
 from strongroom.cluster.client.connection import path_of
 from strongroom.cluster.client.summaries import manager_addresses, with_names
 from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.answers import Answer, number, rows, text, texts
+from strongroom.cluster.protocol.answers import Answer, rows, text
+from strongroom.cluster.protocol.api import exposure as exposure_api
+from strongroom.cluster.protocol.api.rollouts import inspect_rollout, list_rollouts
+from strongroom.cluster.protocol.api.secrets import Version, inspect_secret
+from strongroom.cluster.protocol.api.topology import Topology, show_topology
 from strongroom.cluster.protocol.errors import NotFound, Unavailable
 from strongroom.cluster.ui import deliveries, drawing
 from strongroom.cluster.ui.client import PageClient, first_row
@@ -19,13 +23,6 @@ CONNECT_S: Final = 0.5
 KEPT: Final = "picture"
 SECRETS: Final = 20
 """Secrets on a page. The manager selects the columns of the matrix."""
-_SEARCHED: Final = {
-    "prefix": "name",
-    "after": "after",
-    "node": "node",
-    "nodes_after": "nodes_after",
-}
-"""Parameters of the managers' route, and those of the page's address."""
 BARS: Final = 12
 """Versions on the time line, the newest ones; the table below it has all."""
 NODES: Final = 25
@@ -82,9 +79,9 @@ def picture(
     }
 
 
-def _topology(client: PageClient) -> Answer:
+def _topology(client: PageClient) -> Topology:
     try:
-        return client.get("/v1/topology")
+        return client.send(show_topology())
     except NotFound:
         raise NotFound(
             "the managers run an older release, which has no picture: use `strongroom node ls`"
@@ -104,27 +101,33 @@ def _alone(manager: Answer) -> Answer:
     return {**manager, "state": "waits for others", "leader": False}
 
 
-def _unconnected(topology: Answer) -> Answer:
+def _unconnected(topology: Topology) -> Topology:
     """Return what was known of the nodes, without their connections to managers."""
-    if "groups" in topology:
+    if topology.get("groups") is not None:
         return topology
-    return {**topology, "nodes": [{**one, "manager": None} for one in rows(topology, "nodes")]}
+    return {**topology, "nodes": [{**one, "manager": None} for one in topology["nodes"]]}
 
 
 def secrets(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return a page of secrets with a column for each node of a page that had any of them."""
     at = deliveries.moment(query.get("at", ""))
-    wanted = [(theirs, query[ours]) for theirs, ours in _SEARCHED.items() if query.get(ours)]
+    request = exposure_api.list_deliveries(
+        limit=SECRETS,
+        prefix=query.get("name", ""),
+        after=query.get("after", ""),
+        node=query.get("node", ""),
+        nodes_after=query.get("nodes_after", ""),
+    )
     try:
-        matrix = client.get("/v1/deliveries", [("limit", str(SECRETS)), *wanted])
+        matrix = client.send(request)
     except NotFound:
         raise NotFound(
             "the managers run an older release, which shows one secret at a time: use `strongroom "
             "secret where NAME`"
         ) from None
-    nodes = texts(matrix, "nodes")
-    secrets = rows(matrix, "secrets")
-    held = [deliveries.by_node(deliveries.known_at(rows(one, "receipts"), at)) for one in secrets]
+    nodes = matrix["nodes"]
+    secrets = matrix["secrets"]
+    held = [deliveries.by_node(deliveries.known_at(one["receipts"], at)) for one in secrets]
     return {
         "query": {key: query.get(key, "") for key in ("name", "node", "at", "after")},
         "nodes": nodes,
@@ -151,41 +154,43 @@ class Bar(NamedTuple):
 def secret(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return a secret's metadata with a page of its deliveries; of a removed one the deliveries."""
     name = query["name"]
-    wanted = [(key, query[key]) for key in ("node", "nodes_after") if query.get(key)]
-    where = client.get(path_of("secrets", name, "where"), [("nodes", str(NODES)), *wanted])
+    node_part, nodes_after = query.get("node", ""), query.get("nodes_after", "")
+    where = client.send(
+        exposure_api.locate_secret(name, nodes=NODES, node=node_part, nodes_after=nodes_after)
+    )
     try:
-        secret = client.get(path_of("secrets", name))
+        secret = client.send(inspect_secret(name))
     except NotFound:
         secret = None  # removed; its receipts are kept for some time
-    versions = rows(secret, "versions") if secret is not None else []
+    versions = secret["versions"] if secret is not None else []
     return {
         "name": name,
         "secret": secret,
         "versions": versions[::-1],
         "bars": timeline(versions, client.now()),
-        "receipts": deliveries.with_states(rows(where, "receipts")),
+        "receipts": deliveries.with_states(where["receipts"]),
         "found": where.get("nodes_found"),
         "next": where.get("nodes_next"),
-        "node_part": query.get("node", ""),
-        "nodes_after": query.get("nodes_after", ""),
-        "left_out": number(where, "left_out", 0),
+        "node_part": node_part,
+        "nodes_after": nodes_after,
+        "left_out": where.get("left_out", 0),
         "kept_days": deliveries.KEPT_DAYS,
     }
 
 
-def timeline(versions: Sequence[Answer], now: datetime) -> list[Bar]:
+def timeline(versions: Sequence[Version], now: datetime) -> list[Bar]:
     """Return a bar for each of the newest versions, from its creation to that of the next."""
-    shown = versions[-BARS:]
-    if not shown:
+    visible = versions[-BARS:]
+    if not visible:
         return []
-    starts = [datetime.fromisoformat(text(version, "created_at")) for version in shown]
+    starts = [datetime.fromisoformat(version["created_at"]) for version in visible]
     # To the minute, so that a page that updates itself is the same most of the time.
     end = now.replace(second=0, microsecond=0) + timedelta(minutes=1)
     whole_s = max((end - starts[0]).total_seconds(), 1.0)
     edges = [round(WIDTH * (at - starts[0]).total_seconds() / whole_s) for at in (*starts, end)]
     return [
-        Bar(number(version, "number"), text(version, "state"), x, max(NARROWEST, after - x))
-        for version, (x, after) in zip(shown, pairwise(edges), strict=True)
+        Bar(version["number"], version["state"], x, max(NARROWEST, after - x))
+        for version, (x, after) in zip(visible, pairwise(edges), strict=True)
     ]
 
 
@@ -204,25 +209,25 @@ def nodes(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> 
 def node(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return one node, also an evicted one, with a page of its deliveries."""
     name = query["name"]
-    exposure = client.get(path_of("nodes", name, "exposure"))
+    exposure = client.send(exposure_api.show_node_exposure(name))
     try:
         record = client.get(path_of("nodes", name))
     except NotFound:
         record = None  # evicted
-    receipts = deliveries.with_states(rows(exposure, "receipts"))
+    receipts = deliveries.with_states(exposure["receipts"])
     secret = query.get("secret", "")
-    found = [row for row in receipts if secret in text(row, "secret")]
+    found = [row for row in receipts if secret in row["secret"]]
     live = _eviction(exposure)
     after = query.get("secrets_after", "")
-    shown = [one for one in live if text(one, "secret") > after][:SECRETS]
+    visible = [one for one in live if one.secret > after][:SECRETS]
     first = first_row(query)
     return {
         "name": name,
         "exposure": exposure,
         "node": record,
-        "rotated": shown,
+        "rotated": visible,
         "live": len(live),
-        "more_secrets": shown[-1]["secret"] if shown and shown[-1] != live[-1] else None,
+        "more_secrets": visible[-1].secret if visible and visible[-1] != live[-1] else None,
         "receipts": found[first : first + ROWS],
         "found": len(found),
         "first": first,
@@ -231,17 +236,22 @@ def node(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> d
     }
 
 
-def _eviction(exposure: Answer) -> list[Answer]:
+class _EvictionRow(NamedTuple):
+    secret: str
+    versions: Sequence[int]
+    rotates: bool | None
+    """None: the managers do not say."""
+
+
+def _eviction(exposure: exposure_api.NodeExposure) -> Sequence[_EvictionRow]:
     """Return the secrets that `node evict --rotate` would rotate or mark, by name."""
-    if "eviction" in exposure:
-        return rows(exposure, "eviction")
+    if (previews := exposure.get("eviction")) is not None:
+        return [_EvictionRow(one["secret"], one["versions"], one["rotates"]) for one in previews]
     live: dict[str, set[int]] = {}  # managers of 0.1.0, which do not say what has a schedule
-    for row in rows(exposure, "receipts"):
+    for row in exposure["receipts"]:
         if row.get("live") and not row.get("config"):
-            live.setdefault(text(row, "secret"), set()).add(number(row, "version"))
-    return [
-        {"secret": name, "versions": sorted(live[name]), "rotates": None} for name in sorted(live)
-    ]
+            live.setdefault(row["secret"], set()).add(row["version"])
+    return [_EvictionRow(name, sorted(live[name]), None) for name in sorted(live)]
 
 
 def rollouts(
@@ -249,8 +259,8 @@ def rollouts(
 ) -> dict[str, object]:
     """Return a page of the rollouts whose secret or service was searched, the newest first."""
     name = query.get("name", "")
-    listed = rows(client.get("/v1/rollouts"), "rollouts")
-    found = [one for one in listed if name in text(one, "name")]
+    listed = client.send(list_rollouts())["rollouts"]
+    found = [one for one in listed if name in one["name"]]
     first = first_row(query)
     return {
         "name": name,
@@ -262,11 +272,11 @@ def rollouts(
 
 def rollout(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return one rollout with a page of its tasks, those that failed or wait first."""
-    shown = client.get(path_of("rollouts", query["id"]))
-    targets = sorted(rows(shown, "targets"), key=lambda one: not one.get("error"))
+    progress = client.send(inspect_rollout(query["id"]))
+    targets = sorted(progress["targets"], key=lambda one: not one.get("error"))
     first = first_row(query)
     return {
-        "rollout": shown,
+        "rollout": progress,
         "targets": targets[first : first + ROWS],
         "found": len(targets),
         "first": first,

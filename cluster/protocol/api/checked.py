@@ -58,6 +58,11 @@ def present(value: T | None, key: str) -> T:
     return value
 
 
+def is_undeclared(response: object, key: str) -> bool:
+    """Return whether `response` is a checked object whose declaration has no such field."""
+    return isinstance(response, _CheckedObject) and key not in response.fields
+
+
 def _check_value(value: object, declared: tuple[Any, ...], key: str) -> object:
     """Return `value`, of the field `key`, if it has one of the `declared` types."""
     if type(value) in declared or object in declared or isinstance(value, _CheckedObject):

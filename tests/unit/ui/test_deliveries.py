@@ -133,7 +133,7 @@ def test_what_a_node_keeps_is_never_understated() -> None:
 
 def test_matrix_shows_who_has_what_and_had(page: Browser, manager: Canned) -> None:
     seen = page.get("/secrets?name=d&node=n&after=b&limit=9")
-    assert manager.only().path == "/v1/deliveries?limit=20&prefix=d&after=b&node=n"
+    assert manager.only().path == "/v1/deliveries?prefix=d&after=b&node=n"
     assert re.search(r"v2 .*mounted", seen.text)
     assert re.search(r"v2 .*sent", seen.text)
     assert "2 of 14 nodes" in seen.text
@@ -233,6 +233,7 @@ def test_what_the_role_may_not_see_is_said(page: Browser, manager: Canned) -> No
 @pytest.mark.threat("T-88")
 def test_hostile_text_in_every_field_stays_text(page: Browser, manager: Canned) -> None:
     """As a manager would send it that was taken over: the names' own rules do not help."""
+    manager.follows_declarations = False  # also in place of numbers
     rows = [{**row, **dict.fromkeys(("secret", "node", "service"), HOSTILE)} for row in HISTORY]
     versions = [{**VERSION, **dict.fromkeys(("state", "created_by", "value"), HOSTILE)}]
     bad = {

@@ -86,7 +86,7 @@ def test_boxes_are_in_the_picture_and_never_overlap(managers: int, count: int) -
 @pytest.mark.parametrize("size", [1, 13, 333, 5_000])
 def test_a_square_for_each_node_fits_its_group(size: int) -> None:
     drawn = picture(MANAGERS, groups(size, 0, size, away=3))
-    assert [one.answer["nodes"] for one in drawn.groups] == [size, 0, size, 3]
+    assert [one.group["nodes"] for one in drawn.groups] == [size, 0, size, 3]
     squares = "".join(drawn.groups[0].squares.values())
     corners = [(int(x), int(y)) for x, y in re.findall(r"M(\d+) (\d+)", squares)]
     assert len(set(corners)) == size
@@ -158,6 +158,7 @@ def test_without_a_picture_the_failure_is_shown(
 
 @pytest.mark.threat("T-88")
 def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
+    manager.follows_declarations = False  # also in place of numbers
     bad = {**node(HOSTILE, HOSTILE), "since": HOSTILE, "manager": HOSTILE}
     used = {**secret(HOSTILE), "sent_at": HOSTILE, "version": HOSTILE}
     bad["services"] = [{"name": HOSTILE, "secrets": [used], "more": 0}]

@@ -163,6 +163,8 @@ def test_the_audit_is_not_read_again_and_again(page: Browser, manager: Canned) -
 
 @pytest.mark.threat("T-88")
 def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
+    manager.follows_declarations = False  # also in place of numbers
+
     def hostile(row: dict[str, Any], *but: str) -> dict[str, Any]:
         return {
             key: HOSTILE if value is None or (isinstance(value, str) and key not in but) else value
