@@ -44,12 +44,30 @@ def validate_response(method: str, target: str, status: int, content: bytes) -> 
         SEEN.add(name)
 
 
-def schema_errors(value: Any, schema: dict[str, Any], at: str) -> Iterator[str]:
+def canned_errors(method: str, target: str, content: object) -> list[str]:
+    """Return the fields of a canned response that are not declared, or have another type.
+
+    It may lack fields: a test gives only those that it is about.
+    """
+    operation = _find_operation(method.lower(), target.partition("?")[0])
+    if operation is None:
+        return []
+    declared = next(iter(operation["responses"].values())).get("content", {})
+    return [
+        f"{operation['operationId']}: {error}"
+        for media in declared.values()
+        for error in schema_errors(content, media["schema"], "", partial=True)
+    ]
+
+
+def schema_errors(
+    value: Any, schema: dict[str, Any], at: str, partial: bool = False
+) -> Iterator[str]:
     """Yield each difference between a JSON value and a schema; `at` is the value's place."""
     if "$ref" in schema:
         schema = openapi_document()["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
     if "anyOf" in schema:
-        errors = [list(schema_errors(value, option, at)) for option in schema["anyOf"]]
+        errors = [list(schema_errors(value, option, at, partial)) for option in schema["anyOf"]]
         if all(errors):
             yield " / ".join(found[0] for found in errors)
     elif "type" in schema and type(value) not in _TYPES[schema["type"]]:
@@ -58,17 +76,20 @@ def schema_errors(value: Any, schema: dict[str, Any], at: str) -> Iterator[str]:
         yield f"{at} is {value!r}, which is not declared"
     elif "items" in schema:
         for item in value:
-            yield from schema_errors(item, schema["items"], f"{at}[]")
+            yield from schema_errors(item, schema["items"], f"{at}[]", partial)
     elif schema.get("type") == "object":
-        yield from _field_errors(value, schema, at)
+        yield from _field_errors(value, schema, at, partial)
 
 
-def _field_errors(value: dict[str, Any], schema: dict[str, Any], at: str) -> Iterator[str]:
-    yield from (f"{at}.{key} is missing" for key in schema.get("required", ()) if key not in value)
+def _field_errors(
+    value: dict[str, Any], schema: dict[str, Any], at: str, partial: bool
+) -> Iterator[str]:
+    required = () if partial else schema.get("required", ())
+    yield from (f"{at}.{key} is missing" for key in required if key not in value)
     for key, item in value.items():
         field = schema.get("properties", {}).get(key, schema.get("additionalProperties"))
         if isinstance(field, dict):
-            yield from schema_errors(item, field, f"{at}.{key}")
+            yield from schema_errors(item, field, f"{at}.{key}", partial)
         else:
             yield f"{at}.{key} is not declared"
 

@@ -11,6 +11,8 @@ from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 
+from tests.support.api_schema import canned_errors
+
 Reply = tuple[int, Any]
 """Status and JSON content; bytes go out as they are, None ends the connection without an answer."""
 
@@ -38,6 +40,9 @@ class Canned:
     revision: str = ""
     asks_to_renew: bool = False
     """Whether answers ask the operator to renew their certificate early."""
+    follows_declarations: bool = True
+    """Whether a successful response with an undeclared or mistyped field fails the test."""
+    mismatches: list[str] = field(default_factory=list)
     _answers: dict[str, list[Reply | Callable[[Asked], Reply]]] = field(default_factory=dict)
 
     def on(self, request: str, *answers: Reply | Callable[[Asked], Reply]) -> None:
@@ -50,7 +55,11 @@ class Canned:
         if known is None:
             return 404, {"code": "not_found", "message": "no canned answer", "retryable": False}
         answer = known.pop(0) if len(known) > 1 else known[0]
-        return answer(asked) if callable(answer) else answer
+        status, content = answer(asked) if callable(answer) else answer
+        if status < 300 and isinstance(content, dict):
+            sent = json.loads(json.dumps(content))
+            self.mismatches += canned_errors(asked.method, asked.path, sent)
+        return status, content
 
     def only(self) -> Asked:
         """Return the one request that arrived."""
@@ -143,3 +152,5 @@ def _listening(server: socketserver.BaseServer, endpoint: str) -> Iterator[Canne
         server.shutdown()
         thread.join(30)
         server.server_close()
+    if canned.follows_declarations:
+        assert not canned.mismatches, sorted(set(canned.mismatches))

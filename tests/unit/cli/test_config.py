@@ -77,6 +77,7 @@ def test_pretty_content_cannot_draw_on_the_screen(
 
 
 def test_answer_without_a_content_is_refused(run: Run, manager: Canned, context: Context) -> None:
+    manager.follows_declarations = False
     for answer in (CONFIG, {**READ, "data": "no base64!"}, {**READ, "data": 7}):
         manager.on("GET /v1/configs/nginx/content", (200, answer))
         done = run("config", "inspect", "nginx", "--content")

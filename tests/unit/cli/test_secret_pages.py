@@ -13,14 +13,12 @@ from tests.unit.cli.conftest import Run
 
 LISTS = [("secret", "secrets"), ("config", "configs"), ("node", "nodes"), ("service", "services")]
 SPEC: dict[str, object] = {"references": [], "replicas": 1, "global": False}
+FIELDS = {"secrets": {"versions": []}, "services": {"spec": SPEC}}
 
 
 def paging(key: str, count: int, most: int = 1_000) -> Callable[[Asked], Reply]:
     """Answer as a manager with so many entries does, `most` of which fit into an answer."""
-    entries = [
-        {"name": f"n{number:05}", "labels": {}, "versions": [], "used_by": [], "spec": SPEC}
-        for number in range(count)
-    ]
+    entries = [{"name": f"n{number:05}", **FIELDS.get(key, {})} for number in range(count)]
 
     def answer(asked: Asked) -> Reply:
         query = {name: found[0] for name, found in parse_qs(urlsplit(asked.path).query).items()}

@@ -11,8 +11,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from strongroom.cluster.api.bodies import validated_type
 from strongroom.cluster.client.context_files import Context
-from strongroom.cluster.control.rules.service_draft import ServiceDraft
+from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.store.records import ServiceSpec
 from tests.support.declared_fields import list_fields
 from tests.support.stores import sqlite_lab
@@ -80,7 +81,7 @@ def stored_spec(lab: ApiLab, name: str) -> ServiceSpec:
 
 def list_set_fields(value: object, prefix: str) -> Iterator[str]:
     """Yield the paths of the fields that do not have their default."""
-    if isinstance(value, tuple):
+    if isinstance(value, list | tuple):
         for one in value:
             yield from list_set_fields(one, prefix)
     elif isinstance(value, msgspec.Struct):
@@ -96,10 +97,11 @@ def list_set_fields(value: object, prefix: str) -> Iterator[str]:
 async def test_the_examples_set_every_field_of_request_and_record(
     lab: ApiLab, manager: Canned
 ) -> None:
-    requests = tuple(msgspec.json.decode(one.body, type=ServiceDraft) for one in manager.asked)
+    body = validated_type(ServiceDraft)
+    requests = tuple(msgspec.json.decode(one.body, type=body) for one in manager.asked)
     specs = tuple(stored_spec(lab, name) for name in EXAMPLES)
     for name, declared, values in (
-        ("request", ServiceDraft, requests),
+        ("request", body, requests),
         ("record", ServiceSpec, specs),
     ):
         fields = {one.path for one in list_fields(declared, name)}
