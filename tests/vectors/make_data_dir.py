@@ -20,7 +20,6 @@ from typing import Any
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft, ServiceDraft
 from strongroom.cluster.engine.sqlite import SqliteEngine
 from strongroom.cluster.manager.engine_start import SQLITE_FILE
 from strongroom.cluster.manager.lifecycle import Lifecycle
@@ -29,6 +28,7 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.admin import InitRequest
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import (
     ManagerId,
@@ -102,7 +102,7 @@ class Maker:
         for name, values in VALUES.items():
             await cases.secrets.create(self.context(), name, {"team": "x"}, SecretBytes(values[0]))
         await cases.configs.create(self.context(), "app.toml", {}, SecretBytes(CONFIG))
-        references = (ReferenceDraft("db"), ReferenceDraft("app.toml", config=True))
+        references = (ReferenceDraft(source="db"), ReferenceDraft(source="app.toml", config=True))
         draft = ServiceDraft(name="web", references=references)
         await cases.services.create(self.context(), draft)
         await cases.operators.add(self.context(), "eve", OperatorRole.AUDITOR, {})

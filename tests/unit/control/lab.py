@@ -22,10 +22,10 @@ from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.operations.tokens import Tokens
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import Refusals, RequestContext, Requests
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft, ServiceDraft
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.ca import trust_anchor
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -229,8 +229,14 @@ class ControlLab:
         return principal_of(Caller(identity, int(serial, 16), "f", 0.0), self.view)
 
 
-def drafted(name: str, *sources: str, **fields: object) -> ServiceDraft:
+def drafted(name: str, *sources: str, is_global: bool = False, **fields: object) -> ServiceDraft:
     """Return a draft that follows the primaries of some secrets."""
-    references = tuple(ReferenceDraft(source) for source in sources)
-    options = {"name": name, "references": references, "uid": 21_000, **fields}
+    references = tuple(ReferenceDraft(source=source) for source in sources)
+    options = {
+        "name": name,
+        "references": references,
+        "uid": 21_000,
+        "global_": is_global,
+        **fields,
+    }
     return ServiceDraft(**cast("dict[str, Any]", options))

@@ -6,7 +6,7 @@ import msgspec
 
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
 from strongroom.cluster.control.rules.rollouts import PolicyChange
-from strongroom.cluster.control.rules.service_draft import ServiceDraft, UpdateDraft
+from strongroom.cluster.protocol.api.service_specs import ServiceDraft, UpdateDraft
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import (
@@ -36,14 +36,14 @@ class Fleet:
         await self.lab.secret("db")
         self.nodes = [await self.lab.join(f"n{number}") for number in range(3)]
         await self.lab.services.create(
-            self.lab.context(), drafted("app", "db", is_global=True, update=update, **more)
+            self.lab.context(), drafted("app", "db", global_=True, update=update, **more)
         )
         await self.settle()
         await self.report()
 
     def draft(self, *sources: str) -> ServiceDraft:
         """Return another spec of `app`, under the same policy."""
-        return drafted("app", *sources, is_global=True, update=CANARY)
+        return drafted("app", *sources, global_=True, update=CANARY)
 
     async def settle(self) -> None:
         await self.lab.settle(self.duty)

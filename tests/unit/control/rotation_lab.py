@@ -4,9 +4,10 @@ from collections.abc import Callable
 from typing import Any
 
 from strongroom.cluster.control.duties.rotations import RotationDuty
-from strongroom.cluster.control.operations.scheduled import RotationDraft, Scheduled, ScheduleDraft
+from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.rules import rotation_report
+from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records import RotationRecord, SecretRecord, VersionState
 from strongroom.cluster.store.steps import Write

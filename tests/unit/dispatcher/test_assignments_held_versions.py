@@ -3,8 +3,8 @@ request."""
 
 import pytest
 
-from strongroom.cluster.control.rules.service_draft import UpdateDraft
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.protocol.ids import NodeId, VersionNumber
 from tests.unit.control.rollout_lab import Fleet
 from tests.unit.dispatcher.lab import DispatchLab

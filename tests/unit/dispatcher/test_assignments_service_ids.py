@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules.service_draft import HealthDraft, OnChangeDraft
 from strongroom.cluster.pki.node_envelope import NodeKeys
+from strongroom.cluster.protocol.api.service_specs import HealthDraft, OnChangeDraft
 from strongroom.cluster.protocol.wire import (
     Ack,
     HealthReport,

@@ -7,12 +7,12 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.operations.events import EventFilter, Events
-from strongroom.cluster.control.rules.receipts import receipts_shown
-from strongroom.cluster.control.rules.responses import not_notified, tasks_shown
-from strongroom.cluster.control.rules.service_draft import HealthDraft
+from strongroom.cluster.control.rules.receipts import receipts_response
+from strongroom.cluster.control.rules.responses import not_notified, tasks_response
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.dispatcher.health_notes import HealthNotes
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.service_specs import HealthDraft
 from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import HealthCheck, HealthReport, OnChangeResult
@@ -216,7 +216,7 @@ async def test_program_that_was_not_notified_is_shown_until_it_is(lab: DispatchL
             talk.link.say(OnChangeResult(service_id, (lab.key_of("db"),), error))
             await until(lab, lambda found, error=error: found.on_change_error == error)
             (service,) = (stored.record for stored in lab.view.services.values())
-            (task,) = tasks_shown(lab.view, service)
+            (task,) = tasks_response(lab.view, service)
             assert task["error"] == (error and f"not notified of its files: {error}")
             assert not_notified(lab.view) == bool(error)
         stream = await events.open(
@@ -235,13 +235,13 @@ async def test_containers_that_see_the_files_are_named(lab: DispatchLab) -> None
         talk.link.say(wire.VolumeReport(service_id, (use,)))
         await until(lab, lambda found: bool(found.volumes))
         (service,) = (stored.record for stored in lab.view.services.values())
-        (task,) = tasks_shown(lab.view, service)
+        (task,) = tasks_response(lab.view, service)
         shown = {"name": "shop_db", "containers": ["3f2a9c81d0e4"], "error": "the tmpfs is full"}
         assert task["volumes"] == [shown]
         assert task["error"] == "volume shop_db: the tmpfs is full"
         assert not_notified(lab.view) == 1
         (receipt,) = (one.record for one in lab.view.receipts.values())
-        assert receipts_shown(lab.view, [receipt])[0]["volumes"] == [shown]
+        assert receipts_response(lab.view, [receipt])[0]["volumes"] == [shown]
         talk.link.say(wire.VolumeReport(service_id, ()))
         await until(lab, lambda found: not found.volumes)
 
@@ -355,7 +355,7 @@ async def test_health_is_shown_with_each_task(lab: DispatchLab) -> None:
     await lab.settle(lab.duty())
 
     def shown() -> tuple[object, ...]:
-        (task,) = tasks_shown(lab.view, red.record)
+        (task,) = tasks_response(lab.view, red.record)
         return task["health"], task["health_detail"], task["health_since"]
 
     assert shown() == ("unknown", "", None)
@@ -375,5 +375,5 @@ async def test_task_of_a_service_without_a_check_has_no_health(lab: DispatchLab)
     await lab.join("one")
     red = await lab.service("red")
     await lab.settle(lab.duty())
-    (task,) = tasks_shown(lab.view, red.record)
+    (task,) = tasks_response(lab.view, red.record)
     assert task["health"] == ""

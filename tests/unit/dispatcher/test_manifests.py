@@ -2,10 +2,10 @@
 
 import msgspec
 
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
 from strongroom.cluster.dispatcher.assignments import assignments_of, difference
 from strongroom.cluster.dispatcher.manifests import manifest_of
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.ids import NodeId, is_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import ServiceRecord, VersionedRecord
@@ -96,7 +96,7 @@ async def test_a_new_session_tells_of_what_happened_meanwhile_and_of_nothing_els
 async def test_a_version_that_comes_back_from_the_file_before_is_told_of(lab: DispatchLab) -> None:
     """The node has it under the other name already; a rotation does not name who made that one."""
     node_id = await lab.running("db")
-    both = (ReferenceDraft("db", previous=True),)
+    both = (ReferenceDraft(source="db", previous=True),)
     here = ("node.name==node-of-red",)
     await lab.services.update(
         lab.context(), "red", drafted("red", references=both, constraints=here)

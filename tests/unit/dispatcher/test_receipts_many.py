@@ -6,10 +6,11 @@ from typing import cast
 
 import pytest
 
-from strongroom.cluster.control.rules.service_draft import MAX_REFERENCES, ReferenceDraft
-from strongroom.cluster.control.rules.versions import VersionTerms
+from strongroom.cluster.control.rules.service_draft import MAX_REFERENCES
 from strongroom.cluster.engine.interface import Compare, Engine, Operation, Outcome
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import StaleVersion, TransactionTooLarge
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -94,7 +95,7 @@ async def test_a_service_with_as_many_references_as_there_may_be_gets_them(
 
 async def test_so_it_does_with_the_previous_version_of_each(lab: DispatchLab) -> None:
     node_id = await lab.running(*NAMES)
-    both = tuple(ReferenceDraft(name, previous=True) for name in NAMES)
+    both = tuple(ReferenceDraft(source=name, previous=True) for name in NAMES)
     where = ("node.name==node-of-red",)
     draft = drafted("red", references=both, constraints=where)
     await lab.services.update(lab.context(), "red", draft)

@@ -4,8 +4,8 @@ import pytest
 
 from strongroom.cluster.control.duties.sweep import KEPT_S
 from strongroom.cluster.control.rules.receipts import held_versions
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import PermissionDenied, SecretNotFound
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -22,14 +22,14 @@ async def running(lab: DispatchLab, *references: ReferenceDraft) -> NodeId:
     the secret's name."""
     node_id = await lab.running("app")
     await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"plain"))
-    secret = ReferenceDraft("app", target="z-secret")
+    secret = ReferenceDraft(source="app", target="z-secret")
     draft = drafted("red", references=(secret, *references), **WHERE)
     await lab.services.update(lab.context(), "red", draft)
     await lab.settle(lab.duty())
     return node_id
 
 
-APP = ReferenceDraft("app", target="a-config", config=True, uid=7, mode="0444")
+APP = ReferenceDraft(source="app", target="a-config", config=True, uid=7, mode="0444")
 
 
 async def test_config_comes_among_the_files_of_its_service(lab: DispatchLab) -> None:
@@ -94,7 +94,7 @@ async def test_receipt_of_a_config_outlives_it_and_is_no_trace_of_a_secret(
 ) -> None:
     node_id = await lab.running("db")
     await lab.configs.create(lab.context(), "plain", {}, SecretBytes(b"plain"))
-    draft = drafted("red", references=(ReferenceDraft("plain", config=True),), **WHERE)
+    draft = drafted("red", references=(ReferenceDraft(source="plain", config=True),), **WHERE)
     await lab.services.update(lab.context(), "red", draft)
     await deliver(lab, node_id)
     (config_id,) = held_versions(lab.view, node_id)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
-from strongroom.cluster.control.rules.versions import VersionTerms
+from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import PermissionDenied, VersionNotFound
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -17,7 +17,7 @@ WHERE = {"constraints": ("node.name==node-of-red",)}
 async def rotated(lab: DispatchLab) -> tuple[NodeId, SecretId]:
     """Return a node whose service asked for both versions, in the middle of an overlap."""
     node_id = await lab.running("db")
-    both = (ReferenceDraft("db", previous=True),)
+    both = (ReferenceDraft(source="db", previous=True),)
     await lab.services.update(lab.context(), "red", drafted("red", references=both, **WHERE))
     terms = VersionTerms(overlap_s=60)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"), terms)

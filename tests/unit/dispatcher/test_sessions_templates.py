@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -26,10 +26,10 @@ async def templated(lab: DispatchLab) -> NodeId:
     await lab.configs.create(lab.context(), "app", {}, text, is_template=True)
     await lab.configs.create(lab.context(), "ca", {}, SecretBytes(b"ca"))
     references = (
-        ReferenceDraft("db", target="pw", on_lease_loss=LeaseLoss.WIPE, lease_s=45.0),
-        ReferenceDraft("api"),
-        ReferenceDraft("app", config=True),
-        ReferenceDraft("ca", config=True),
+        ReferenceDraft(source="db", target="pw", on_lease_loss=LeaseLoss.WIPE, lease_s=45.0),
+        ReferenceDraft(source="api"),
+        ReferenceDraft(source="app", config=True),
+        ReferenceDraft(source="ca", config=True),
     )
     draft = drafted("red", references=references, **WHERE)
     await lab.services.update(lab.context(), "red", draft)
@@ -97,7 +97,7 @@ async def test_a_newer_format_goes_only_to_an_agent_that_announces_it(
     node_id = await lab.running("db")
     text = SecretBytes(b'PASSWORD={{ secret "db" | dotenv }}\n')
     await lab.configs.create(lab.context(), "env", {}, text, is_template=True)
-    references = (ReferenceDraft("db"), ReferenceDraft("env", config=True))
+    references = (ReferenceDraft(source="db"), ReferenceDraft(source="env", config=True))
     await lab.services.update(lab.context(), "red", drafted("red", references=references, **WHERE))
     await lab.settle(lab.duty())
     hello = msgspec.structs.replace(rendering(node_id), capabilities=capabilities)

@@ -6,9 +6,9 @@ import pytest
 from strongroom.cluster.control.operations.image_signatures import Selection
 from strongroom.cluster.control.operations.signing_policies import PolicyChange
 from strongroom.cluster.control.rules.placement import NO_IMAGE_CHECK
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
 from strongroom.cluster.dispatcher import signing as dispatched
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import IntegrityError, PermissionDenied
 from strongroom.cluster.protocol.wire import ContainerImage, SigningPolicy, TeamSignatures
 from strongroom.cluster.store.records import Kind, Level, NodeState, name_id
@@ -38,7 +38,9 @@ async def test_policy_and_signatures_reach_the_node_without_a_rollout(lab, signi
         rollouts = len(lab.view.rollouts)
 
         async def expect(*teams):
-            policy = SigningPolicy(teams) if teams else None
+            policy = (
+                SigningPolicy(teams, incarnation=lab.store.incarnation.unique) if teams else None
+            )
             assert await next_change(talk) == msgspec.structs.replace(plain, signing=policy)
 
         await signing.sign("rita", OLD)
@@ -75,7 +77,7 @@ async def test_nothing_but_a_withdrawal_takes_a_digest_away(lab, signing):
 @pytest.mark.threat("T-121")
 async def test_policy_of_a_secret_holds_for_a_pinned_version_in_another_service(lab, signing):
     await signing.require("secret", "PASSWORD", "release")
-    pinned = (ReferenceDraft("password", target="other", version=1),)
+    pinned = (ReferenceDraft(source="password", target="other", version=1),)
     await lab.service("web", references=pinned, uid=21_001)
     await lab.service("plain", uid=21_002)
     await lab.settle(lab.duty())
@@ -136,7 +138,7 @@ async def test_agent_without_the_check_drops_the_old_file_before_it_gets_the_ser
 async def test_global_service_says_where_it_is_missing(lab, signing):
     await lab.join("n2")
     await signing.require("service", "everywhere", "release")
-    await lab.service("everywhere", is_global=True, uid=21_001)
+    await lab.service("everywhere", global_=True, uid=21_001)
     await lab.settle(lab.duty())
     assert lab.placed("everywhere") == {"n1"}
     assert "missing on 1 of the nodes" in lab.services.waiting(ADMIN, "everywhere")

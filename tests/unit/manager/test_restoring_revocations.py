@@ -9,11 +9,12 @@ from pathlib import Path
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.duties.rotations import RotationDuty
-from strongroom.cluster.control.operations.scheduled import Scheduled, ScheduleDraft
+from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.restored import PAUSE_ID, may_be_drill
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.store.steps import Remove, Write
 from tests.support.hooks import CredentialIssuer
 from tests.support.ports import free_ports

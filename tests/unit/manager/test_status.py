@@ -12,10 +12,10 @@ import pytest
 from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
-from strongroom.cluster.control.rules.responses import service_shown
-from strongroom.cluster.control.rules.versions import VersionTerms
+from strongroom.cluster.control.rules.responses import service_response
 from strongroom.cluster.manager.object_findings import MAX_NAMED
 from strongroom.cluster.manager.status import ClusterStatus
+from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import Incarnation, ManagerId, NodeId, ServiceId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -295,7 +295,7 @@ async def test_a_failing_service_is_named_to_its_team_and_counted_for_others(
     assert await unhealthy(founded, operator("bo", Role.DEPLOYER, team="blue")) == [finding]
     (count,) = await unhealthy(founded, RED)
     assert count.endswith(f"{counted}: 1; an admin sees which")
-    listed = [service_shown(founded.store.view, one)["tasks_failing"] for one in (fine, shop)]
+    listed = [service_response(founded.store.view, one)["tasks_failing"] for one in (fine, shop)]
     assert listed == [0, failing]
 
 

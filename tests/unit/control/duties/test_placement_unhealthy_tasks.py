@@ -6,13 +6,13 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.duties.placement import PlacementDuty
-from strongroom.cluster.control.rules.service_draft import HealthDraft
 from strongroom.cluster.control.rules.task_history import (
     AVOID_S,
     KEPT_TASKS,
     MAX_NODES_TRIED,
     nodes_to_avoid,
 )
+from strongroom.cluster.protocol.api.service_specs import HealthDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.store.records import (

@@ -3,11 +3,11 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.operations.scheduled import ScheduleDraft
 from strongroom.cluster.control.rules import revocations
 from strongroom.cluster.control.rules.rotation import LONGEST_BACK_OFF_S
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
 from strongroom.cluster.hook.contract import HookAction, HookResult
+from strongroom.cluster.protocol.api.rotations import ScheduleDraft
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain
@@ -26,7 +26,7 @@ async def keep_nothing(rotating: RotationLab) -> None:
 
 
 async def pin(rotating: RotationLab, version: int = 1) -> None:
-    references = (ReferenceDraft("db", version=version),)
+    references = (ReferenceDraft(source="db", version=version),)
     await rotating.control.service("old", references=references, uid=21_001)
 
 

@@ -6,7 +6,7 @@ import pytest
 from strongroom.cluster.control.operations.rollouts import RolloutStatus
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.rollouts import PolicyChange
-from strongroom.cluster.control.rules.service_draft import HealthDraft, UpdateDraft
+from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -77,7 +77,7 @@ def _name(fleet: Fleet, node: NodeId) -> str:
 
 
 async def test_an_unhealthy_canary_pauses_and_nobody_else_is_released(fleet: Fleet) -> None:
-    draft = msgspec.structs.replace(CANARY, on_failure=FailureAction.PAUSE)
+    draft = UpdateDraft(on_failure="pause").over(CANARY)
     await fleet.set_up(draft, health=HealthDraft(process=True))
     rollout = await fleet.rotate()
     canary = fleet.changed()
@@ -93,7 +93,7 @@ async def test_an_unhealthy_canary_pauses_and_nobody_else_is_released(fleet: Fle
 
 
 async def test_what_failed_may_still_be_taken_back_by_hand(fleet: Fleet) -> None:
-    draft = msgspec.structs.replace(CANARY, on_failure=FailureAction.PAUSE)
+    draft = UpdateDraft(on_failure="pause").over(CANARY)
     await fleet.set_up(draft)
     rollout = await fleet.rotate()
     await fleet.actions.pause(fleet.lab.context(), rollout)

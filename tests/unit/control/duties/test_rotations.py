@@ -7,11 +7,11 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.operations.nodes import Evictions
-from strongroom.cluster.control.operations.scheduled import RotationDraft
 from strongroom.cluster.control.rules.retention import MAX_ACTIVE
 from strongroom.cluster.control.rules.rotation import ATTEMPTS
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft, UpdateDraft
 from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.api.rotations import RotationDraft
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import ManagerId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -233,7 +233,9 @@ def _receipt(rotating: RotationLab) -> ReceiptRecord:
 
 
 async def test_pinned_version_ends_a_rotation_and_is_named(rotating: RotationLab) -> None:
-    await rotating.control.service("old", references=(ReferenceDraft("db", version=1),), uid=21_001)
+    await rotating.control.service(
+        "old", references=(ReferenceDraft(source="db", version=1),), uid=21_001
+    )
     await rotating.start()
     await rotating.carry_out()
     assert rotating.party.actions() == [PREPARE, CONFIRM]

@@ -2,9 +2,9 @@
 
 import pytest
 
-from strongroom.cluster.control.operations.scheduled import ScheduleDraft
-from strongroom.cluster.control.rules.versions import VersionTerms
 from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.api.rotations import ScheduleDraft
+from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import SecretInUse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.duties.test_revocations import (

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from strongroom.cluster.control.rules.retention import CROWDED, MAX_ACTIVE
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft, UpdateDraft
-from strongroom.cluster.control.rules.versions import VersionTerms
+from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import Conflict, VersionNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain
@@ -129,7 +129,7 @@ async def test_a_reference_to_the_version_before_keeps_it_where_no_overlap_was_n
 ) -> None:
     """Until the next rotation; an overlap that was named ends when it said."""
     await lab.secret("db", b"1")
-    both = ReferenceDraft("db", previous=True)
+    both = ReferenceDraft(source="db", previous=True)
     await lab.services.create(lab.context(), drafted("web", references=(both,)))
     await rotate(lab, b"2")
     await settle(lab)

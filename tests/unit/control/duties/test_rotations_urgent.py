@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.duties.rotations import MAX_OPEN
-from strongroom.cluster.control.operations.scheduled import ScheduleDraft
 from strongroom.cluster.control.rules import rotation_queue
-from strongroom.cluster.control.rules.service_draft import UpdateDraft
 from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.api.rotations import ScheduleDraft
+from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.store.records import FailureAction, NodeState, RotationStep
 from tests.unit.control.lab import drafted

@@ -18,9 +18,9 @@ from strongroom.cluster.control.duties.sweep import (
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.requests import REQUEST_TTL
 from strongroom.cluster.control.rules.rollouts import KEPT_ROLLOUTS, outdated
-from strongroom.cluster.control.rules.versions import VersionTerms
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import (

@@ -7,7 +7,7 @@ import pytest
 
 from strongroom.cluster.client.summaries import with_names
 from strongroom.cluster.control.operations.audit import AuditQuery
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3
 from strongroom.cluster.store.audit_index import AuditIndex
@@ -36,7 +36,9 @@ async def lab(stores: StoreLab) -> DispatchLab:
     await lab.secret("db-2")
     await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"text"))
     node_id = await lab.join("n1")
-    await lab.service("web", references=(ReferenceDraft("db"), ReferenceDraft("app", config=True)))
+    await lab.service(
+        "web", references=(ReferenceDraft(source="db"), ReferenceDraft(source="app", config=True))
+    )
     await lab.settle(lab.duty())
     await deliver(lab, node_id)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"second"))

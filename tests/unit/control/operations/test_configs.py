@@ -13,7 +13,7 @@ from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.control.operations.contents import MAX_VALUE_BYTES
 from strongroom.cluster.control.operations.events import EventFilter, Events
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ConfigInUse,
@@ -33,7 +33,7 @@ from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted
 
 CANARY = b"canary-5d1c0a"
 CONTENT = b"\x00listen 8080;\n\xff"
-PLAIN = ReferenceDraft("plain", config=True)
+PLAIN = ReferenceDraft(source="plain", config=True)
 
 
 async def create(lab: ControlLab, name: str, content: bytes = CONTENT, **labels: str) -> SecretId:
@@ -176,12 +176,12 @@ async def test_reference_means_the_kind_it_names(lab: ControlLab) -> None:
     await lab.secret("db", CANARY)
     await create(lab, "plain")
     for reference, missing in (
-        (ReferenceDraft("db", config=True), "there is no config 'db'"),
-        (ReferenceDraft("plain"), "there is no secret 'plain'"),
+        (ReferenceDraft(source="db", config=True), "there is no config 'db'"),
+        (ReferenceDraft(source="plain"), "there is no secret 'plain'"),
     ):
         with pytest.raises(InvalidReference, match=missing):
             await lab.service("web", references=(reference,))
-    both = (ReferenceDraft("db"), PLAIN)
+    both = (ReferenceDraft(source="db"), PLAIN)
     service = await lab.service("web", references=both)
     assert [one.config for one in service.record.spec.references] == [False, True]
     assert service.record.spec.references[1].secret_id == stored(lab, "plain").record.id
@@ -205,7 +205,7 @@ async def test_reading_is_for_admins_and_for_deployers_within_their_labels(
     assert [one["name"] for one in lab.configs.list(DEPLOYER).entries] == ["mine"]
     with pytest.raises(PermissionDenied):
         await lab.configs.set_labels(lab.context(DEPLOYER), "mine", {}, ["team"])
-    theirs = (ReferenceDraft("theirs", config=True),)
+    theirs = (ReferenceDraft(source="theirs", config=True),)
     draft = drafted("web", references=theirs, labels={"team": "red"})
     with pytest.raises(InvalidReference):
         await lab.services.create(lab.context(DEPLOYER), draft)
@@ -243,7 +243,7 @@ async def test_removal_and_new_reference_cannot_both_win(
         name = f"plain{number}"
         await create(lab, name)
         await second.view.wait_for(lab.view.revision, 30)
-        references = (ReferenceDraft(name, config=True),)
+        references = (ReferenceDraft(source=name, config=True),)
         draft = drafted(f"web{number}", references=references)
         results = await asyncio.gather(
             lab.configs.remove(lab.context(), name),
@@ -256,13 +256,16 @@ async def test_removal_and_new_reference_cannot_both_win(
 @pytest.mark.parametrize(
     ("reference", "wrong"),
     [
-        (ReferenceDraft("plain", config=True, version=1), "one version"),
-        (ReferenceDraft("plain", config=True, previous=True), "one version"),
-        (ReferenceDraft("plain", config=True, target="db"), "share the target"),
-        (ReferenceDraft("plain", config=True, target="tls.crt"), "certificate"),
-        (ReferenceDraft("plain", config=True, target="/etc/nginx.conf"), "the target is not valid"),
-        (ReferenceDraft("plain", config=True, target="{{.Node.ID}}"), "not templates"),
-        (ReferenceDraft("plain", config=True, mode="0666"), "mode"),
+        (ReferenceDraft(source="plain", config=True, version=1), "one version"),
+        (ReferenceDraft(source="plain", config=True, previous=True), "one version"),
+        (ReferenceDraft(source="plain", config=True, target="db"), "share the target"),
+        (ReferenceDraft(source="plain", config=True, target="tls.crt"), "certificate"),
+        (
+            ReferenceDraft(source="plain", config=True, target="/etc/nginx.conf"),
+            "the target is not valid",
+        ),
+        (ReferenceDraft(source="plain", config=True, target="{{.Node.ID}}"), "not templates"),
+        (ReferenceDraft(source="plain", config=True, mode="0666"), "mode"),
     ],
 )
 async def test_bad_references_are_refused_with_the_reason(
@@ -271,14 +274,16 @@ async def test_bad_references_are_refused_with_the_reason(
     await lab.secret("db")
     await create(lab, "plain")
     with pytest.raises(InvalidReference, match=wrong):
-        await lab.service("web", references=(ReferenceDraft("db"), reference), certificate=True)
+        await lab.service(
+            "web", references=(ReferenceDraft(source="db"), reference), certificate=True
+        )
     assert lab.view.service_by_name("web") is None
 
 
 async def test_service_shows_what_kind_it_refers_to(lab: ControlLab) -> None:
     await lab.secret("db")
     await create(lab, "plain")
-    await lab.service("web", references=(ReferenceDraft("db"), PLAIN))
+    await lab.service("web", references=(ReferenceDraft(source="db"), PLAIN))
     await lab.join("n1")
     await lab.settle(lab.duty())
     spec = lab.services.inspect(ADMIN, "web")["spec"]
@@ -324,7 +329,7 @@ async def test_reading_is_on_record_and_so_is_a_refused_one(lab: ControlLab) -> 
 
 
 def reference(name: str, **fields: object) -> ReferenceDraft:
-    return msgspec.structs.replace(ReferenceDraft(name), **fields)
+    return ReferenceDraft(source=name, **fields)
 
 
 async def create_template(lab: ControlLab, text: bytes, name: str = "app.conf") -> None:

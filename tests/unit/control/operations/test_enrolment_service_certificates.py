@@ -11,9 +11,9 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.control.operations.enrolment import PER_LIFE, ServiceCertificates
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
 from strongroom.cluster.engine.interface import Compare, Engine, Operation, Outcome
 from strongroom.cluster.pki import csr
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     InvalidReference,
@@ -231,7 +231,7 @@ async def remove(lab: ControlLab, what: str) -> None:
 @pytest.mark.parametrize("target", ["tls.crt", "tls.key", "ca.crt"])
 async def test_targets_of_the_certificate_are_reserved(lab: ControlLab, target: str) -> None:
     await lab.secret("db")
-    references = (ReferenceDraft("db", target=target),)
+    references = (ReferenceDraft(source="db", target=target),)
     with pytest.raises(InvalidReference, match=target):
         await lab.service("red", references=references, certificate=True)
     await lab.service("red", references=references)

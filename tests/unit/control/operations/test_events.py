@@ -7,9 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from strongroom.cluster.control.operations.events import EventFilter, Events, Line
+from strongroom.cluster.control.operations.events import EventFilter, Events
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.rules.versions import VersionTerms
+from strongroom.cluster.protocol.api.events import EventLine
+from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import (
     HistoryGone,
     InvalidRequest,
@@ -217,7 +218,7 @@ async def test_history_that_is_gone_is_refused_and_names_where_to_begin(
 async def test_a_follower_that_is_too_slow_is_told_so(
     lab: ControlLab, stores: StoreLab, events: Events
 ) -> None:
-    stream: AsyncGenerator[Line, None] = await events.open(lambda: ADMIN, ALL, follow=True)
+    stream: AsyncGenerator[EventLine, None] = await events.open(lambda: ADMIN, ALL, follow=True)
     await anext(stream)
     for number in range(3):
         await lab.secret(f"s{number}")

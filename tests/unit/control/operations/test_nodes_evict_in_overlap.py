@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.operations.nodes import Evictions
-from strongroom.cluster.control.operations.scheduled import ScheduleDraft
 from strongroom.cluster.hook.contract import HookAction, HookResult
+from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3

@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.control.operations.nodes import Evictions, operation_id
 from strongroom.cluster.control.policy import Action, Role
 from strongroom.cluster.control.requests import Answer, RequestContext
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import NodeNotFound, PermissionDenied, Unavailable
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -121,7 +121,7 @@ async def test_the_mark_stays_until_no_live_version_was_on_the_node(lab: Dispatc
 async def test_a_version_that_a_spec_names_still_needs_a_hand(lab: DispatchLab) -> None:
     node_id = await lab.join(NODE)
     await lab.secret("db", b"first")
-    pinned = (ReferenceDraft("db", version=1),)
+    pinned = (ReferenceDraft(source="db", version=1),)
     await lab.services.create(lab.context(), drafted("red", references=pinned))
     await lab.settle(lab.duty())
     await deliver(lab, node_id)

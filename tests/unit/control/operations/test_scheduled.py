@@ -7,10 +7,10 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.duties.rotations import MAX_OPEN, OVERDUE_S
-from strongroom.cluster.control.operations.scheduled import RotationDraft, ScheduleDraft
 from strongroom.cluster.control.rules.responses import failing_rotations
-from strongroom.cluster.control.rules.versions import VersionTerms
 from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft
+from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,

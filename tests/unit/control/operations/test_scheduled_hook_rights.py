@@ -3,10 +3,10 @@
 import pytest
 
 from strongroom.cluster.control.operations.rollouts import RolloutActions
-from strongroom.cluster.control.operations.scheduled import RotationDraft, ScheduleDraft
 from strongroom.cluster.control.rules.rollouts import PolicyChange
-from strongroom.cluster.control.rules.versions import VersionTerms
 from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft
+from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import RotationSchedule, RotationStep
@@ -31,7 +31,7 @@ async def rotate_by_hand(lab: RotationLab, value: bytes = TYPED) -> None:
 async def test_hook_is_given_no_text_of_a_deployers(reds: RotationLab) -> None:
     with pytest.raises(PermissionDenied, match=r"hook 'party'.*rotate db --generate"):
         await rotate_by_hand(reds)
-    typed = RotationDraft(f"{TYPED.decode()}{{b:16}}")
+    typed = RotationDraft(generator=f"{TYPED.decode()}{{b:16}}")
     with pytest.raises(PermissionDenied, match=r"hook 'party'.*rotate db --generate"):
         await reds.scheduled.start(reds.control.context(DEPLOYER), "db", typed)
     await reds.scheduled.start(reds.control.context(DEPLOYER), "db")

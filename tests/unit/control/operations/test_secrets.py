@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from strongroom.cluster.control.operations.contents import MAX_VALUE_BYTES
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     InvalidName,
@@ -134,8 +135,7 @@ async def test_rotation_makes_the_new_version_primary_and_leaves_the_old_one_act
 
 async def test_pinned_version_survives_rotations(lab: ControlLab) -> None:
     await lab.secret("db", b"1")
-    draft = drafted("web", "db")
-    pinned = draft.references[0].__class__("db", version=1)
+    pinned = ReferenceDraft(source="db", version=1)
     await lab.services.create(lab.context(), drafted("web", references=(pinned,)))
     for value in (b"2", b"3"):
         await lab.secrets.rotate(lab.context(), "db", SecretBytes(value))

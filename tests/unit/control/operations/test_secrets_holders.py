@@ -11,7 +11,7 @@ import pytest
 from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.pages import WHOLE
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft, UpdateDraft
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import ConfigInUse, Conflict, PermissionDenied, SecretInUse
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -124,7 +124,7 @@ async def test_service_of_nobody_who_loses_a_right_is_in_no_ones_way(lab: Contro
 
 async def test_config_is_taken_from_nobody_unsaid_either(lab: ControlLab) -> None:
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"x"))
-    reference = ReferenceDraft("conf", config=True)
+    reference = ReferenceDraft(source="conf", config=True)
     await lab.service("web", references=(reference,), labels=RED)
     with pytest.raises(Conflict, match="service update web --config-rm conf"):
         await lab.configs.set_labels(lab.context(), "conf", BLUE, ())
@@ -139,7 +139,10 @@ async def shared(lab: ControlLab) -> ControlLab:
     """A secret and a config of red's, which an admin gave to a service of blue's as well."""
     await lab.secret("db", team="red")
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"x"))
-    conf, pinned = ReferenceDraft("conf", config=True), ReferenceDraft("db", version=1)
+    conf, pinned = (
+        ReferenceDraft(source="conf", config=True),
+        ReferenceDraft(source="db", version=1),
+    )
     for name, owner in (("reds", RED), ("blues-1", BLUE), ("blues-2", BLUE)):
         await lab.service(name, references=(conf, pinned), labels=owner)
     return lab

@@ -7,17 +7,18 @@ from collections.abc import Iterator
 from datetime import timedelta
 from typing import get_args
 
-import msgspec
 import pytest
 
-from strongroom.cluster.control.rules.service_draft import (
+from strongroom.cluster.api.bodies import body_fields, convert_body
+from strongroom.cluster.protocol.api.declaration import Body
+from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.api.service_specs import (
     HealthDraft,
     OnChangeDraft,
     ReferenceDraft,
     ServiceDraft,
     UpdateDraft,
 )
-from strongroom.cluster.control.rules.versions import VersionTerms
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import TokenRole
@@ -25,7 +26,7 @@ from tests.unit.control.lab import ControlLab, drafted
 
 pytestmark = pytest.mark.threat("T-16")
 
-PLAIN: dict[type[msgspec.Struct], dict[str, object]] = {
+PLAIN: dict[type[Body], dict[str, object]] = {
     OnChangeDraft: {"signal": "HUP"},
     HealthDraft: {"process": True},
     ReferenceDraft: {"source": "db", "on_lease_loss": "wipe"},
@@ -34,14 +35,14 @@ PLAIN: dict[type[msgspec.Struct], dict[str, object]] = {
 """What each needs to be taken: the control is the draft without the number."""
 
 
-def numbers(draft: type[msgspec.Struct]) -> Iterator[str]:
+def numbers(draft: type[Body]) -> Iterator[str]:
     """Yield the names of the fields that take a number."""
-    for field in msgspec.structs.fields(draft):
-        if {int, float} & {field.type, *get_args(field.type)}:
-            yield field.name
+    for name, hint in body_fields(draft).items():
+        if {int, float} & {hint, *get_args(hint)}:
+            yield name
 
 
-def cases() -> list[tuple[type[msgspec.Struct], str]]:
+def cases() -> list[tuple[type[Body], str]]:
     drafts = (OnChangeDraft, HealthDraft, UpdateDraft, ReferenceDraft, ServiceDraft, VersionTerms)
     return [(draft, name) for draft in drafts for name in numbers(draft)]
 
@@ -52,9 +53,9 @@ def test_fields_are_found() -> None:
     assert len(found) > 20
 
 
-async def take(lab: ControlLab, draft: type[msgspec.Struct], **fields: object) -> None:
+async def take(lab: ControlLab, draft: type[Body], **fields: object) -> None:
     """Ask for what a draft says, as the API does."""
-    plain = msgspec.convert({**PLAIN.get(draft, {}), **fields}, draft, strict=True)
+    plain = convert_body({**PLAIN.get(draft, {}), **fields}, draft)
     context = lab.context()
     match plain:
         case VersionTerms():
@@ -72,9 +73,7 @@ async def take(lab: ControlLab, draft: type[msgspec.Struct], **fields: object) -
 
 
 @pytest.mark.parametrize(("draft", "name"), cases())
-async def test_number_below_zero_is_refused(
-    lab: ControlLab, draft: type[msgspec.Struct], name: str
-) -> None:
+async def test_number_below_zero_is_refused(lab: ControlLab, draft: type[Body], name: str) -> None:
     await lab.secret("db")
     with pytest.raises(InvalidRequest):
         await take(lab, draft, **{name: -1})

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
-from strongroom.cluster.control.rules.versions import VersionTerms
+from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidReference,
@@ -136,7 +136,7 @@ async def test_pinned_versions_stay_while_a_present_or_previous_spec_pins_them(
     lab: ControlLab,
 ) -> None:
     await lab.secret("db", b"1")
-    pinned = ReferenceDraft("db", version=1)
+    pinned = ReferenceDraft(source="db", version=1)
     await lab.services.create(lab.context(), drafted("web", references=(pinned,)))
     await lab.versions.update(lab.context(), "db", VersionTerms(keep=0))
     await rotate(lab, b"2")
@@ -154,9 +154,15 @@ async def test_pinned_versions_stay_while_a_present_or_previous_spec_pins_them(
 @pytest.mark.parametrize(
     ("references", "why"),
     [
-        ((ReferenceDraft("db", previous=True), ReferenceDraft("db", "db.previous")), "share"),
-        ((ReferenceDraft("db", previous=True, version=1),), "pins a version"),
-        ((ReferenceDraft("db", "x" * 120, previous=True),), "128"),
+        (
+            (
+                ReferenceDraft(source="db", previous=True),
+                ReferenceDraft(source="db", target="db.previous"),
+            ),
+            "share",
+        ),
+        ((ReferenceDraft(source="db", previous=True, version=1),), "pins a version"),
+        ((ReferenceDraft(source="db", target="x" * 120, previous=True),), "128"),
     ],
 )
 async def test_references_whose_second_file_cannot_be_are_refused(
@@ -245,7 +251,7 @@ async def test_an_expiring_version_is_told_of_once_and_issued_on(lab: ControlLab
 
 async def test_the_list_names_who_pins_a_version_and_where_it_is(lab: ControlLab) -> None:
     await lab.secret("db", b"1")
-    pinned = ReferenceDraft("db", version=1)
+    pinned = ReferenceDraft(source="db", version=1)
     await lab.services.create(lab.context(), drafted("web", references=(pinned,)))
     await rotate(lab, b"2", OVERLAP)
     shown: Any = lab.versions.list(AUDITOR, "db")
@@ -274,7 +280,7 @@ async def test_a_secret_whose_version_before_is_referred_to_is_not_removed(
     lab: ControlLab,
 ) -> None:
     await lab.secret("db", b"1")
-    both = ReferenceDraft("db", previous=True)
+    both = ReferenceDraft(source="db", previous=True)
     await lab.services.create(lab.context(), drafted("web", references=(both,)))
     with pytest.raises(SecretInUse, match="web"):
         await lab.secrets.remove(lab.context(), "db")

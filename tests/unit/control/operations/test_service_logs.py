@@ -10,12 +10,12 @@ from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.control.operations.service_logs import (
     MAX_CONCURRENT,
-    NODES,
     RECORDED_S,
     RESERVED,
     ServiceLogs,
 )
 from strongroom.cluster.control.policy import Role
+from strongroom.cluster.protocol.api.services import LOG_NODES
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,
@@ -192,9 +192,9 @@ async def test_only_nodes_that_have_the_service_are_asked(stage: Stage) -> None:
 
 async def test_more_nodes_than_one_request_asks_are_named(lab: ControlLab) -> None:
     stage = Stage(lab)
-    await stage.set_up(NODES + 1)
+    await stage.set_up(LOG_NODES + 1)
     found = await read(stage)
-    assert len(texts(found)) == NODES
+    assert len(texts(found)) == LOG_NODES
     assert [one["reason"] for one in cast("list[dict[str, str]]", found["silent"])] == ["not asked"]
 
 

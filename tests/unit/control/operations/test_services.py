@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from strongroom.cluster.control.rules.service_draft import (
+from strongroom.cluster.api.bodies import decode_body
+from strongroom.cluster.protocol.api.service_specs import (
     OnChangeDraft,
     ReferenceDraft,
     ServiceDraft,
@@ -40,7 +41,7 @@ async def test_the_same_spec_again_keeps_the_one_to_roll_back_to(lab: ControlLab
 async def test_created_service_shows_its_spec(lab: ControlLab) -> None:
     await lab.secret("db")
     reference = ReferenceDraft(
-        "db", target="password", mode="0400", uid=0, on_lease_loss=LeaseLoss.WIPE
+        source="db", target="password", mode="0400", uid=0, on_lease_loss=LeaseLoss.WIPE
     )
     answer = await lab.services.create(
         lab.context(),
@@ -89,20 +90,20 @@ async def test_many_services_of_one_secret_are_created_at_once(
 @pytest.mark.parametrize(
     "reference",
     [
-        ReferenceDraft("absent"),
-        ReferenceDraft("db", target="../x"),
-        ReferenceDraft("db", target="a/b"),
-        ReferenceDraft("db", target="..data"),
-        ReferenceDraft("db", mode="4440"),
-        ReferenceDraft("db", mode=0o4440),
-        ReferenceDraft("db", mode="0442"),
-        ReferenceDraft("db", mode="rw"),
-        ReferenceDraft("db", mode=-1),
-        ReferenceDraft("db", version=2),
-        ReferenceDraft("db", version=0),
-        ReferenceDraft("db", version="newest"),
-        ReferenceDraft("db", uid=-1),
-        ReferenceDraft("db", gid=2**31),
+        ReferenceDraft(source="absent"),
+        ReferenceDraft(source="db", target="../x"),
+        ReferenceDraft(source="db", target="a/b"),
+        ReferenceDraft(source="db", target="..data"),
+        ReferenceDraft(source="db", mode="4440"),
+        ReferenceDraft(source="db", mode=0o4440),
+        ReferenceDraft(source="db", mode="0442"),
+        ReferenceDraft(source="db", mode="rw"),
+        ReferenceDraft(source="db", mode=-1),
+        ReferenceDraft(source="db", version=2),
+        ReferenceDraft(source="db", version=0),
+        ReferenceDraft(source="db", version="newest"),
+        ReferenceDraft(source="db", uid=-1),
+        ReferenceDraft(source="db", gid=2**31),
     ],
 )
 @pytest.mark.threat("T-15")
@@ -143,7 +144,7 @@ async def test_service_names_are_dns_labels(lab: ControlLab, name: str) -> None:
 async def test_two_references_with_one_target_are_refused(lab: ControlLab) -> None:
     await lab.secret("a")
     await lab.secret("b")
-    references = (ReferenceDraft("a", target="x"), ReferenceDraft("b", target="x"))
+    references = (ReferenceDraft(source="a", target="x"), ReferenceDraft(source="b", target="x"))
     with pytest.raises(InvalidReference, match="share the target"):
         await lab.services.create(lab.context(), drafted("web", references=references))
 
@@ -161,7 +162,7 @@ async def test_retired_version_cannot_be_referred_to(lab: ControlLab) -> None:
     await lab.settle(lab.duty())
     with pytest.raises(InvalidReference, match="no version 1"):
         await lab.services.create(
-            lab.context(), drafted("web", references=(ReferenceDraft("db", version=1),))
+            lab.context(), drafted("web", references=(ReferenceDraft(source="db", version=1),))
         )
 
 
@@ -188,7 +189,7 @@ async def test_service_without_a_previous_spec_cannot_roll_back(lab: ControlLab)
 
 async def test_version_a_rollback_needs_is_kept_by_rotations(lab: ControlLab) -> None:
     await lab.secret("db")
-    pinned = drafted("web", references=(ReferenceDraft("db", version=1),))
+    pinned = drafted("web", references=(ReferenceDraft(source="db", version=1),))
     await lab.services.create(lab.context(), pinned)
     await lab.services.update(lab.context(), "web", drafted("web", "db"))
     for value in (b"2", b"3", b"4"):
@@ -317,8 +318,6 @@ async def test_rollout_of_a_new_service_waits_for_its_replicas(lab: ControlLab) 
 
 @pytest.mark.threat("T-17")
 def test_drafts_refuse_unknown_fields_without_echoing_values() -> None:
-    import msgspec
-
-    with pytest.raises(msgspec.ValidationError) as refused:
-        msgspec.json.decode(b'{"name": "web", "value": "canary"}', type=ServiceDraft)
+    with pytest.raises(InvalidRequest, match="unknown field") as refused:
+        decode_body(b'{"name": "web", "value": "canary"}', ServiceDraft)
     assert "canary" not in str(refused.value)

@@ -3,11 +3,11 @@
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-import msgspec
 import pytest
 
+from strongroom.cluster.api.bodies import convert_body
 from strongroom.cluster.control.rules.rollout_steps import rollback_steps
-from strongroom.cluster.control.rules.service_draft import ServiceDraft
+from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
@@ -29,7 +29,7 @@ async def stores(
 
 
 def web(**fields: object) -> ServiceDraft:
-    return msgspec.convert({"name": "web", "labels": RED, **fields}, ServiceDraft)
+    return convert_body({"name": "web", "labels": RED, **fields}, ServiceDraft)
 
 
 def spec(lab: ControlLab) -> ServiceSpec:

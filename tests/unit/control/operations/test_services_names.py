@@ -10,8 +10,8 @@ from strongroom.cluster.control.operations import services
 from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX, Upgrade, liveness_value
 from strongroom.cluster.control.pages import Paging
 from strongroom.cluster.control.policy import Role
-from strongroom.cluster.control.rules.service_draft import HealthDraft, ReferenceDraft, ServiceDraft
 from strongroom.cluster.control.rules.service_ids import findings
+from strongroom.cluster.protocol.api.service_specs import HealthDraft, ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -219,7 +219,7 @@ async def test_numbers_that_are_no_id_are_called_so(
     lab: ControlLab, number: int, reason: str
 ) -> None:
     await lab.secret("db")
-    owned = drafted("web", references=(ReferenceDraft("db", gid=number),))
+    owned = drafted("web", references=(ReferenceDraft(source="db", gid=number),))
     for draft in (drafted("web", uid=number), drafted("web", gid=number), owned):
         with pytest.raises(InvalidRequest, match=f"there is no [ug]id {number}.*{reason}"):
             await lab.services.create(lab.context(), draft)

@@ -10,7 +10,7 @@ import pytest
 from strongroom.cluster.control.operations.events import Event
 from strongroom.cluster.control.operations.teams import TeamChange, Teams
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.rules.service_draft import ReferenceDraft
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -114,7 +114,7 @@ async def test_a_service_gets_only_what_its_author_may_use(team: TeamLab) -> Non
             await refused
     text = SecretBytes(b'{{ secret "red-db" }}')
     await lab.configs.create(lab.context(ann), "conf", BLUE, text, is_template=True)
-    template = drafted("web", references=(ReferenceDraft("conf", config=True),), labels=BLUE)
+    template = drafted("web", references=(ReferenceDraft(source="conf", config=True),), labels=BLUE)
     with pytest.raises(InvalidReference, match="--secret red-db"):
         await lab.services.update(lab.context(ann), "web", template)
     # An admin gives it the secret for a while, and takes it away: a rollback would bring it back.

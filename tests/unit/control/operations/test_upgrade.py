@@ -10,7 +10,7 @@ from strongroom.cluster.backup.creating import RecoveryKeys
 from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.keys import RootKey
-from strongroom.cluster.control.operations.scheduled import RotationDraft, Scheduled, ScheduleDraft
+from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.operations.upgrade import (
     ALIVE_PREFIX,
     Upgrade,
@@ -18,6 +18,7 @@ from strongroom.cluster.control.operations.upgrade import (
     outdated_managers,
 )
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -62,8 +63,10 @@ async def test_every_manager_learns_that_an_upgrade_is_finished(
     await lab.secret("db")
     rotations = Scheduled(lab.requests, lab.entropy, CredentialIssuer())
     for change in (
-        rotations.start(lab.context(), "db", RotationDraft("{b:32}")),
-        rotations.set_schedule(lab.context(), "db", ScheduleDraft(60.0, "{b:32}")),
+        rotations.start(lab.context(), "db", RotationDraft(generator="{b:32}")),
+        rotations.set_schedule(
+            lab.context(), "db", ScheduleDraft(every_s=60.0, generator="{b:32}")
+        ),
     ):
         with pytest.raises(Conflict, match="a rotation with a format needs the upgrade"):
             await change

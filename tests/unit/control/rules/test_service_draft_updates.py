@@ -5,12 +5,9 @@ import math
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules.service_draft import (
-    HealthDraft,
-    UpdateDraft,
-    checked_health,
-    checked_update,
-)
+from strongroom.cluster.api.bodies import convert_body
+from strongroom.cluster.control.rules.service_draft import checked_health, checked_update
+from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.store.records import FailureAction, Health, UpdatePolicy
 
@@ -36,7 +33,7 @@ def test_no_check_and_no_policy_are_the_defaults() -> None:
 def test_a_check_is_shown_as_a_draft_writes_it(draft: HealthDraft, health: Health) -> None:
     made = checked_health(draft)
     assert made == health
-    assert msgspec.convert(msgspec.to_builtins(made), HealthDraft) == draft
+    assert checked_health(convert_body(msgspec.to_builtins(made), HealthDraft)) == health
 
 
 def test_a_policy_is_shown_as_a_draft_writes_it() -> None:
@@ -50,7 +47,7 @@ def test_a_policy_is_shown_as_a_draft_writes_it() -> None:
     )
     policy = checked_update(draft)
     assert policy == UpdatePolicy(2, 10.0, 1, 30.0, 90.0, FailureAction.ROLLBACK)
-    assert msgspec.convert(msgspec.to_builtins(policy), UpdateDraft) == draft
+    assert convert_body(msgspec.to_builtins(policy), UpdateDraft) == draft
 
 
 @pytest.mark.parametrize(
