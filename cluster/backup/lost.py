@@ -165,6 +165,11 @@ def findings(view: View, principal: Principal, reports: LostReports) -> Iterator
         more = f"; and {len(chosen) - NAMED} more" if len(chosen) > NAMED else ""
         if chosen:
             yield f"{what}: {named}{more}; see `strongroom backup lost`"
+    if rows and (blocked := reports.list_blocked_nodes()):
+        yield (
+            "nodes that receive no change until all their lost versions are replaced or discarded: "
+            f"{len(blocked)} ({', '.join(blocked[:NAMED])}); see `strongroom backup lost`"
+        )
 
 
 def pause_findings(view: View) -> Iterator[str]:

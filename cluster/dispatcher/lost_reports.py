@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.restored import (
     PAUSE_ID,
     is_awaited,
@@ -97,6 +98,19 @@ class LostReports:
         status = self.store.view.node_statuses.get_intact(node_id)
         return status is not None and len(status.record.lost) >= MAX_RECORDED
 
+    def list_blocked_nodes(self) -> list[str]:
+        """Return the names of the admitted nodes to which this manager sends no manifest."""
+        view = self.store.view
+        nodes = (stored.record for stored in view.nodes.intact(frozenset(self._files)))
+        return sorted(
+            node.name
+            for node in nodes
+            if node.serials
+            and node.revoked_at is None
+            and (lost := self._get_current(node.id)) is not None
+            and lost.blocks_manifests(view, assignments_of(view, NodeId(node.id)))
+        )
+
     def collect(self) -> list[Report]:
         """Return all lost versions that need a decision."""
         view = self.store.view
@@ -154,7 +168,7 @@ class LostReports:
             entry = AuditEntry(
                 at=self.clock.now_s(),
                 caller=f"manager/{self.manager_id}",
-                action="backup.restore",
+                action=Action.ROTATION_STEP.value,
                 resource="store",
                 allowed=True,
                 detail="the nodes have returned, and rotations resume",

@@ -47,6 +47,7 @@ ELSEWHERE: Final = {
     ("adopt", ""): "tests/containers/test_adopt.py",
     ("backup", "strongroom"): "tests/e2e/test_command_line.py",
     ("export", ""): "tests/e2e/test_command_line.py",
+    ("restore-running-nodes", ""): "tests/e2e/test_restore_running_nodes.py",
     ("clients#docker", ""): "tests/containers/test_docker_command.py",
     ("clients#vault-and-openbao", ""): "tests/e2e/test_vault_clients.py",
     ("somebody-leaves", ""): "tests/e2e/test_somebody_leaves.py",

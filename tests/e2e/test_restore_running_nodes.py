@@ -105,9 +105,9 @@ def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:
             *commands_of(f"{PAGE}#replace-or-discard-it"),
         ):
             type_on_node(admin, agent, command)
+        text_of_template = "strongroom-agent export late late-conf"
         for command in (
-            "strongroom-agent export late late-conf"
-            " | strongroom config create late-conf --template -",
+            f"{text_of_template} | strongroom config create late-conf --template -",
             "strongroom service create late --secret other --config late-conf",
             "strongroom service create witness --secret data-key --secret db-pass",
         ):
@@ -116,6 +116,8 @@ def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:
             lambda: files() == [*newer[:3], b"old", b"second!"], "the store's files are in place"
         )
         assert [agent.read("witness", one) for one in ("data-key", "db-pass")] == [BINARY, b"new"]
+        assert "old-token" in admin.ok("node", "exposure", "n1")
+        assert admin.json("audit", "verify")["whole"]
         assert listed(admin) == {}
 
 

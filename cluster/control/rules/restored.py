@@ -22,6 +22,8 @@ from strongroom.cluster.store.records import (
     RotationRecord,
     SecretRecord,
     SecretVersion,
+    TaskRecord,
+    VersionedRecord,
     name_id,
     receipt_id,
 )
@@ -100,6 +102,23 @@ def is_discarded(view: View, node_id: str, secret_id: str, version: int) -> bool
     """Return whether an operator has discarded a version that a node has."""
     key = SecretId(secret_id), VersionNumber(version)
     return view.receipts.get(receipt_id(*key, NodeId(node_id), DISCARDED)) is not None
+
+
+def retains_lost_version(view: View, task: TaskRecord, secret: VersionedRecord) -> bool:
+    """Return whether a task's file has a version of a secret that the store does not know."""
+    status, service = (
+        view.node_statuses.get_intact(task.node_id),
+        view.services.get_intact(task.service_id),
+    )
+    if status is None or service is None:
+        return False
+    return any(
+        lost.secret_id == secret.id
+        and not lost.is_dropped
+        and (not lost.services or service.record.name in lost.services)
+        and all(version.number != lost.version for version in secret.versions)
+        for lost in status.record.lost
+    )
 
 
 def explain_automatic_wait(view: View, secret: SecretRecord) -> str:

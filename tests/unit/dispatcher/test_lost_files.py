@@ -25,7 +25,9 @@ from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of
 GONE = "b" * 26
 
 
-def held(lab: DispatchLab, name: str, version: int, secret_id: str = "", service: str = "red") -> wire.HeldFile:
+def held(
+    lab: DispatchLab, name: str, version: int, secret_id: str = "", service: str = "red"
+) -> wire.HeldFile:
     service_id = lab.view.service_by_name(service).record.id
     secret_id = secret_id or lab.key_of(name).secret_id
     return wire.HeldFile(service_id, service, secret_id, version, name, name, config=False)
@@ -39,7 +41,9 @@ def hello_with(node_id: NodeId, files: tuple[wire.HeldFile, ...], *capabilities:
 
 
 @asynccontextmanager
-async def connected(lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile, is_released: bool = False) -> AsyncIterator[Talk]:
+async def connected(
+    lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile, is_released: bool = False
+) -> AsyncIterator[Talk]:
     """Admit a node, and open the session of an agent that has these files."""
     await admit(lab, node_id)
     hello = hello_with(node_id, files, *(() if is_released else (wire.INVENTORY,)))
@@ -100,7 +104,9 @@ async def test_report_of_an_unadmitted_node_is_only_shown(lab: DispatchLab) -> N
 
 
 @pytest.mark.control("T-97", without="cluster/dispatcher/inventory.py::receive_inventory")
-async def test_invented_versions_fill_nothing(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_invented_versions_fill_nothing(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Without the limit, a node's report makes the manager's memory and the list longer."""
     node_id = await lab.running("db")
     await begin_incarnation(lab)
@@ -118,7 +124,9 @@ async def test_invented_versions_fill_nothing(lab: DispatchLab, monkeypatch: pyt
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_each_file_is_retained_until_it_is_replaced_or_discarded(lab: DispatchLab, is_restore: bool) -> None:
+async def test_each_file_is_retained_until_it_is_replaced_or_discarded(
+    lab: DispatchLab, is_restore: bool
+) -> None:
     node_id = await lab.running("db", "same", "again")
     await begin_incarnation(lab, is_restore=is_restore)
     # `again` was removed and created again after the backup.
@@ -146,6 +154,8 @@ async def test_released_agent_gets_no_manifest_while_it_retains_a_file(lab: Disp
     await begin_incarnation(lab)
     async with connected(lab, node_id, held(lab, "db", 2), is_released=True) as talk:
         assert await manifests_after_delivery(talk) == []
+        *_, finding = findings(lab.view, ADMIN, lab.presence.lost)
+        assert "receive no change" in finding
         await operations(lab).discard(ADMIN, Discard(all=True))
         await talk.link.next(wire.Snapshot)
 
