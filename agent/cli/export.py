@@ -10,16 +10,13 @@ import stat
 import sys
 from pathlib import Path
 
-import msgspec
-
 from strongroom.agent.cli.ls import format_table
 from strongroom.agent.config import DEFAULT_RUN_DIRECTORY
-from strongroom.agent.mounts.file_sets import SIGNED_MARK
+from strongroom.agent.mounts.table import decode_manifest
 from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, OK, USAGE, fail, print_result
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.protocol.ids import check_service_name, check_target
 from strongroom.cluster.protocol.parsing import path_flag
-from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment
 
 
@@ -61,8 +58,9 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         # One generation, even if the agent publishes another meanwhile.
         generation = (root / check_service_name(arguments.service) / "..data").resolve()
-        manifest = (generation / "..manifest").read_bytes().removeprefix(SIGNED_MARK)
-        service = msgspec.msgpack.decode(manifest, type=ServiceAssignment)
+        service = decode_manifest((generation / "..manifest").read_bytes())
+        if service is None:
+            return fail(f"the list of this service's files is damaged; read the files in {root}")
         if arguments.name is None:
             return print_result(format_table([_row(service, f) for f in service.files]) + "\n")
         return _write_value(generation, service, arguments.name)
@@ -73,8 +71,6 @@ def run(arguments: argparse.Namespace) -> int:
         return fail(message, NOT_FOUND_OR_NOT_PERMITTED)
     except OSError as error:
         return fail(f"{error.strerror}; the value was not written completely")
-    except UNDECODABLE:
-        return fail(f"the list of this service's files in {root} is damaged; read the files there")
 
 
 def _is_output_a_pipe() -> bool:

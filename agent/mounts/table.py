@@ -60,7 +60,11 @@ log = structlog.get_logger(__name__)
 
 def read_manifest(mount: ServiceMount) -> ServiceAssignment | None:
     """Return the assignment stored in a mount; None if there is none or it cannot be decoded."""
-    manifest = mount.manifest()
+    return decode_manifest(mount.manifest())
+
+
+def decode_manifest(manifest: bytes | None) -> ServiceAssignment | None:
+    """Return the assignment in a mount's manifest; None if it is empty or cannot be decoded."""
     if not manifest:
         return None
     try:

@@ -71,13 +71,13 @@ class LostReports:
             hello = await asyncio.wait_for(link.receive(), HELLO_TIMEOUT_S)
             if not isinstance(hello, wire.Hello):
                 return
-            digest = hash((hello.envelope_keys, hello.held))
-            if self._hellos.get(node_id) == digest:
+            state = hash((hello.envelope_keys, hello.held))
+            if self._hellos.get(node_id) == state:
                 return
             view = self.store.view
             lost = await receive_inventory(link, view, node_id, hello, MAX_FILES_UNADMITTED)
             if is_awaited(view, node_id):
-                self._files[node_id], self._hellos[node_id] = lost, digest
+                self._files[node_id], self._hellos[node_id] = lost, state
 
     def note_session(self, lost: LostFiles) -> None:
         """Take the report of a session, which goes on to update it."""

@@ -147,7 +147,7 @@ class NewIncarnation:
             for secret in list(view.secrets.values()):
                 yield Replace(secret, replaced(secret.record, next_number=first))
         if self.pauses_rotations and view.names.get(PAUSE_ID) is None:
-            yield Create(NameRecord(id=PAUSE_ID, owner=CLUSTER_ID))
+            yield Create(NameRecord(id=PAUSE_ID, owner=str(now_s)))
 
     def _steps(self, view: View, *, skips: bool) -> list[Step]:
         now = self.clock.now()

@@ -30,7 +30,8 @@ from strongroom.cluster.store.records import (
 from strongroom.cluster.store.view import View
 
 PAUSE_ID: Final = name_id(Kind.CLUSTER, "rotations-paused")
-"""A NameRecord with this id marks the pause: a backup of any store format can have that kind."""
+"""A NameRecord with this id marks the pause: a backup of any store format can have that kind. Its
+`owner` is the time of the restore, in Unix seconds."""
 DISCARDED: Final = ServiceId("a" * 26)
 """A closed receipt for this service records that an operator discarded a node's lost version."""
 
@@ -86,10 +87,13 @@ def is_paused(view: View) -> bool:
 
 def may_be_drill(view: View) -> bool:
     """Return whether rotations are paused, and no node of the backup was admitted."""
+    if not is_paused(view):
+        return False
+    # Not the start of this incarnation: a drill may have joined nodes of its own and migrated.
+    restored_at = float(view.names.rows[PAUSE_ID].record.owner)
     nodes = (stored.record for stored in view.nodes.intact())
-    return is_paused(view) and not any(
-        node.serials and node.revoked_at is None and is_inherited(view, node.created_at)
-        for node in nodes
+    return not any(
+        node.serials and node.revoked_at is None and node.created_at < restored_at for node in nodes
     )
 
 

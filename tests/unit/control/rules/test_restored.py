@@ -36,7 +36,9 @@ async def test_node_keeps_its_tasks_until_a_minute_after_its_admission(lab: Cont
     assert not restored.has_awaited_nodes(lab.view)
 
 
-async def test_rollout_of_the_backup_neither_fails_nor_ends_without_its_nodes(lab: ControlLab) -> None:
+async def test_rollout_of_the_backup_neither_fails_nor_ends_without_its_nodes(
+    lab: ControlLab,
+) -> None:
     fleet = Fleet(lab)
     await fleet.set_up()
     rollout = await fleet.rotate()
@@ -52,13 +54,15 @@ async def test_rollout_of_the_backup_neither_fails_nor_ends_without_its_nodes(la
 
 
 async def drill(lab: ControlLab) -> tuple[RotationLab, set[bytes]]:
-    """Restore during an overlap, remove the node, request a rotation, and let a schedule fall due."""
+    """Restore during an overlap, replace the node, migrate, request a rotation, and wait."""
     rotating = RotationLab(lab)
     await rotating.initialise()
     await in_overlap(rotating)
     accepted = set(rotating.party.accepted)
     await begin_incarnation(lab)
     await lab.nodes.remove(lab.context(), "n1")
+    rotating.node_id = await lab.join("of-the-drill")
+    await begin_incarnation(lab, is_restore=False, is_complete=True)
     await rotating.start(overlap_s=0.0)
     duty = rotating.duty()
     for _ in range(12):
@@ -79,9 +83,13 @@ async def test_drill_changes_no_credential(lab: ControlLab) -> None:
 
 
 @pytest.mark.control("T-135", without="cluster/control/rules/restored.py::is_paused")
-async def test_without_the_pause_a_drill_revokes(lab: ControlLab, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(restored, "is_paused", lambda _view: False)
+async def test_without_the_pause_a_drill_revokes(
+    lab: ControlLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
     rotating, accepted = await drill(lab)
+    assert rotating.party.accepted == accepted
+    monkeypatch.setattr(restored, "is_paused", lambda _view: False)
+    await rotating.carry_out()
     assert accepted - rotating.party.accepted
 
 
