@@ -147,8 +147,8 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
         # Making an RSA key takes seconds of CPU time, so the request is checked first.
         if (earlier := secrets.check_new(context, name, body.labels, body.terms)) is not None:
             return earlier
-        value = await scheduled.make(context.principal, body.generator, body.length)
-        return await secrets.create(context, name, body.labels, value, body.terms)
+        value, public_key = await scheduled.make(context.principal, body.generator, body.length)
+        return await secrets.create(context, name, body.labels, value, body.terms, public_key)
 
     @router.write(rotations.schedule_secret)
     async def schedule_secret(

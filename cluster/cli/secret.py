@@ -18,6 +18,7 @@ from strongroom.cluster.cli.arguments import (
 from strongroom.cluster.cli.bulk import (
     add_filter,
     change_labels,
+    for_each,
     inspect_each,
     label_filters,
     matches,
@@ -41,11 +42,14 @@ from strongroom.cluster.client.output import (
     ExitCode,
     cell,
     complain,
+    print_json,
     print_result,
     print_rows,
+    say,
     warn,
 )
 from strongroom.cluster.protocol.api import secrets as api
+from strongroom.cluster.protocol.errors import NotFound
 
 
 def _primary(secret: api.Secret) -> api.Version | None:
@@ -96,6 +100,11 @@ def add_commands(parser: Parser) -> None:
 
     inspect = verbs.add_parser("inspect", help="show a secret's versions and what uses it")
     inspect.add_argument("names", metavar="NAME", nargs="+", help="one or more secret names")
+    inspect.add_argument(
+        "--public-key",
+        action="store_true",
+        help="print only the public half of the current version of a generated key",
+    )
     add_connection(inspect)
     inspect.set_defaults(run=_inspect)
 
@@ -257,7 +266,33 @@ def _list(args: Namespace) -> int:
 
 
 def _inspect(args: Namespace) -> int:
+    if args.public_key:
+        return _print_public_keys(args)
     return inspect_each(args, args.names, api.inspect_secret)
+
+
+def _print_public_keys(args: Namespace) -> int:
+    connection = connect(args)
+    keys: list[dict[str, str]] = []
+
+    def fetch_public_key(name: str) -> None:
+        versions = connection.send(api.list_versions(name))["versions"]
+        found = next((one.get("public_key") for one in versions if one["state"] == "primary"), "")
+        if not found:
+            raise NotFound(
+                f"no public key of secret {name} is stored: only keys that a manager generated "
+                "after `strongroom upgrade finish` have one; for other keys, see "
+                "docs/how-to/export.md#the-public-half-of-a-key"
+            )
+        keys.append({"name": name, "public_key": found})
+
+    code = for_each(args.names, fetch_public_key)
+    if args.format == "json":
+        print_json(keys if len(args.names) > 1 else keys[0])
+    else:
+        for line in (line for key in keys for line in key["public_key"].splitlines()):
+            say(line)
+    return code
 
 
 def _rotate(args: Namespace) -> int:

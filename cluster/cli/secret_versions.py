@@ -51,7 +51,7 @@ class _Generators(tuple[str, ...]):
         return super().__contains__(text) or (isinstance(text, str) and "{" in text)
 
 
-KINDS: Final = ("password", "hex", "rsa", "ed25519")
+KINDS: Final = ("password", "hex", "rsa", "ed25519", "ssh-ed25519")
 SCHEDULE: Final = "schedule"
 """Means: the kind of value that the secret's schedule names."""
 
@@ -66,8 +66,8 @@ def add_generation(parser: Parser, default: str | None = None) -> None:
         nargs="?" if default else None,
         const=default,
         metavar="KIND",
-        help="let the manager generate the value: password, hex, rsa, ed25519, or text with random "
-        "parts, such as 'web:{b:32}'"
+        help="let the manager generate the value: password, hex, rsa, ed25519, ssh-ed25519, or "
+        "text with random parts, such as 'web:{b:32}'"
         + (f" (default: {said})" if default else "")
         + "; no command ever prints the value",
     )
@@ -129,7 +129,7 @@ def contradiction(args: Namespace) -> str:
     """Return the error in the combination of flags of `secret create`, or ""."""
     if has_schedule(args) and args.generate is None:
         return (
-            "--rotate-every and --hook need --generate password, hex, rsa or ed25519, for the "
+            "--rotate-every and --hook need --generate password, hex or another KIND, for the "
             "later values"
         )
     if args.generate is not None and args.file is not None and not has_schedule(args):

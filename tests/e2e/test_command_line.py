@@ -16,6 +16,7 @@ from tests.support.command_line import RUN_TIMEOUT_S, CommandLine
 from tests.support.lab_place import REPOSITORY
 from tests.support.pages import section
 from tests.support.running import SCRIPTS, AgentProcess, RunningCluster, empty_cluster, wait_until
+from tests.support.signing import need_ssh_keygen
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,15 +120,31 @@ def test_the_page_on_exports_gives_the_values(typed: Typed) -> None:
         line = line.replace(" exec ", f" exec --run-dir {typed.agent.run_dir} ")
         done = admin.run_program("bash", "-o", "pipefail", "-c", f"PATH={SCRIPTS}:$PATH; {line}")
         assert done.code == 0, (command, done)
-        printed[command.split()[0]] = done.stdout
+        printed["public" if "--public-key" in command else command.split()[0]] = done.stdout
     assert "admin-password" in printed["ls"].split()
-    admin.ok("service", "create", "copied", "--secret", "copy-admin-password")
+    admin.ok(
+        "service",
+        "create",
+        "copied",
+        "--secret",
+        "copy-admin-password",
+        "--secret",
+        "source=deploy-key,mode=0400",
+    )
     password = typed.agent.read("copied", "copy-admin-password")
     assert password == printed["strongroom-agent"].encode() != b""
+    derive = (need_ssh_keygen(), "-y", "-f", str(typed.agent.mount("copied") / "deploy-key"))
+    assert admin.run_program(*derive).stdout == printed["public"]
+    admin.ok("secret", "rotate", "deploy-key", "--generate", "ssh-ed25519")
+    rotated = admin.ok("secret", "inspect", "deploy-key", "--public-key")
+    assert admin.run_program(*derive).stdout == rotated != printed["public"]
+    assert "no public key" in admin.refused(
+        1, "secret", "inspect", "admin-password", "--public-key"
+    )
     admin.ok("service", "rm", "copied")
     wait_until(lambda: admin.run("secret", "rm", "copy-admin-password").code == 0, "removed")
     copies = [name for name in admin.ok("secret", "ls", "-q").split() if name.startswith("copy-")]
-    admin.ok("secret", "rm", *copies, "admin-password")
+    admin.ok("secret", "rm", *copies, "admin-password", "deploy-key")
 
 
 def test_a_compose_file_gets_its_service(typed: Typed) -> None:

@@ -24,7 +24,7 @@ from strongroom.cluster.control.requests import (
     Result,
 )
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.generators import is_format, recipe
+from strongroom.cluster.control.rules.generators import Generator, is_format, recipe
 from strongroom.cluster.control.rules.responses import rotation_response, schedule_response
 from strongroom.cluster.control.rules.revocations import (
     has_room_to_fail,
@@ -69,9 +69,16 @@ class Scheduled:
         self._hooks = hooks
         self._maker = GeneratorPool(entropy)
 
-    async def make(self, principal: Principal, generator: str, length: int) -> SecretBytes:
-        """Return a new value; check the caller's rights first. Raises InvalidRequest."""
-        return await self._maker.make(recipe(generator, length), principal.name)
+    async def make(
+        self, principal: Principal, generator: str, length: int
+    ) -> tuple[SecretBytes, str]:
+        """Return a new value and, for a key, its public half. Raises InvalidRequest.
+
+        Check the caller's rights first.
+        """
+        made = recipe(generator, length)
+        value = await self._maker.make(made, principal.name)
+        return value, made.derive_public_key(value)
 
     async def set_schedule(
         self, context: RequestContext, name: str, body: ScheduleDraft
@@ -302,6 +309,8 @@ class Scheduled:
         Managers of 0.1.0 cannot carry them out. A database's hook would set the whole text as the
         password.
         """
+        if generator == Generator.SSH_ED25519:
+            require_format(view, FORMAT_3, "a rotation to an ssh-ed25519 key")
         if not is_format(generator):
             return
         require_format(view, FORMAT_2, "a rotation with a format")

@@ -71,6 +71,7 @@ from strongroom.cluster.protocol.errors import SecretInUse, SecretNotFound
 from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import (
     Kind,
     RotationRecord,
@@ -262,8 +263,12 @@ class Secrets(Contents[SecretRecord, api.Secret]):
         labels: Mapping[str, str],
         value: SecretBytes,
         terms: VersionTerms = NO_TERMS,
+        public_key: str = "",
     ) -> Result[api.SecretCreated]:
-        """Store a new secret with `value` as version 1. Raises AlreadyExists."""
+        """Store a new secret with `value` as version 1. Raises AlreadyExists.
+
+        `public_key`: of a generated key; stored from format 3 on.
+        """
         check_name(name)
         check_terms(terms)
         check_size(value)
@@ -274,6 +279,8 @@ class Secrets(Contents[SecretRecord, api.Secret]):
             now_s = self._requests.clock.now_s()
             by, request_id = context.principal.name, context.request_id
             version = first_version(len(value), now_s, by, request_id=request_id)
+            if view.format >= FORMAT_3:
+                version = msgspec.structs.replace(version, public_key=public_key)
             record = SecretRecord(
                 id=self._entropy.id(),
                 name=name,

@@ -203,6 +203,7 @@ def versions_response(view: View, principal: Principal, secret: SecretRecord) ->
             "pinned_by": pins.get(version.number, _NOBODY)[0],
             "pinned_by_others": pins.get(version.number, _NOBODY)[1],
             "nodes": sorted(nodes.get(version.number, ())),
+            "public_key": version.public_key,
         }
         for version in secret.versions
     ]

@@ -60,6 +60,7 @@ class Version(TypedDict):
     taken_back: bool
     exposed_at: str | None
     exposed_by: str
+    """The evicted node, or `former manager` after a restore with new authorities."""
 
 
 class VersionUse(Version):
@@ -72,6 +73,8 @@ class VersionUse(Version):
     pinned_by_others: NotRequired[int]
     """The number of further services, which the caller may not see."""
     nodes: list[str]
+    public_key: NotRequired[str]
+    """The public half of a key that a manager generated; otherwise empty."""
 
 
 class VersionList(TypedDict):
