@@ -36,7 +36,7 @@ from strongroom.cluster.engine.interface import (
     check_transaction,
 )
 from strongroom.cluster.engine.sqlite_file import BUSY, PAGE_BYTES, Broken, Busy, SqliteFile
-from strongroom.cluster.protocol.errors import InvalidRequest, Unavailable
+from strongroom.cluster.protocol.errors import InvalidRequest, StorageFull, Unavailable
 from strongroom.cluster.system import Clock
 
 log = structlog.get_logger()
@@ -59,6 +59,8 @@ class SqliteEngine:
         self._changed = asyncio.Event()
         self._closed = False
         self._held: set[_Duty] = set()
+        self._resigned: dict[bytes, int] = {}
+        """The revision of each duty's record that a full disk has left behind, by name."""
 
     @classmethod
     async def open(cls, path: Path, clock: Clock, *, quota_bytes: int = QUOTA_BYTES) -> Self:
@@ -204,6 +206,9 @@ class SqliteEngine:
         check_key(key)
         while True:
             changed = self._changed
+            if key in self._resigned:
+                await self._change(partial(self._file.drop_duty, key, self._resigned[key]))
+                self._resigned.pop(key, None)
             taking = asyncio.ensure_future(self._change(lambda: self._file.take_duty(key, holder)))
             try:
                 revision = await asyncio.shield(taking)
@@ -221,14 +226,17 @@ class SqliteEngine:
         """Delete a duty's record and wake those who wait for it.
 
         Repeated while another program has locked the store: nobody else could take the duty before
-        the next start.
+        the next start. On a full disk, the next campaign deletes the record.
         """
         self._held.discard(duty)
         drop = partial(self._file.drop_duty, duty.guard.key, duty.guard.mod_revision)
         dropped = False
         while not dropped:
             with contextlib.suppress(Busy):
-                await self._write(drop)
+                try:
+                    await self._write(drop)
+                except StorageFull:
+                    self._resigned[duty.guard.key] = duty.guard.mod_revision
                 dropped = True
         self._wake()
 

@@ -293,6 +293,24 @@ async def test_a_full_disk_refuses_writes_and_keeps_what_was_acknowledged(
                 assert (await present(engine, b"%08d" % number)).value == b"v" * 9_000
 
 
+@pytest.mark.needs_root
+async def test_a_duty_that_was_resigned_on_a_full_disk_is_taken_again(
+    tmp_path: Path, clock: ManualClock
+) -> None:
+    with small_disk(tmp_path / "disk") as disk:
+        async with opened(disk / "store.db", clock) as engine:
+            first = await engine.campaign("duty", "m1", 5.0)
+            with contextlib.suppress(OSError):
+                (disk / "other").write_bytes(bytes(3_000_000))
+            with contextlib.suppress(StorageFull):
+                await first.resign()
+            assert await engine.holders() == {"duty": "m1"}, "its record could not be deleted"
+            with pytest.raises(StorageFull):
+                await asyncio.wait_for(engine.campaign("duty", "m1", 5.0), 10)
+            (disk / "other").unlink()
+            assert (await engine.campaign("duty", "m1", 5.0)).guard != first.guard
+
+
 @contextlib.contextmanager
 def small_disk(directory: Path) -> Iterator[Path]:
     """Mount a disk of 2 MB."""
