@@ -61,7 +61,7 @@ def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:
         for name in ("db-pass", "other", "old-token"):
             cluster.create_secret(name, b"old")
         admin.ok("config", "create", "conf", "--template", "-", stdin=TEMPLATE)
-        secrets = ("--secret", "db-pass", "--secret", "other", "--secret", "old-token")
+        secrets = ("--secret=source=db-pass,previous", "--secret=other", "--secret=old-token")
         admin.ok("service", "create", "web", *secrets, "--config", "conf")
         admin.ok("backup", "create", "b")
         cluster.rotate("db-pass", b"new")
@@ -94,6 +94,10 @@ def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:
             lost["other"] = "must be rotated"
             agent.kill()
             agent.start()
+        assert agent.read("web", "db-pass.previous") == b"old"
+        (task,) = admin.json("service", "ps", "web")
+        mounted = {one["source"]: one["version_mounted"] for one in task["references"]}
+        assert (mounted["db-pass"], mounted["conf"]) == (None, 1)
         assert "data-key 1 on n1" in admin.run("status").stdout
 
         export = ("export", "--run-dir", str(agent.run_dir))

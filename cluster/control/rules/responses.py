@@ -8,6 +8,7 @@ import msgspec
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.rules.holders import referring_services, services_in_reach
 from strongroom.cluster.control.rules.receipts import must_rotate, volumes_response
+from strongroom.cluster.control.rules.restored import retains_lost_version
 from strongroom.cluster.control.rules.revocations import owed_revocations
 from strongroom.cluster.control.rules.rollouts import desired_version
 from strongroom.cluster.control.rules.rotation import BY_HAND, GIVEN_UP, SUPERSEDED, latest_rotation
@@ -364,6 +365,8 @@ def _mounted(
     source_id = reference.secret_id
     secret = view.secrets.get_intact(source_id) or view.configs.get_intact(source_id)
     mounted = [m for m in status.mounted if m.secret_id == reference.secret_id] if status else []
+    if secret is not None and retains_lost_version(view, task, secret.record):
+        mounted = []  # a version that the store knows is at most in the `.previous` file
     held = view.holds.version(task, reference.secret_id)
     wanted = desired_version(reference, secret.record if secret is not None else None, held)
     # A secret may be mounted twice, pinned and not pinned: prefer the wanted version.
