@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypedDict, TypeVar
 
 from strongroom.cluster.cli.arguments import Parser, warn_of_absent
-from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
     ExitCode,
     complain,
@@ -19,7 +19,6 @@ from strongroom.cluster.client.output import (
     print_result,
     say,
 )
-from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
 from strongroom.cluster.protocol.errors import (
@@ -60,26 +59,6 @@ def add_filter(parser: Parser, noun: str) -> None:
 def label_filters(filters: Sequence[Filter]) -> list[str]:
     """Return the part of the filters that the routes of secrets and configs apply."""
     return [value for kind, value in filters if kind == "label" and "=" in value]
-
-
-def matching(
-    filters: Sequence[Filter], rows: Sequence[Answer], labelled: str = ""
-) -> Sequence[Answer]:
-    """Return the rows that match; `labelled`: the field with their labels, if not the row."""
-    if not filters:
-        return rows
-    names = [value for kind, value in filters if kind == "name"]
-    wanted = [value.partition("=") for kind, value in filters if kind == "label"]
-
-    def fits(row: Answer) -> bool:
-        holder = row.get(labelled) if labelled else row
-        labels = holder.get("labels") if isinstance(holder, Mapping) else None
-        have = labels if isinstance(labels, Mapping) else {}
-        return (not names or any(part in str(row.get("name")) for part in names)) and all(
-            key in have and (not equals or have[key] == value) for key, equals, value in wanted
-        )
-
-    return [row for row in rows if fits(row)]
 
 
 def matches(filters: Sequence[Filter], name: str | None, labels: Mapping[str, str] | None) -> bool:
@@ -141,22 +120,6 @@ def inspect_each(
         if number and not args.quiet:
             say("")
         print_object(args, content, name=content.get("name"))
-    return code
-
-
-def inspect(
-    args: Namespace, connection: Connection, names: Sequence[str], path: Callable[[str], str]
-) -> int:
-    """Print the objects at `path` of each name. Several objects are one list in JSON."""
-    found: list[Answer] = []
-    code = for_each(names, lambda name: found.append(connection.get(path(name))))
-    if args.format == "json" and len(names) > 1:
-        print_json(found)
-        return code
-    for number, content in enumerate(found):
-        if number and not args.quiet:
-            say("")
-        print_object(args, content)
     return code
 
 

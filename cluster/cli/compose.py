@@ -27,10 +27,11 @@ from strongroom.cluster.cli.arguments import (
     verbs_of,
 )
 from strongroom.cluster.cli.service_spec import config_reference, reference, update_request
-from strongroom.cluster.client.connection import PAUSE_S, Connection, connect, path_of
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import ExitCode, complain, say
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.configs import inspect_config
+from strongroom.cluster.protocol.api.nodes import inspect_node
 from strongroom.cluster.protocol.api.secrets import inspect_secret
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import (
@@ -227,7 +228,7 @@ def _whose(service: api.Service, owner: str) -> str:
 def _require_node(connection: Connection, node: str) -> None:
     """Raise NodeNotFound if the cluster has no such node. Deployers may not know, and go on."""
     try:
-        connection.get(path_of("nodes", node))
+        connection.send(inspect_node(node))
     except NotFound:
         raise NodeNotFound(
             f"there is no node {node}: add `node` to the provider's options, with this machine's "

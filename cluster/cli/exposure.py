@@ -325,8 +325,8 @@ def _present_outcomes(
     exposure: api.NodeExposure, report: Mapping[str, api.SecretOutcome]
 ) -> dict[str, api.SecretOutcome]:
     """Return the outcome of each secret by its name."""
-    if (outcomes := exposure.get("secrets")) is not None:
-        return {row["secret"]: row for row in outcomes}
+    if "secrets" in exposure:
+        return {row["secret"]: row for row in exposure["secrets"]}
     # An older manager tells only whether the node had the primary version.
     return {
         row["secret"]: {**report[row["secret"]], "outcome": _ROTATING}

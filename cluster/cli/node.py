@@ -12,24 +12,29 @@ from strongroom.cluster.cli.arguments import (
     verbs_of,
     warn_of_absent,
 )
-from strongroom.cluster.cli.bulk import add_filter, for_each, inspect, matching
+from strongroom.cluster.cli.bulk import (
+    add_filter,
+    for_each,
+    inspect_each,
+    matches,
+)
 from strongroom.cluster.cli.exposure import add_node_verbs
 from strongroom.cluster.cli.node_admission import add_admission_verbs
-from strongroom.cluster.client.connection import connect, path_of
-from strongroom.cluster.client.output import ExitCode, print_result, print_rows, warn
-from strongroom.cluster.protocol.answers import Answer, number, text
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, warn
+from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.printable import printable
 
-_COLUMNS = (
-    ("NAME", "name"),
-    ("STATE", "state"),
-    ("AVAILABILITY", "availability"),
-    ("MEMORY", "strength"),
-    ("MOUNTS", "mounts"),
-    ("TASKS", "tasks"),
-    ("LABELS", "labels"),
-    ("SINCE", "state_since"),
+_COLUMNS: Columns[api.Node] = (
+    ("NAME", lambda node: node.get("name")),
+    ("STATE", lambda node: node.get("state")),
+    ("AVAILABILITY", lambda node: node.get("availability")),
+    ("MEMORY", lambda node: node.get("strength")),
+    ("MOUNTS", lambda node: node.get("mounts")),
+    ("TASKS", lambda node: node.get("tasks")),
+    ("LABELS", lambda node: node.get("labels")),
+    ("SINCE", lambda node: node.get("state_since")),
 )
 
 
@@ -88,7 +93,12 @@ def add_commands(parser: Parser) -> None:
 
 
 def _list(args: Namespace) -> int:
-    nodes = list(matching(args.filter, connect(args).rows("/v1/nodes", "nodes")))
+    nodes = [
+        one
+        for page in connect(args).pages(api.list_nodes())
+        for one in page["nodes"]
+        if matches(args.filter, one.get("name"), one.get("labels"))
+    ]
     print_rows(args, nodes, _COLUMNS)
     waiting = [str(node.get("name")) for node in nodes if node.get("waits_for_admission")]
     if waiting:
@@ -106,18 +116,16 @@ def _list(args: Namespace) -> int:
 
 
 def _inspect(args: Namespace) -> int:
-    return inspect(args, connect(args), args.names, lambda name: path_of("nodes", name))
+    return inspect_each(args, args.names, api.inspect_node)
 
 
 def _update(args: Namespace) -> int:
-    change = {
-        "add_labels": dict(args.label_add),
-        "remove_labels": args.label_rm,
-        "availability": args.availability,
-    }
-    answer = connect(args).write("PATCH", path_of("nodes", args.name), change)
-    warn_of_absent(f"node {args.name}", answer.get("absent_labels"))
-    print_result(args, answer, f"node {args.name} updated", "name")
+    body = api.NodeChange(
+        add_labels=dict(args.label_add), remove_labels=args.label_rm, availability=args.availability
+    )
+    response = connect(args).send(api.update_node(args.name, body=body))
+    warn_of_absent(f"node {args.name}", response.get("absent_labels"))
+    print_result(args, response, f"node {args.name} updated", name=response.get("name"))
     return ExitCode.DONE
 
 
@@ -129,12 +137,14 @@ def _activate(args: Namespace) -> int:
     return _set_availability(args, "active", "is active")
 
 
-def _set_availability(args: Namespace, availability: str, line: str) -> int:
+def _set_availability(args: Namespace, availability: api.AvailabilityName, line: str) -> int:
     connection = connect(args)
 
     def change(name: str) -> None:
-        answer = connection.write("PATCH", path_of("nodes", name), {"availability": availability})
-        print_result(args, answer, f"node {name} {line}", "name")
+        response = connection.send(
+            api.update_node(name, body=api.NodeChange(availability=availability))
+        )
+        print_result(args, response, f"node {name} {line}", name=response.get("name"))
 
     return for_each(args.names, change)
 
@@ -145,20 +155,20 @@ def _remove(args: Namespace) -> int:
 
     def remove(name: str) -> None:
         if asks:
-            _ask(connection.get(path_of("nodes", name)))
-        answer = connection.write("DELETE", path_of("nodes", name))
+            _confirm_removal(connection.send(api.inspect_node(name)))
+        response = connection.send(api.remove_node(name))
         line = f"node {name} removed; its agent wipes its files once it is connected"
-        print_result(args, answer, line, "name")
+        print_result(args, response, line, name=response.get("name"))
 
     return for_each(args.names, remove)
 
 
-def _ask(node: Answer) -> None:
+def _confirm_removal(node: api.Node) -> None:
     """Ask on the terminal before a node in use is removed. Raises InvalidRequest for a no."""
-    tasks = number(node, "tasks", 0)
+    tasks = node.get("tasks", 0)
     if node.get("state") != "ready" or not tasks:
         return
-    name = printable(text(node, "name"))
+    name = printable(node["name"])
     sys.stderr.write(
         f"node {name} is ready and has {tasks} {'task' if tasks == 1 else 'tasks'}. It will wipe "
         "their secrets immediately, and must join again to return.\nRemove it? [y/N] "

@@ -53,12 +53,6 @@ def changed_labels(
     return check_labels({**kept, **add})
 
 
-def absent_labels(labels: Mapping[str, str], remove: Collection[str]) -> dict[str, list[str]]:
-    """Return the part of an answer that names labels which could not be removed."""
-    _kept, absent = without_labels(labels, remove)
-    return {"absent_labels": absent} if absent else {}
-
-
 def carries(labels: Mapping[str, str], filters: Collection[str]) -> bool:
     """Return whether `labels` satisfy every filter, each `KEY` or `KEY=VALUE`."""
     for text in filters:

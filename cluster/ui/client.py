@@ -56,13 +56,13 @@ class PageClient:
             self.hidden.append(what)
             return None
 
-    def rows_if_permitted(self, what: str, path: str, key: str) -> list[Answer]:
-        """Return a whole list; an empty one if the role may not see it, which the page says."""
+    def send_if_permitted(self, what: str, request: ApiRequest[R]) -> R | None:
+        """Return the response; None if the role may not see it, which the page then says."""
         try:
-            return self._connection.rows(path, key)
+            return self.send(request)
         except PermissionDenied:
             self.hidden.append(what)
-            return []
+            return None
 
     def each(self, ask: Callable[[T], R], wanted: Iterable[T]) -> Sequence[R]:
         """Return `ask` of each, in order, asked at the same time."""

@@ -6,11 +6,11 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from strongroom.cluster.client.connection import path_of
 from strongroom.cluster.client.summaries import manager_addresses, with_names
 from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.answers import Answer, rows, text
 from strongroom.cluster.protocol.api import exposure as exposure_api
+from strongroom.cluster.protocol.api.nodes import inspect_node, list_nodes
 from strongroom.cluster.protocol.api.rollouts import inspect_rollout, list_rollouts
 from strongroom.cluster.protocol.api.secrets import Version, inspect_secret
 from strongroom.cluster.protocol.api.topology import Topology, show_topology
@@ -196,12 +196,12 @@ def timeline(versions: Sequence[Version], now: datetime) -> list[Bar]:
 
 def nodes(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return a page of the nodes whose name contains what was searched."""
-    wanted = [(key, query[key]) for key in ("name", "after") if query.get(key)]
-    listed = client.get_if_permitted("nodes", "/v1/nodes", [("limit", str(ROWS)), *wanted])
+    name, after = query.get("name", ""), query.get("after", "")
+    listed = client.send_if_permitted("nodes", list_nodes(limit=ROWS, name=name, after=after))
     return {
-        "name": query.get("name", ""),
-        "after": query.get("after", ""),
-        "nodes": rows(listed, "nodes") if listed is not None else [],
+        "name": name,
+        "after": after,
+        "nodes": listed["nodes"] if listed is not None else [],
         "next": listed.get("next") if listed is not None else None,
     }
 
@@ -211,7 +211,7 @@ def node(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> d
     name = query["name"]
     exposure = client.send(exposure_api.show_node_exposure(name))
     try:
-        record = client.get(path_of("nodes", name))
+        record = client.send(inspect_node(name))
     except NotFound:
         record = None  # evicted
     receipts = deliveries.with_states(exposure["receipts"])

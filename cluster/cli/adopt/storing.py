@@ -17,9 +17,9 @@ from strongroom.cluster.cli.secret_versions import warn_if_exposed
 from strongroom.cluster.cli.service_spec import references_of, update_request
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.pki.value_mark import marked, salt_of
-from strongroom.cluster.protocol.answers import text
 from strongroom.cluster.protocol.api import configs, secrets, services
 from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.nodes import list_nodes
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -39,10 +39,10 @@ def choose_node(connection: Connection, named: str | None) -> str:
     """Return this machine's name in the cluster."""
     wanted = named or socket.gethostname()
     try:
-        found = connection.rows("/v1/nodes", "nodes")
+        found = [one for page in connection.pages(list_nodes()) for one in page["nodes"]]
     except PermissionDenied:
         return wanted  # a deployer
-    nodes = [text(one, "name") for one in found if one.get("state") != "evicted"]
+    nodes = [one["name"] for one in found if one.get("state") != "evicted"]
     if wanted in nodes:
         return wanted
     if named is None and len(nodes) == 1:

@@ -22,11 +22,9 @@ import structlog
 
 from strongroom.cluster.control.operations.exposed_values import ExposedValues
 from strongroom.cluster.control.operations.scheduled import Scheduled
-from strongroom.cluster.control.pages import WHOLE, Listed, Paging, page_of
+from strongroom.cluster.control.pages import WHOLE, Page, Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import (
-    JSON,
-    Answer,
     Decision,
     RequestContext,
     Requests,
@@ -50,6 +48,7 @@ from strongroom.cluster.control.rules.receipts import (
 )
 from strongroom.cluster.control.rules.task_history import Ending, history_steps
 from strongroom.cluster.control.rules.versions import with_overlaps_ended
+from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.api.exposure import EvictionReport, SecretOutcome
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, NodeNotFound
 from strongroom.cluster.protocol.ids import (
@@ -60,7 +59,7 @@ from strongroom.cluster.protocol.ids import (
     format_id,
     is_id,
 )
-from strongroom.cluster.protocol.labels import absent_labels, changed_labels
+from strongroom.cluster.protocol.labels import changed_labels, without_labels
 from strongroom.cluster.store.records import (
     Availability,
     EndedState,
@@ -88,12 +87,17 @@ class Nodes:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    def inspect(self, principal: Principal, name: str) -> dict[str, JSON]:
+    def inspect(self, principal: Principal, name: str) -> api.NodeDetails:
         """Return one node, by name or id. Raises NodeNotFound."""
         self._requests.check(principal, Action.NODE_INSPECT, _resource(name))
         view = self._requests.store.view
         node = get_node(view, name).record
-        return {**_shown(view, node), **_behind(view, NodeId(node.id))}
+        issued = [one.record.issued_at for one in view.receipts_waiting(NodeId(node.id))]
+        return {
+            **_node_response(view, node),
+            "unacknowledged": len(issued),
+            "unacknowledged_since": iso_time(min(issued)) if issued else None,
+        }
 
     async def update(
         self,
@@ -104,14 +108,14 @@ class Nodes:
         remove_labels: Collection[str] = (),
         availability: Availability | None = None,
         only_if: Callable[[NodeRecord], None] = lambda _node: None,
-    ) -> Answer:
+    ) -> Result[api.NodeUpdated]:
         """Change a node's labels and availability; draining it moves its tasks.
 
         `only_if` is given the present record, and may raise.
         """
         by = context.principal.name
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.NodeUpdated]:
             stored = get_node(view, name)
             only_if(stored.record)
             after = msgspec.structs.replace(
@@ -120,16 +124,15 @@ class Nodes:
                 availability=availability or stored.record.availability,
                 availability_by=by if availability is not None else stored.record.availability_by,
             )
-            return Decision(
-                [Replace(stored, after)],
-                {
-                    "id": after.id,
-                    "name": after.name,
-                    "labels": after.labels,
-                    "availability": after.availability.value,
-                    **absent_labels(stored.record.labels, remove_labels),
-                },
-            )
+            response: api.NodeUpdated = {
+                "id": after.id,
+                "name": after.name,
+                "labels": after.labels,
+                "availability": after.availability.value,
+            }
+            if absent := without_labels(stored.record.labels, remove_labels)[1]:
+                response["absent_labels"] = absent
+            return Decision([Replace(stored, after)], response)
 
         return await self._requests.run_once(context, Action.NODE_UPDATE, _resource(name), decide)
 
@@ -138,7 +141,7 @@ class Nodes:
         context: RequestContext,
         name: str,
         only_if: Callable[[NodeRecord], None] = lambda _node: None,
-    ) -> Answer:
+    ) -> Result[api.NodeRemoved]:
         """Evict a node: from this revision on it gets no secret and no certificate.
 
         `only_if` is given the present record, and may raise.
@@ -146,7 +149,7 @@ class Nodes:
         The dispatcher closes its connections and tells it to wipe when it sees the record.
         """
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.NodeRemoved]:
             stored = get_node(view, name)
             only_if(stored.record)
             now_s = self._requests.clock.now_s()
@@ -166,7 +169,7 @@ class Nodes:
 
         return await self._requests.run_once(context, Action.NODE_REMOVE, _resource(name), decide)
 
-    def list(self, principal: Principal, paging: Paging = WHOLE, part: str = "") -> Listed:
+    def list(self, principal: Principal, paging: Paging = WHOLE, part: str = "") -> Page[api.Node]:
         """Return the nodes that are not removed, by name, or a page of them.
 
         `part`: of their names.
@@ -179,7 +182,7 @@ class Nodes:
             paging,
             "",
             lambda node: node.revoked_at is None and part in node.name,
-            lambda stored: _shown(view, stored.record),
+            lambda stored: _node_response(view, stored.record),
         )
 
 
@@ -200,20 +203,11 @@ def _ended(view: View, node_id: str) -> EndedState:
     return EndedState.SHUTDOWN if ready else EndedState.ORPHANED
 
 
-def _behind(view: View, node_id: NodeId) -> dict[str, JSON]:
-    """Return how many versions were issued to the node and not acknowledged, and since when."""
-    issued = [one.record.issued_at for one in view.receipts_waiting(node_id)]
-    return {
-        "unacknowledged": len(issued),
-        "unacknowledged_since": iso_time(min(issued)) if issued else None,
-    }
-
-
 def _resource(name: str) -> Resource:
     return Resource(Kind.NODE.value, name[:64])
 
 
-def _shown(view: View, node: NodeRecord) -> dict[str, JSON]:
+def _node_response(view: View, node: NodeRecord) -> api.Node:
     stored = view.node_statuses.get(node.id)
     status = stored.record if stored is not None else None
     return {

@@ -77,6 +77,7 @@ def test_a_manager_that_knows_no_pages_tells_everything_at_once(
 def test_pages_that_lead_nowhere_are_not_followed_for_ever(
     run: Run, manager: Canned, context: Context, again: object
 ) -> None:
+    manager.follows_declarations = False
     first = {"nodes": [{"name": "n1"}], "next": "n1"}
     manager.on("GET /v1/nodes", (200, first), (200, {**first, "next": again}))
     done = run("node", "ls")

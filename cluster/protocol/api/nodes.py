@@ -1,0 +1,92 @@
+"""Nodes: the machines whose agents get secrets."""
+
+from collections.abc import Mapping, Sequence
+from typing import Literal, NotRequired, TypedDict
+
+from strongroom.cluster.protocol.api.declaration import Body, Page, Written, operation
+
+AvailabilityName = Literal["active", "drain"]
+
+
+class NodeChange(Body):
+    """Changes to a node."""
+
+    add_labels: Mapping[str, str] = {}
+    remove_labels: Sequence[str] = ()
+    availability: AvailabilityName | None = None
+
+
+class Node(TypedDict):
+    """A node, with what its agent reported last."""
+
+    id: str
+    name: str
+    labels: dict[str, str]
+    availability: str
+    waits_for_admission: NotRequired[bool]
+    """Whether it is of a restored backup, and gets nothing until an admin admits it."""
+    state: str
+    state_since: str | None
+    strength: str
+    """How well the memory of its files is protected."""
+    mounts: str
+    address: str
+    rival_address: NotRequired[str]
+    """Of a second agent that runs as this node, or empty."""
+    agent_version: str
+    manager: str | None
+    """The id of the manager that it is connected to."""
+    tasks: int
+    created_at: str
+    certificate_expires_at: str | None
+
+
+class NodeDetails(Node):
+    """A node, with the versions that were issued to it and are not acknowledged."""
+
+    unacknowledged: NotRequired[int]
+    unacknowledged_since: NotRequired[str | None]
+
+
+class NodeList(Page):
+    """Nodes, sorted by name."""
+
+    nodes: list[Node]
+
+
+class NodeUpdated(Written):
+    """A node after a change."""
+
+    id: str
+    name: str
+    labels: dict[str, str]
+    availability: str
+    absent_labels: NotRequired[list[str]]
+    """Labels that could not be removed, because they were not there."""
+
+
+class NodeRemoved(Written):
+    """A node that was evicted."""
+
+    id: str
+    name: str
+
+
+@operation("GET", "/v1/nodes")
+def list_nodes(*, limit: int | None = None, after: str = "", name: str = "") -> NodeList:
+    """List the nodes whose names contain `name`; pages as in `GET /v1/secrets`."""
+
+
+@operation("GET", "/v1/nodes/{name}")
+def inspect_node(name: str) -> NodeDetails:
+    """Show a node and its tasks."""
+
+
+@operation("PATCH", "/v1/nodes/{name}")
+def update_node(name: str, *, body: NodeChange) -> NodeUpdated:
+    """Change a node's labels or availability."""
+
+
+@operation("DELETE", "/v1/nodes/{name}")
+def remove_node(name: str) -> NodeRemoved:
+    """Evict a node. Its sessions end at once, and its agent wipes its secrets."""
