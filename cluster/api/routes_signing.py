@@ -1,159 +1,99 @@
 """The routes of signed images: keys, signatures, withdrawals, policies and checks."""
 
-from typing import Annotated
+from collections.abc import Sequence
 
-import msgspec
-from fastapi import Query, Request
-from starlette.responses import Response
-
-from strongroom.cluster.api.application import Router
-from strongroom.cluster.api.edge import Edge, decoded
+from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.operations.image_signatures import ImageSignatures, Selection
 from strongroom.cluster.control.operations.signing_keys import SigningKeys
 from strongroom.cluster.control.operations.signing_policies import PolicyChange, SigningPolicies
-
-TAG = "signed images"
-
-
-class SigningKeyDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A public key: the text of `cosign.pub`, or a line of OpenSSH."""
-
-    public_key: str
-
-
-class SignatureDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A cosign bundle, or a list of digests followed by its SSH signature."""
-
-    document: str
-
-
-class SignatureSelection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Selects the signatures that match all given fields; `key` is a fingerprint or an id."""
-
-    digests: tuple[str, ...] = ()
-    ids: tuple[str, ...] = ()
-    signer: str = ""
-    key: str = ""
-
-
-class Withdrawal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The ids of up to 50 signatures, from a preview."""
-
-    ids: tuple[str, ...]
-
-
-class ImageCheck(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The id and repository digests of one image, and the service that is to admit it."""
-
-    digests: tuple[str, ...]
-    service: str | None = None
-
-
-class SigningPolicyUpdate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Teams to designate, and teams to take off the policy."""
-
-    add: tuple[str, ...] = ()
-    remove: tuple[str, ...] = ()
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.requests import RequestContext, Result
+from strongroom.cluster.protocol.api import signing as api
 
 
 def key_routes(edge: Edge, keys: SigningKeys) -> Router:
     """Return the routes of signing keys."""
-    router = Router(prefix="/v1/signing-keys", tags=[TAG])
+    router = Router(edge)
 
-    @router.post("", status_code=201)
-    async def add_signing_key(request: Request) -> Response:
-        """Register a public key for the caller."""
-        context = await edge.context(request)
-        draft = await decoded(request, SigningKeyDraft)
-        return edge.answer(await keys.add(context, draft.public_key))
+    @router.write(api.add_signing_key)
+    async def add_signing_key(
+        context: RequestContext, *, body: api.SigningKeyDraft
+    ) -> Result[api.SigningKey]:
+        return await keys.add(context, body.public_key)
 
-    @router.get("")
-    async def list_signing_keys(request: Request) -> Response:
-        """List the caller's keys; admins and auditors see all."""
-        return edge.answer({"keys": keys.list(await edge.principal(request))})
+    @router.read(api.list_signing_keys)
+    async def list_signing_keys(principal: Principal) -> api.SigningKeyList:
+        return {"keys": keys.list(principal)}
 
-    @router.delete("/{key_id}")
-    async def remove_signing_key(request: Request, key_id: str) -> Response:
-        """Remove a key, as an admin or its owner; `signatures` is how many of it still count."""
-        return edge.answer(await keys.remove(await edge.context(request), key_id))
+    @router.write(api.remove_signing_key)
+    async def remove_signing_key(
+        context: RequestContext, key_id: str
+    ) -> Result[api.RemovedSigningKey]:
+        return await keys.remove(context, key_id)
 
     return router
 
 
 def signature_routes(edge: Edge, signatures: ImageSignatures) -> Router:
     """Return the routes of signatures."""
-    router = Router(prefix="/v1", tags=[TAG])
+    router = Router(edge)
 
-    @router.post("/image-signatures", status_code=201)
-    async def add_image_signature(request: Request) -> Response:
-        """Submit a signature made with one of the caller's keys; it counts for their teams."""
-        context = await edge.context(request)
-        draft = await decoded(request, SignatureDraft)
-        return edge.answer(await signatures.add(context, draft.document))
+    @router.write(api.add_image_signature)
+    async def add_image_signature(
+        context: RequestContext, *, body: api.SignatureDraft
+    ) -> Result[api.Signature]:
+        return await signatures.add(context, body.document)
 
-    @router.get("/image-signatures")
+    @router.read(api.list_image_signatures)
     async def list_image_signatures(
-        request: Request,
-        digest: Annotated[list[str] | None, Query()] = None,
+        principal: Principal,
+        *,
+        digest: Sequence[str] = (),
         signer: str = "",
         withdrawn: bool = False,
-    ) -> Response:
-        """List the signatures of the caller's teams; with `digest`, also of the teams that are
-        designated for what they may view. `withdrawn` includes withdrawn ones."""
-        principal = await edge.principal(request)
-        selection = Selection(tuple(digest or ()), signer=signer)
-        found = signatures.list(principal, selection, with_withdrawn=withdrawn)
-        return edge.answer({"signatures": found})
+    ) -> api.SignatureList:
+        selection = Selection(digest, signer=signer)
+        return {"signatures": signatures.list(principal, selection, with_withdrawn=withdrawn)}
 
-    @router.post("/image-withdrawals/preview")
-    async def preview_withdrawal(request: Request) -> Response:
-        """Show which services, nodes and running containers a withdrawal would affect."""
-        principal = await edge.principal(request)
-        body = await decoded(request, SignatureSelection)
-        selection = Selection(body.digests, body.ids, body.signer, body.key)
-        return edge.answer(signatures.preview(principal, selection))
+    @router.read(api.preview_withdrawal)
+    async def preview_withdrawal(
+        principal: Principal, *, body: api.SignatureSelection
+    ) -> api.WithdrawalPreview:
+        selection = Selection(tuple(body.digests), tuple(body.ids), body.signer, body.key)
+        return signatures.preview(principal, selection)
 
-    @router.post("/image-withdrawals")
-    async def withdraw_signatures(request: Request) -> Response:
-        """Withdraw signatures, as an admin or their signer."""
-        context = await edge.context(request)
-        withdrawal = await decoded(request, Withdrawal)
-        return edge.answer(await signatures.withdraw(context, withdrawal.ids))
+    @router.write(api.withdraw_signatures)
+    async def withdraw_signatures(
+        context: RequestContext, *, body: api.Withdrawal
+    ) -> Result[api.SignatureList]:
+        return await signatures.withdraw(context, body.ids)
 
-    @router.post("/image-checks")
-    async def check_image(request: Request) -> Response:
-        """Show which teams have signed an image, and whether a service would admit it."""
-        principal = await edge.principal(request)
-        check = await decoded(request, ImageCheck)
-        return edge.answer(signatures.check(principal, check.digests, check.service or ""))
+    @router.read(api.check_image)
+    async def check_image(principal: Principal, *, body: api.ImageCheck) -> api.ImageCheckResult:
+        return signatures.check(principal, body.digests, body.service or "")
 
     return router
 
 
 def policy_routes(edge: Edge, policies: SigningPolicies) -> Router:
     """Return the routes of signing policies."""
-    router = Router(prefix="/v1/signing-policies", tags=[TAG])
+    router = Router(edge)
 
-    @router.get("")
-    async def list_signing_policies(request: Request) -> Response:
-        """List the policies of the services and secrets that the caller may view."""
-        return edge.answer({"policies": policies.list(await edge.principal(request))})
+    @router.read(api.list_signing_policies)
+    async def list_signing_policies(principal: Principal) -> api.SigningPolicyList:
+        return {"policies": policies.list(principal)}
 
-    @router.post("/{kind}/{name}/preview")
-    async def preview_signing_policy(request: Request, kind: str, name: str) -> Response:
-        """Show which services, nodes and running containers a change would affect."""
-        principal = await edge.principal(request)
-        update = await decoded(request, SigningPolicyUpdate)
-        change = PolicyChange(kind, name, update.add, update.remove)
-        return edge.answer(policies.preview(principal, change))
+    @router.read(api.preview_signing_policy)
+    async def preview_signing_policy(
+        principal: Principal, kind: str, name: str, *, body: api.SigningPolicyUpdate
+    ) -> api.SigningPolicyPreview:
+        return policies.preview(principal, PolicyChange(kind, name, body.add, body.remove))
 
-    @router.patch("/{kind}/{name}")
-    async def update_signing_policy(request: Request, kind: str, name: str) -> Response:
-        """Change the teams that must sign for the `service` or `secret` with this name. The policy
-        may precede the object, and outlives it."""
-        context = await edge.context(request)
-        update = await decoded(request, SigningPolicyUpdate)
-        change = PolicyChange(kind, name, update.add, update.remove)
-        return edge.answer(await policies.update(context, change))
+    @router.write(api.update_signing_policy)
+    async def update_signing_policy(
+        context: RequestContext, kind: str, name: str, *, body: api.SigningPolicyUpdate
+    ) -> Result[api.ChangedSigningPolicy]:
+        return await policies.update(context, PolicyChange(kind, name, body.add, body.remove))
 
     return router

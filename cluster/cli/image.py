@@ -14,6 +14,7 @@ from strongroom.cluster.cli.signing_preview import (
 )
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
     cell,
     complain,
@@ -23,26 +24,29 @@ from strongroom.cluster.client.output import (
     say,
     warn,
 )
-from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.protocol.api import signing as api
+from strongroom.cluster.protocol.api.checked import present
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.image_digests import digest_of
 
 WITHDRAWALS_PER_REQUEST: Final = 50
 _IMAGE_HELP: Final = "the name of a local Docker image, or [NAME@]sha256:HEX"
-_COLUMNS: Final = (
-    ("ID", "id"),
-    ("NAMES", "names"),
-    ("SIGNER", "signer"),
-    ("TEAMS", "teams"),
-    ("SIGNED", "signed_at"),
-    ("DIGESTS", "digests"),
+_COLUMNS: Columns[api.Signature] = (
+    ("ID", lambda signature: signature.get("id")),
+    ("NAMES", lambda signature: signature.get("names")),
+    ("SIGNER", lambda signature: signature.get("signer")),
+    ("TEAMS", lambda signature: signature.get("teams")),
+    ("SIGNED", lambda signature: signature.get("signed_at")),
+    ("DIGESTS", lambda signature: signature.get("digests")),
 )
-_POLICY_COLUMNS: Final = (
-    ("KIND", "kind"),
-    ("NAME", "name"),
-    ("SIGNED BY", "teams"),
-    ("EXISTS", "exists"),
+_WITHDRAWN_COLUMNS: Columns[api.Signature] = (
+    ("WITHDRAWN", lambda signature: signature.get("withdrawn_at")),
+)
+_POLICY_COLUMNS: Columns[api.SigningPolicy] = (
+    ("KIND", lambda policy: policy.get("kind")),
+    ("NAME", lambda policy: policy.get("name")),
+    ("SIGNED BY", lambda policy: policy.get("teams")),
+    ("EXISTS", lambda policy: policy.get("exists")),
 )
 
 
@@ -148,13 +152,13 @@ def _add(args: Namespace) -> int:
 
 
 def _submit(args: Namespace, connection: Connection, document: str) -> int:
-    signature = connection.write("POST", "/v1/image-signatures", {"document": document})
+    signature = connection.send(api.add_image_signature(body=api.SignatureDraft(document=document)))
     line = (
-        f"signed by {answers.text(signature, 'signer')} for "
-        f"{' and '.join(answers.texts(signature, 'teams'))}: "
-        f"{' '.join(answers.texts(signature, 'digests'))}"
+        f"signed by {signature['signer']} for "
+        f"{' and '.join(signature['teams'])}: "
+        f"{' '.join(signature['digests'])}"
     )
-    print_result(args, signature, line, "id")
+    print_result(args, signature, line, name=signature.get("id"))
     return ExitCode.DONE
 
 
@@ -171,19 +175,18 @@ def _find_digests(images: Sequence[str]) -> list[str]:
 
 
 def _list(args: Namespace) -> int:
-    query = [("signer", args.signer)] if args.signer is not None else []
-    query += [("withdrawn", "true")] if args.withdrawn else []
     digests = _find_digests([args.image]) if args.image else []
     connection = connect(args)
-    by_id: dict[str, Answer] = {}
-    for part in [[*query, ("digest", digest)] for digest in digests] or [query]:
-        found = answers.rows(connection.get("/v1/image-signatures", part), "signatures")
-        by_id |= {answers.text(one, "id"): one for one in found}
+    by_id: dict[str, api.Signature] = {}
+    for part in [(digest,) for digest in digests] or [()]:
+        request = api.list_image_signatures(
+            digest=part, signer=args.signer or "", withdrawn=args.withdrawn
+        )
+        by_id |= {one["id"]: one for one in connection.send(request)["signatures"]}
     signatures = list(by_id.values())
-    columns = (*_COLUMNS, ("WITHDRAWN", "withdrawn_at")) if args.withdrawn else _COLUMNS
-    print_rows(args, signatures, columns, "id")
+    print_rows(args, signatures, (*_COLUMNS, *_WITHDRAWN_COLUMNS) if args.withdrawn else _COLUMNS)
     left = (one for one in signatures if one.get("teams_left") and not one.get("withdrawn_at"))
-    for signer in sorted({answers.text(one, "signer") for one in left}):
+    for signer in sorted({one["signer"] for one in left}):
         warn(
             f"{signer} has left a team that they signed for; their signatures count until you run "
             f"`strongroom image withdraw --signer {signer}`"
@@ -193,19 +196,19 @@ def _list(args: Namespace) -> int:
 
 def _check(args: Namespace) -> int:
     digests = _find_digests(args.images)
-    request = {"digests": digests, "service": args.service}
-    result = connect(args).write("POST", "/v1/image-checks", request)
-    service = answers.nested(result, "service")
+    check = api.ImageCheck(digests=digests, service=args.service)
+    result = connect(args).send(api.check_image(body=check))
+    service = present(result["service"], "service")
     if args.format == "json":
         print_json(result)
     if service.get("admitted") is not True:
-        missing = " and ".join(answers.texts(service, "missing"))
+        missing = " and ".join(service["missing"])
         return complain(
             f"service {args.service} would refuse {digests[0]}: it lacks a signature of {missing}; "
             "ask a member to run `strongroom image sign`"
         )
     if args.format != "json" and not args.quiet:
-        teams = " and ".join(answers.texts(service, "required"))
+        teams = " and ".join(service["required"])
         reason = f"it is signed by {teams}" if teams else "the service has no signing policy"
         say(f"service {args.service} admits {digests[0]}: {reason}")
     return ExitCode.DONE
@@ -216,16 +219,17 @@ def _withdraw(args: Namespace) -> int:
         # An empty filter would select more signatures than were meant.
         return complain("a flag's value is empty; is a variable not set?", ExitCode.USAGE)
     digests = _find_digests([args.image]) if args.image else []
-    given = {"digests": digests, "ids": args.id, "signer": args.signer, "key": args.key}
-    selection = {name: value for name, value in given.items() if value}
-    if not selection:
+    if not (digests or args.id or args.signer or args.key):
         return complain("give an image, --id, --signer or --key", ExitCode.USAGE)
     connection = connect(args)
-    preview = connection.write("POST", "/v1/image-withdrawals/preview", selection)
-    selected = answers.rows(preview, "signatures")
+    selection = api.SignatureSelection(
+        digests=digests, ids=args.id, signer=args.signer or "", key=args.key or ""
+    )
+    preview = connection.send(api.preview_withdrawal(body=selection))
+    selected = preview["signatures"]
     lines = [
         *(f"to withdraw: {_describe(one)}" for one in selected),
-        *(f"still counts: {_describe(one)}" for one in answers.rows(preview, "remaining")),
+        *(f"still counts: {_describe(one)}" for one in preview["remaining"]),
         *(describe_impact(preview) or [NO_IMPACT]),
     ]
     if services := name_services(preview):
@@ -235,20 +239,22 @@ def _withdraw(args: Namespace) -> int:
         return ExitCode.DONE
     confirm(args, lines, "Withdraw?")
     # By id: a signature that was made after the preview stays.
-    ids = [answers.text(one, "id") for one in selected]
-    withdrawn: list[Answer] = []
+    ids = [one["id"] for one in selected]
+    withdrawn: list[api.Signature] = []
     for start in range(0, len(ids), WITHDRAWALS_PER_REQUEST):
-        part = {"ids": ids[start : start + WITHDRAWALS_PER_REQUEST]}
-        done = answers.rows(connection.write("POST", "/v1/image-withdrawals", part), "signatures")
+        part = api.Withdrawal(ids=ids[start : start + WITHDRAWALS_PER_REQUEST])
+        done = connection.send(api.withdraw_signatures(body=part))["signatures"]
         withdrawn += done
         for one in done if args.format != "json" else ():
-            print_result(args, one, f"signature {cell(one.get('id'))} withdrawn", "id")
+            print_result(
+                args, one, f"signature {cell(one.get('id'))} withdrawn", name=one.get("id")
+            )
     if args.format == "json":
         print_json({**preview, "signatures": withdrawn})
     return ExitCode.DONE
 
 
-def _describe(signature: Answer) -> str:
+def _describe(signature: api.Signature) -> str:
     names = f" ({cell(signature['names'])})" if signature.get("names") else ""
     return (
         f"{cell(signature.get('id'))} by {cell(signature.get('signer'))} for "
@@ -257,6 +263,6 @@ def _describe(signature: Answer) -> str:
 
 
 def _list_policies(args: Namespace) -> int:
-    policies = answers.rows(connect(args).get("/v1/signing-policies"), "policies")
-    print_rows(args, policies, _POLICY_COLUMNS)
+    policies = connect(args).send(api.list_signing_policies())["policies"]
+    print_rows(args, policies, _POLICY_COLUMNS, lambda policy: policy.get("name"))
     return ExitCode.DONE

@@ -1,20 +1,19 @@
 """`operator signing-key`: the public keys with which operators sign images."""
 
 from argparse import Namespace
-from typing import Final
 
 from strongroom.cluster.cli.arguments import Verbs, add_connection, verbs_of
-from strongroom.cluster.client.connection import connect, path_of
-from strongroom.cluster.client.output import ExitCode, print_result, print_rows, warn
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, warn
+from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import NotFound
 
-_COLUMNS: Final = (
-    ("FINGERPRINT", "fingerprint"),
-    ("ALGORITHM", "algorithm"),
-    ("OPERATOR", "operator"),
-    ("ADDED", "created_at"),
-    ("REMOVED", "removed_at"),
+_COLUMNS: Columns[api.SigningKey] = (
+    ("FINGERPRINT", lambda key: key.get("fingerprint")),
+    ("ALGORITHM", lambda key: key.get("algorithm")),
+    ("OPERATOR", lambda key: key.get("operator")),
+    ("ADDED", lambda key: key.get("created_at")),
+    ("REMOVED", lambda key: key.get("removed_at")),
 )
 
 
@@ -50,28 +49,32 @@ def _add(args: Namespace) -> int:
     from strongroom.cluster.cli.signing_files import read_public_key
 
     key = read_public_key(args.file)
-    answer = connect(args).write("POST", "/v1/signing-keys", {"public_key": key.text})
-    line = f"signing key {key.fingerprint} is registered for {answers.text(answer, 'operator')}"
-    print_result(args, answer, line, "fingerprint")
+    response = connect(args).send(
+        api.add_signing_key(body=api.SigningKeyDraft(public_key=key.text))
+    )
+    line = f"signing key {key.fingerprint} is registered for {response['operator']}"
+    print_result(args, response, line, name=response.get("fingerprint"))
     return ExitCode.DONE
 
 
 def _list(args: Namespace) -> int:
-    keys = answers.rows(connect(args).get("/v1/signing-keys"), "keys")
-    print_rows(args, keys, _COLUMNS, "fingerprint")
+    keys = connect(args).send(api.list_signing_keys())["keys"]
+    print_rows(args, keys, _COLUMNS)
     return ExitCode.DONE
 
 
 def _remove(args: Namespace) -> int:
     connection = connect(args)
-    keys = answers.rows(connection.get("/v1/signing-keys"), "keys")
+    keys = connection.send(api.list_signing_keys())["keys"]
     key = next((one for one in keys if args.key in {one.get("fingerprint"), one.get("id")}), None)
     if key is None:
         raise NotFound("there is no such signing key; see `strongroom operator signing-key ls`")
-    answer = connection.write("DELETE", path_of("signing-keys", answers.text(key, "id")))
-    fingerprint = answers.text(key, "fingerprint")
-    print_result(args, answer, f"signing key {fingerprint} removed", "fingerprint")
-    if count := answers.number(answer, "signatures", 0):
+    response = connection.send(api.remove_signing_key(key["id"]))
+    fingerprint = key["fingerprint"]
+    print_result(
+        args, response, f"signing key {fingerprint} removed", name=response.get("fingerprint")
+    )
+    if count := response.get("signatures", 0):
         warn(
             f"signatures of this key still count ({count}); to end that, run `strongroom image "
             f"withdraw --key {fingerprint}`"

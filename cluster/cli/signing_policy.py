@@ -15,10 +15,9 @@ from strongroom.cluster.cli.signing_preview import (
     name_services,
     print_preview,
 )
-from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import ExitCode, print_result, warn
-from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -34,18 +33,18 @@ def policy_for_new(args: Namespace, kind: str) -> Iterator[None]:
         yield
         return
     connection = connect(args)
-    change: Answer = {"add": args.signed_by, "remove": []}
-    if _fetch_preview(connection, kind, args.name, change).get("exists"):
+    change = api.SigningPolicyUpdate(add=args.signed_by, remove=[])
+    if connection.send(api.preview_signing_policy(kind, args.name, body=change)).get("exists"):
         raise AlreadyExists(
             f"{kind} {args.name} exists already; run `strongroom {kind} update {args.name} "
             "--signed-by TEAM`"
         )
-    policy = connection.write("PATCH", path_of("signing-policies", kind, args.name), change)
+    policy = connection.send(api.update_signing_policy(kind, args.name, body=change))
     try:
         yield
     except ClusterError:
         # Not undone: another command may have created the object meanwhile, and rely on it.
-        flags = " ".join(f"--signed-by-rm {team}" for team in answers.texts(policy, "teams"))
+        flags = " ".join(f"--signed-by-rm {team}" for team in policy["teams"])
         warn(
             f"the signing policy stays for the name {args.name}; to remove it, run `strongroom "
             f"{kind} update {args.name} {flags}`"
@@ -61,8 +60,8 @@ def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> Exi
     if not set(args.signed_by).isdisjoint(args.signed_by_rm):
         raise InvalidRequest("a team is in both --signed-by and --signed-by-rm; give it once")
     connection = connect(args)
-    change: Answer = {"add": args.signed_by, "remove": args.signed_by_rm}
-    preview = _fetch_preview(connection, kind, args.name, change)
+    change = api.SigningPolicyUpdate(add=args.signed_by, remove=args.signed_by_rm)
+    preview = connection.send(api.preview_signing_policy(kind, args.name, body=change))
     # A policy outlives its object, so teams can be removed from one that is gone.
     if not preview.get("exists") and (args.signed_by or not preview.get("removed")):
         raise NotFound(f"there is no {kind} {args.name}; see `strongroom {kind} ls`")
@@ -78,22 +77,18 @@ def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> Exi
         confirm(args, [*impact, *notes], "Change the signing policy?")
     elif notes:
         warn(notes[0])
-    policy = connection.write("PATCH", path_of("signing-policies", kind, args.name), change)
-    for team in sorted(set(args.signed_by_rm) - set(answers.texts(policy, "removed"))):
+    policy = connection.send(api.update_signing_policy(kind, args.name, body=change))
+    for team in sorted(set(args.signed_by_rm) - set(policy["removed"])):
         warn(f"the signing policy of {kind} {args.name} did not name team {team}")
     if has_other_changes:
         warn(_describe_policy(policy))
         return None
-    print_result(args, policy, _describe_policy(policy), "name")
+    print_result(args, policy, _describe_policy(policy), name=policy.get("name"))
     return ExitCode.DONE
 
 
-def _fetch_preview(connection: Connection, kind: str, name: str, change: Answer) -> Answer:
-    return connection.write("POST", path_of("signing-policies", kind, name, "preview"), change)
-
-
-def _describe_policy(policy: Answer) -> str:
-    owner = f"{answers.text(policy, 'kind')} {answers.text(policy, 'name')}"
-    if teams := answers.texts(policy, "teams"):
+def _describe_policy(policy: api.SigningPolicy) -> str:
+    owner = f"{policy['kind']} {policy['name']}"
+    if teams := policy["teams"]:
         return f"{owner} is mounted only for images signed by {' and '.join(teams)}"
     return f"{owner} has no signing policy of its own"

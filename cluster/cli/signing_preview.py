@@ -6,31 +6,30 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from strongroom.cluster.client.output import cell, print_json, say
-from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.printable import printable
 
 NO_IMPACT: Final = "by the nodes' last reports, no running container has an affected image"
 
 
-def name_services(preview: Answer) -> str:
+def name_services(preview: api.Impact) -> str:
     """Return the affected services that are placed on a node, for a message; "" if none is."""
-    placed = (one for one in answers.rows(preview, "services") if one.get("nodes"))
-    return ", ".join(answers.text(one, "name") for one in placed)
+    placed = (one for one in preview["services"] if one.get("nodes"))
+    return ", ".join(one["name"] for one in placed)
 
 
-def describe_impact(preview: Answer) -> list[str]:
+def describe_impact(preview: api.Impact) -> list[str]:
     """Return a line for each container, node and hidden service that may lose its files."""
-    lines = [line for one in answers.rows(preview, "services") for line in _describe_service(one)]
-    if hidden := answers.number(preview, "hidden_services", 0):
+    lines = [line for one in preview["services"] for line in _describe_service(one)]
+    if hidden := preview.get("hidden_services", 0):
         lines.append(f"services that you may not view are affected too: {hidden}")
     return lines
 
 
-def _describe_service(service: Answer) -> Iterator[str]:
-    name = answers.text(service, "name")
-    for one in answers.rows(service, "containers"):
+def _describe_service(service: api.AffectedService) -> Iterator[str]:
+    name = service["name"]
+    for one in service["containers"]:
         outcome = "loses its files" if one.get("loses_files") else "may lose its files"
         reason = "" if one.get("loses_files") else " (its node did not report the image)"
         yield (
@@ -44,7 +43,7 @@ def _describe_service(service: Answer) -> Iterator[str]:
         )
 
 
-def print_preview(args: Namespace, preview: Answer, lines: Sequence[str]) -> None:
+def print_preview(args: Namespace, preview: api.Impact, lines: Sequence[str]) -> None:
     """Print the result of `--dry-run`."""
     if args.format == "json":
         print_json(preview)

@@ -14,14 +14,14 @@ import msgspec
 from strongroom.cluster.control.operations.services import get_service, service_resource
 from strongroom.cluster.control.operations.signing_keys import keys_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.signatures import (
     derive_id,
     operator_name,
     own_teams,
     select_visible,
-    signature_shown,
+    signature_response,
     visible_teams,
 )
 from strongroom.cluster.control.rules.signing_impact import preview_withdrawal
@@ -31,6 +31,7 @@ from strongroom.cluster.pki.image_signatures import (
     verify_signature,
 )
 from strongroom.cluster.pki.signing_keys import parse_signing_key
+from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import (
     Conflict,
     ForeignSignature,
@@ -82,7 +83,7 @@ class ImageSignatures:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def add(self, context: RequestContext, document: str) -> Answer:
+    async def add(self, context: RequestContext, document: str) -> Result[api.Signature]:
         """Verify a signature with the caller's keys, and let it count for their teams.
 
         Raises MalformedSignature, ForeignSignature and PermissionDenied, which are audited.
@@ -90,13 +91,13 @@ class ImageSignatures:
         principal, signer = context.principal, operator_name(context.principal)
         unread = Resource(Kind.IMAGE_SIGNATURE.value, owner=signer)
         self._requests.check(principal, Action.IMAGE_SIGN, unread)
-        if (answer := self._requests.answered(context)) is not None:
-            return answer
+        if (result := self._requests.answered(context)) is not None:
+            return result
         require_format(self._requests.store.view, FORMAT_3, "a signature")
         verified = self._verify(principal, document)
         signature_id = derive_id(verified.key.fingerprint, *verified.digests)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.Signature]:
             key = view.signing_keys.get(derive_id(verified.key.fingerprint))
             if key is None or key.record.operator != signer or key.record.removed_at is not None:
                 raise PermissionDenied("the key was removed; register it again, or use another")
@@ -137,7 +138,9 @@ class ImageSignatures:
             signed_at=self._requests.clock.now_s(),
         )
 
-    async def withdraw(self, context: RequestContext, ids: Sequence[str]) -> Answer:
+    async def withdraw(
+        self, context: RequestContext, ids: Sequence[str]
+    ) -> Result[api.SignatureList]:
         """Withdraw signatures, by the ids of a preview. Raises NotFound, PermissionDenied."""
         wanted = sorted(set(ids))
         if not 0 < len(wanted) <= WITHDRAWALS_PER_WRITE:
@@ -152,7 +155,7 @@ class ImageSignatures:
                 for name, stored in found
             ]
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.SignatureList]:
             steps: list[Step] = []
             signatures: list[ImageSignatureRecord] = []
             for stored in map(view.image_signatures.get, wanted):
@@ -164,14 +167,16 @@ class ImageSignatures:
                     after = msgspec.structs.replace(after, withdrawn_at=now_s, withdrawn_by=by)
                     steps.append(Replace(stored, after))
                 signatures.append(after)
-            shown = [signature_shown(view, context.principal, one, None) for one in signatures]
+            response = [
+                signature_response(view, context.principal, one, None) for one in signatures
+            ]
             # The audit has all digests of each id where the signature was accepted.
             detail = "; ".join(f"{one.id} of {one.signer}: {one.digests[0]}" for one in signatures)
-            return Decision(steps, {"signatures": shown}, detail=detail)
+            return Decision(steps, {"signatures": response}, detail=detail)
 
         return await self._requests.run_once(context, Action.IMAGE_WITHDRAW, resources, decide)
 
-    def preview(self, principal: Principal, selection: Selection) -> dict[str, JSON]:
+    def preview(self, principal: Principal, selection: Selection) -> api.WithdrawalPreview:
         """Return the selected signatures that the caller may withdraw, and what that would take
         from services. Raises NotFound if there are none."""
         own = operator_name(principal)
@@ -197,14 +202,14 @@ class ImageSignatures:
         ]
         teams = visible_teams(view, principal, with_designated=True)
         return {
-            "signatures": _shown(view, principal, list(chosen.values()), teams),
-            "remaining": _shown(view, principal, others, teams),
+            "signatures": _visible_responses(view, principal, list(chosen.values()), teams),
+            "remaining": _visible_responses(view, principal, others, teams),
             **preview_withdrawal(view, principal, chosen.keys()),
         }
 
     def check(
         self, principal: Principal, digests: Sequence[str], service_name: str
-    ) -> dict[str, JSON]:
+    ) -> api.ImageCheckResult:
         """Return who signed one of an image's digests, and whether a service would admit it.
 
         `service_name`: "" for no service. Raises ServiceNotFound.
@@ -217,7 +222,7 @@ class ImageSignatures:
         view = self._requests.store.view
         found = [s for s in _all_signatures(view) if s.counts and selection.matches(s)]
         signed = {team for signature in found for team in signature.teams}
-        verdict: JSON = None
+        verdict: api.Admission | None = None
         if service_name:
             resource = service_resource(view, service_name)
             self._requests.check(principal, Action.SERVICE_INSPECT, resource)
@@ -225,21 +230,21 @@ class ImageSignatures:
             missing = [team for team in required if team not in signed]
             verdict = {
                 "name": service_name,
-                "required": required,
+                "required": list(required),
                 "missing": missing,
                 "admitted": not missing,
             }
         teams = visible_teams(view, principal, with_designated=True)
         return {
             "digests": list(digests),
-            "signatures": _shown(view, principal, found, teams),
+            "signatures": _visible_responses(view, principal, found, teams),
             "teams": sorted(signed if teams is None else signed & teams),
             "service": verdict,
         }
 
     def list(
         self, principal: Principal, selection: Selection, *, with_withdrawn: bool = False
-    ) -> Sequence[JSON]:
+    ) -> list[api.Signature]:
         """Return the selected signatures that the caller may see, newest first."""
         self._requests.check(principal, Action.IMAGE_LIST, _SIGNATURES)
         _check_selection(selection)
@@ -250,7 +255,7 @@ class ImageSignatures:
             if (with_withdrawn or one.withdrawn_at is None) and selection.matches(one)
         ]
         teams = visible_teams(view, principal, with_designated=bool(selection.digests))
-        return _shown(view, principal, found, teams)
+        return _visible_responses(view, principal, found, teams)
 
 
 def _acceptance(
@@ -259,21 +264,23 @@ def _acceptance(
     before: Stored[ImageSignatureRecord] | None,
     after: ImageSignatureRecord,
     key: Require,
-) -> Decision:
+) -> Decision[api.Signature]:
     """Return the decision that stores a signature; one that counts already may gain teams."""
     counted: tuple[str, ...] = ()
     if before is not None and before.record.counts:
         counted = before.record.teams
         teams = tuple(sorted({*counted, *after.teams}))
         after = msgspec.structs.replace(before.record, teams=teams)
-    shown = signature_shown(view, principal, after, None)
+    response = signature_response(view, principal, after, None)
     detail = f"for {', '.join(after.teams)} with {after.fingerprint}: {' '.join(after.digests)}"
     if after.teams == counted:
-        return Decision((), shown, detail=detail)
+        return Decision((), response, detail=detail)
     for team in sorted(set(after.teams).difference(counted)):
         _check_room(view, team, len(after.digests))
     write = Create(after) if before is None else Replace(before, after)
-    return Decision([write, key, *_oldest_withdrawn(view, after)], shown, status=201, detail=detail)
+    return Decision(
+        [write, key, *_oldest_withdrawn(view, after)], response, status=201, detail=detail
+    )
 
 
 def _check_room(view: View, team: str, more: int) -> None:
@@ -325,11 +332,11 @@ def _all_signatures(view: View) -> list[ImageSignatureRecord]:
     return [stored.record for stored in view.image_signatures.intact()]
 
 
-def _shown(
+def _visible_responses(
     view: View,
     principal: Principal,
     signatures: Sequence[ImageSignatureRecord],
     teams: set[str] | None,
-) -> list[JSON]:
+) -> list[api.Signature]:
     visible = select_visible(principal, signatures, teams)
-    return [signature_shown(view, principal, one, teams) for one in visible]
+    return [signature_response(view, principal, one, teams) for one in visible]

@@ -10,10 +10,11 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.signatures import derive_id, operator_name
 from strongroom.cluster.pki.signing_keys import parse_signing_key
+from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, NotFound
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import ImageSignatureRecord, Kind, SigningKeyRecord
@@ -31,7 +32,7 @@ class SigningKeys:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def add(self, context: RequestContext, public_key: str) -> Answer:
+    async def add(self, context: RequestContext, public_key: str) -> Result[api.SigningKey]:
         """Register a key for the caller. Raises MalformedSigningKey, AlreadyExists, Conflict."""
         name = operator_name(context.principal)
         unread = Resource(Kind.SIGNING_KEY.value, owner=name)
@@ -39,7 +40,7 @@ class SigningKeys:
         key = parse_signing_key(public_key)
         key_id = derive_id(key.fingerprint)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.SigningKey]:
             require_format(view, FORMAT_3, "a signing key")
             before = view.signing_keys.get(key_id)
             if before is not None and before.record.operator != name:
@@ -47,7 +48,7 @@ class SigningKeys:
                     "another operator has registered this key; make one of your own"
                 )
             if before is not None and before.record.removed_at is None:
-                return Decision((), _shown(before.record), detail=key.fingerprint)
+                return Decision((), _key_response(before.record), detail=key.fingerprint)
             check_room_for_signing_key(view, name)
             record = SigningKeyRecord(
                 id=key_id,
@@ -59,12 +60,12 @@ class SigningKeys:
             )
             step = Create(record) if before is None else Replace(before, record)
             steps = [step, *_unused_keys(view, name, except_id=key_id)]
-            return Decision(steps, _shown(record), status=201, detail=key.fingerprint)
+            return Decision(steps, _key_response(record), status=201, detail=key.fingerprint)
 
         resource = Resource(Kind.SIGNING_KEY.value, key_id, owner=name)
         return await self._requests.run_once(context, Action.SIGNING_KEY_ADD, resource, decide)
 
-    async def remove(self, context: RequestContext, key_id: str) -> Answer:
+    async def remove(self, context: RequestContext, key_id: str) -> Result[api.RemovedSigningKey]:
         """Accept no further signature of a key; earlier ones still count. Raises NotFound."""
 
         def resources(view: View) -> list[Resource]:
@@ -72,7 +73,7 @@ class SigningKeys:
             owner = "" if stored is None else stored.record.operator
             return [Resource(Kind.SIGNING_KEY.value, key_id[:64], owner=owner)]
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[api.RemovedSigningKey]:
             stored = view.signing_keys.get(key_id)
             if stored is None or stored.record.removed_at is not None:
                 raise NotFound(
@@ -80,22 +81,22 @@ class SigningKeys:
                 )
             now_s = self._requests.clock.now_s()
             counting = sum(one.withdrawn_at is None for one in _signatures_of(view, stored.record))
-            answer = {
-                **_shown(stored.record),
+            removed: api.RemovedSigningKey = {
+                **_key_response(stored.record),
                 "removed_at": iso_time(now_s),
                 "signatures": counting,
             }
             detail = f"{stored.record.fingerprint} of {stored.record.operator}"
-            return Decision([key_removal(view, stored, now_s)], answer, detail=detail)
+            return Decision([key_removal(view, stored, now_s)], removed, detail=detail)
 
         return await self._requests.run_once(context, Action.SIGNING_KEY_REMOVE, resources, decide)
 
-    def list(self, principal: Principal) -> list[dict[str, JSON]]:
+    def list(self, principal: Principal) -> list[api.SigningKey]:
         """Return the caller's registered keys; for admins and auditors, those of all operators."""
         self._requests.check(principal, Action.SIGNING_KEY_LIST, Resource(Kind.SIGNING_KEY.value))
         keys = (stored.record for stored in self._requests.store.view.signing_keys.intact())
         return [
-            _shown(key)
+            _key_response(key)
             for key in sorted(keys, key=lambda key: (key.operator, key.created_at))
             if key.removed_at is None
             and (sees_all(principal) or key.operator == operator_name(principal))
@@ -152,7 +153,7 @@ def _signatures_of(view: View, key: SigningKeyRecord) -> list[ImageSignatureReco
     return [one for one in signatures if one.fingerprint == key.fingerprint]
 
 
-def _shown(key: SigningKeyRecord) -> dict[str, JSON]:
+def _key_response(key: SigningKeyRecord) -> api.SigningKey:
     return {
         "id": key.id,
         "fingerprint": key.fingerprint,

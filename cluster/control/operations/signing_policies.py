@@ -9,10 +9,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.signatures import sees_policy, subject_labels
 from strongroom.cluster.control.rules.signing_impact import preview_policy
+from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name, check_service_name
 from strongroom.cluster.seal.keyring import FORMAT_3
@@ -44,11 +45,13 @@ class SigningPolicies:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def update(self, context: RequestContext, change: PolicyChange) -> Answer:
+    async def update(
+        self, context: RequestContext, change: PolicyChange
+    ) -> Result[api.ChangedSigningPolicy]:
         """Change a policy; one without teams is removed. Raises NotFound, InvalidRequest."""
 
-        def decide(view: View) -> Decision:
-            after, answer = _changed(view, change)
+        def decide(view: View) -> Decision[api.ChangedSigningPolicy]:
+            after, response = _changed(view, change)
             before = view.signing_policies.get(after.id)
             steps: list[Step] = []
             if before is None:
@@ -56,20 +59,20 @@ class SigningPolicies:
             elif after != before.record:
                 steps.append(Replace(before, after) if after.teams else Remove(before))
             return Decision(
-                steps, answer, detail=f"signed by: {', '.join(after.teams) or 'anybody'}"
+                steps, response, detail=f"signed by: {', '.join(after.teams) or 'anybody'}"
             )
 
         action = Action.SIGNING_POLICY_UPDATE
         return await self._requests.run_once(context, action, change.resource, decide)
 
-    def preview(self, principal: Principal, change: PolicyChange) -> dict[str, JSON]:
+    def preview(self, principal: Principal, change: PolicyChange) -> api.SigningPolicyPreview:
         """Return the policy after a change, and what the change would take from services."""
         self._requests.check(principal, Action.SIGNING_POLICY_UPDATE, change.resource)
         view = self._requests.store.view
-        after, answer = _changed(view, change)
-        return answer | preview_policy(view, after, set(_newly_designated(view, after)))
+        after, response = _changed(view, change)
+        return {**response, **preview_policy(view, after, set(_newly_designated(view, after)))}
 
-    def list(self, principal: Principal) -> list[dict[str, JSON]]:
+    def list(self, principal: Principal) -> list[api.SigningPolicy]:
         """Return the policies of what the caller may view, by kind and name."""
         resource = Resource(Kind.SIGNING_POLICY.value)
         self._requests.check(principal, Action.SIGNING_POLICY_LIST, resource)
@@ -78,10 +81,14 @@ class SigningPolicies:
         policies = sorted(
             (one.record for one in view.signing_policies.values()), key=lambda p: p.id
         )
-        return [_shown(view, one) for one in policies if sees_policy(view, principal, one)]
+        return [
+            _policy_response(view, one) for one in policies if sees_policy(view, principal, one)
+        ]
 
 
-def _changed(view: View, change: PolicyChange) -> tuple[SigningPolicyRecord, dict[str, JSON]]:
+def _changed(
+    view: View, change: PolicyChange
+) -> tuple[SigningPolicyRecord, api.ChangedSigningPolicy]:
     """Return the policy after a change, and the response."""
     policy_id = _check_change(change)
     stored = view.signing_policies.get(policy_id)
@@ -98,11 +105,11 @@ def _changed(view: View, change: PolicyChange) -> tuple[SigningPolicyRecord, dic
     if len(teams) > MAX_POLICY_TEAMS:
         raise InvalidRequest(f"a policy takes at most {MAX_POLICY_TEAMS} teams")
     after = SigningPolicyRecord(id=policy_id, name=change.name, teams=teams)
-    difference: dict[str, JSON] = {
+    return after, {
+        **_policy_response(view, after),
         "added": _newly_designated(view, after),
         "removed": sorted(before.keys() - teams.keys()),
     }
-    return after, _shown(view, after) | difference
 
 
 def _newly_designated(view: View, after: SigningPolicyRecord) -> list[str]:
@@ -125,7 +132,7 @@ def _check_change(change: PolicyChange) -> str:
     return name_id(Kind(change.kind), change.name)
 
 
-def _shown(view: View, policy: SigningPolicyRecord) -> dict[str, JSON]:
+def _policy_response(view: View, policy: SigningPolicyRecord) -> api.SigningPolicy:
     return {
         "kind": policy.subject_kind.value,
         "name": policy.name,

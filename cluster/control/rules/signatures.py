@@ -10,7 +10,7 @@ from hashlib import sha256
 
 from strongroom.cluster.control.callers import TEAM_ROLES, teams_of
 from strongroom.cluster.control.policy import Principal, in_reach, sees_all
-from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.api.labels import SignedBy
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import ID_SIZE, format_id
@@ -114,17 +114,17 @@ def select_visible(
     return sorted(found, key=lambda one: (-one.signed_at, one.id))
 
 
-def signature_shown(
+def signature_response(
     view: View, principal: Principal, signature: ImageSignatureRecord, teams: Collection[str] | None
-) -> dict[str, JSON]:
+) -> api.Signature:
     """Return a signature for a response; of another signer's teams, only those in `teams`."""
     if teams is None or signature.signer == operator_name(principal):
         teams = signature.teams
     return {
         "id": signature.id,
         "format": signature.format,
-        "digests": signature.digests,
-        "names": signature.names,
+        "digests": list(signature.digests),
+        "names": list(signature.names),
         "signer": signature.signer,
         "key": signature.fingerprint,
         "teams": [team for team in signature.teams if team in teams],

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from strongroom.cluster.control.policy import Principal, in_reach
-from strongroom.cluster.control.requests import JSON
+from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.store.records import (
     Kind,
@@ -32,7 +32,7 @@ class _Affected(NamedTuple):
     teams: set[str]
 
 
-def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -> dict[str, JSON]:
+def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -> api.Impact:
     """Return the services that no longer admit a digest once these signatures are withdrawn."""
     withdrawn = view.image_signatures.intact(frozenset(ids))
     remaining: dict[str, set[str]] = {}
@@ -52,11 +52,11 @@ def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -
         return remaining[team].isdisjoint(digests) and not lost[team].isdisjoint(digests)
 
     visible = [one for one in affected.values() if in_reach(principal, one.service.spec.labels)]
-    services = [_service_shown(view, one, loses_files) for one in _by_name(visible)]
+    services = [_service_response(view, one, loses_files) for one in _by_name(visible)]
     return {"services": services, "hidden_services": len(affected) - len(visible)}
 
 
-def preview_policy(view: View, policy: SigningPolicyRecord, added: set[str]) -> dict[str, JSON]:
+def preview_policy(view: View, policy: SigningPolicyRecord, added: set[str]) -> api.Impact:
     """Return, for an admin, the services that need signatures of the `added` teams."""
     signed = {t: set(team_signatures(t, view.signatures_of_team(t)).signed) for t in added}
 
@@ -64,9 +64,11 @@ def preview_policy(view: View, policy: SigningPolicyRecord, added: set[str]) -> 
         return signed[team].isdisjoint(digests)
 
     affected = [_Affected(service, added) for service in _bound_by(view, policy) if added]
-    services = [
-        _service_shown(view, one, loses_files)
-        | {"unsupported_nodes": _unsupported_nodes(view, one.service)}
+    services: list[api.AffectedService] = [
+        {
+            **_service_response(view, one, loses_files),
+            "unsupported_nodes": _unsupported_nodes(view, one.service),
+        }
         for one in _by_name(affected)
     ]
     return {"services": services, "hidden_services": 0}
@@ -83,19 +85,25 @@ def _bound_by(view: View, policy: SigningPolicyRecord) -> Iterator[ServiceRecord
             yield service
 
 
-def _service_shown(
+def _service_response(
     view: View, affected: _Affected, loses_files: Callable[[str, Sequence[str]], bool]
-) -> dict[str, JSON]:
+) -> api.AffectedService:
     tasks = {_node_name(view, task): task for task in _tasks(view, affected.service)}
-    containers: list[JSON] = []
+    containers: list[api.AffectedContainer] = []
     for node, task in sorted(tasks.items()):
         status = view.task_statuses.get_intact(task.id)
         for volume in status.record.volumes if status is not None else ():
             for container in volume.containers:
                 digests = volume.images.get(container)
                 if not digests or any(loses_files(team, digests) for team in affected.teams):
-                    place = {"node": node, "volume": volume.name, "container": container}
-                    containers.append({**place, "loses_files": True if digests else None})
+                    containers.append(
+                        {
+                            "node": node,
+                            "volume": volume.name,
+                            "container": container,
+                            "loses_files": True if digests else None,
+                        }
+                    )
     return {"name": affected.service.name, "nodes": sorted(tasks), "containers": containers}
 
 
