@@ -5,10 +5,10 @@ identity before the token's secret is sent. Blocking: the command line calls it 
 in a thread. Source: ADR 0007.
 """
 
-from base64 import b64encode
+from base64 import b64decode
 from collections.abc import Sequence
-from dataclasses import replace
-from typing import Any, Final
+from dataclasses import dataclass, replace
+from typing import Final
 
 import msgspec
 from cryptography import x509
@@ -21,9 +21,9 @@ from strongroom.cluster.pki.trust_bundle import TIMEOUT_S, ProvenCluster, TrustB
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import API_PORT, JOIN_PORT, Address
 from strongroom.cluster.protocol.answers import checked
+from strongroom.cluster.protocol.api import enrolment as api
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.system import Clock
 
 TRUST_ADVICE: Final = (
@@ -32,17 +32,13 @@ TRUST_ADVICE: Final = (
 _PORTS: Final = range(1, 65_536)
 
 
-class Reply(msgspec.Struct, frozen=True, kw_only=True):
-    """A manager's answer to a join, a return or a trust token."""
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """What a node stores of a manager's response to a join, a return or a trust token."""
 
-    node_id: str
-    trust_domain: str
     certificate_chain: tuple[bytes, ...]
-    bundle: dict[str, Any]  # Any: TrustBundle.from_dict checks it
     managers: tuple[str, ...]
     join_addresses: tuple[str, ...]
-    incarnation: tuple[int, str] | None = None
-    """The store's counter and id; only for a trust token."""
 
 
 def join(
@@ -62,8 +58,8 @@ def join(
         return _confirm(joined, token, data)
     cluster = ProvenCluster.prove(managers, token.root_digest)
     pending = data.pending_request()
-    body = {"token": token.format(), "csr": _text(pending.csr), "name": name}
-    reply, received = read_reply(cluster.ask("/v1/join", msgspec.json.encode(body)))
+    body = api.NodeJoinRequest(token=token.format(), csr=pending.csr, name=name)
+    reply, received = read_reply(cluster.send(api.join_node(body=body)))
     received.verify(token.root_digest)
     identity = AgentIdentity(
         name=name,
@@ -93,15 +89,12 @@ def request_return(
     The request is signed with the old key. `managers`: API addresses that override the stored ones.
     Raises PermissionDenied if the cluster refuses the node.
     """
-    body = {
-        "csr": _text(pending.csr),
-        "certificate": _text(identity.chain[0]),
-        "signature": _text(csr.sign_return_request(identity.key, pending.csr)),
-    }
+    signature = csr.sign_return_request(identity.key, pending.csr)
+    body = api.ReturnRequest(csr=pending.csr, certificate=identity.chain[0], signature=signature)
     addresses = return_addresses(identity, managers)
     trusted = _with_renewed_authorities(identity.bundle, addresses)
     cluster = ProvenCluster(addresses, identity.id.trust_domain, trusted)
-    reply, bundle = read_reply(cluster.ask("/v1/return", msgspec.json.encode(body)))
+    reply, bundle = read_reply(cluster.send(api.renew_expired_node(body=body)))
     renewed = identity.with_certificate(pending.key, reply.certificate_chain, bundle)
     return replace(renewed, managers=reply.managers, join_addresses=reply.join_addresses)
 
@@ -205,16 +198,14 @@ def settle(data: DataDirectory, identity: AgentIdentity) -> None:
     data.settle_request()
 
 
-def read_reply(answer: bytes) -> tuple[Reply, TrustBundle]:
+def read_reply(response: api.NodeEnrolment) -> tuple[Reply, TrustBundle]:
     """Return a manager's reply and its unverified bundle. Raises MalformedMessage."""
     try:
-        reply = msgspec.json.decode(answer, type=Reply)
-    except UNDECODABLE:
+        chain = tuple(b64decode(der, validate=True) for der in response["certificate_chain"])
+        reply = Reply(chain, tuple(response["managers"]), tuple(response["join_addresses"]))
+        bundle = response["bundle"]
+    except (errors.MalformedMessage, ValueError):
         raise errors.MalformedMessage(
             "the response cannot be read; check that the address is a manager's join address"
         ) from None
-    return reply, TrustBundle.from_dict(reply.bundle)
-
-
-def _text(raw: bytes) -> str:
-    return b64encode(raw).decode()
+    return reply, TrustBundle.from_dict(bundle)

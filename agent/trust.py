@@ -14,17 +14,15 @@ moves it in place:
 Blocking. Source: docs/how-to/node-trust.md.
 """
 
-from base64 import b64encode
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
-
-import msgspec
 
 from strongroom.agent.identity import AgentIdentity, DataDirectory, check_leaf
 from strongroom.agent.joining import read_reply
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
+from strongroom.cluster.protocol.api import enrolment as api
 from strongroom.cluster.protocol.errors import AlreadyExists, MalformedMessage, PermissionDenied
 from strongroom.cluster.protocol.ids import Incarnation
 from strongroom.cluster.protocol.wire import RevisionPair
@@ -70,20 +68,22 @@ class TrustHandover:
         self, cluster: ProvenCluster, token: JoinToken, old: AgentIdentity
     ) -> tuple[AgentIdentity, tuple[int, str]]:
         pending = self._next.pending_request()
-        body = {
-            "token": token.format(),
-            "csr": b64encode(pending.csr).decode(),
-            "node_id": old.id.subject,
-        }
+        body = api.TrustRequest(token=token.format(), csr=pending.csr, node_id=old.id.subject)
         try:
-            reply, bundle = read_reply(cluster.ask("/v1/trust", msgspec.json.encode(body)))
+            response = cluster.send(api.spend_trust_token(body=body))
         except PermissionDenied as error:
             if type(error) is PermissionDenied:  # the token is good, but not with this key
                 self._next.settle_request()
             raise
+        reply, bundle = read_reply(response)
         bundle.verify(token.root_digest)
-        if bundle.root_digest() != token.root_digest or reply.incarnation is None:
-            raise MalformedMessage("the response is not one to a trust token; check the address")
+        match response.get("incarnation"):
+            case [int(counter), str(unique)] if bundle.root_digest() == token.root_digest:
+                incarnation = counter, unique
+            case _:
+                raise MalformedMessage(
+                    "the response is not one to a trust token; check the address"
+                )
         if check_leaf(reply.certificate_chain, pending.key, bundle) != old.id:
             raise PermissionDenied("the new certificate names another node; check the token")
         identity = replace(
@@ -94,7 +94,7 @@ class TrustHandover:
             managers=reply.managers,
             join_addresses=reply.join_addresses,
         )
-        return identity, reply.incarnation
+        return identity, incarnation
 
     def install(self) -> AgentIdentity | None:
         """Move a new identity in place and return it; None if there is none.

@@ -3,8 +3,9 @@
 from typing import Protocol
 
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.requests import JSON, RequestContext, Requests, Result
-from strongroom.cluster.protocol.api.managers import RemovedManager
+from strongroom.cluster.control.requests import RequestContext, Requests, Result
+from strongroom.cluster.protocol.api.managers import Manager, RemovedManager
+from strongroom.cluster.protocol.api.status import Status
 
 
 class StatusSource(Protocol):
@@ -19,11 +20,11 @@ class StatusSource(Protocol):
         """Raise PermissionDenied unless the caller may see the status."""
         ...
 
-    async def read(self, principal: Principal) -> dict[str, JSON]:
+    async def read(self, principal: Principal) -> Status:
         """Return the status as the caller may see it."""
         ...
 
-    async def managers(self, principal: Principal) -> list[dict[str, JSON]]:
+    async def managers(self, principal: Principal) -> list[Manager]:
         """Return the managers and their states."""
         ...
 

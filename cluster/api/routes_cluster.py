@@ -4,12 +4,10 @@ authorities, upgrades.
 No unlock key is ever sent here, only what the cluster needs to seal to it.
 """
 
-from collections.abc import Mapping
 from datetime import timedelta
-from typing import Annotated, Final
 
 import msgspec
-from fastapi import Query, Request
+from fastapi import Request
 from starlette.responses import Response
 
 from strongroom.cluster.api.application import Router
@@ -25,33 +23,37 @@ from strongroom.cluster.control.operations.tokens import Tokens
 from strongroom.cluster.control.operations.upgrade import Upgrade
 from strongroom.cluster.control.pages import Paging
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.requests import JSON, RequestContext, Result
+from strongroom.cluster.control.requests import RequestContext, Result
+from strongroom.cluster.protocol.api import authorities as authority_api
 from strongroom.cluster.protocol.api import exposure as exposure_api
+from strongroom.cluster.protocol.api import keys as key_api
+from strongroom.cluster.protocol.api import managers as manager_api
+from strongroom.cluster.protocol.api import operators as operator_api
+from strongroom.cluster.protocol.api import status as status_api
+from strongroom.cluster.protocol.api import tokens as token_api
 from strongroom.cluster.protocol.api import topology
+from strongroom.cluster.protocol.api.enrolment import OperatorEnrolment
 from strongroom.cluster.seal.unlock import UnlockKeyHalf
 from strongroom.cluster.store.records import Availability, OperatorRole, TokenRole
-
-WAIT_LIMIT_S: Final = 30.0
 
 
 def key_routes(edge: Edge, keys: Keys, root_key: RootKey) -> Router:
     """Return the routes for the keys that seal the store."""
-    router = Router(prefix="/v1/keys", tags=["cluster"])
+    router = Router(edge)
 
-    @router.post("/rotate")
-    async def rotate_key(request: Request) -> Response:
-        """Start a new key epoch and reseal every record under it."""
-        return edge.answer(await keys.rotate(await edge.context(request)))
+    @router.write(key_api.rotate_key)
+    async def rotate_key(context: RequestContext) -> key_api.KeyEpoch:
+        return await keys.rotate(context)
 
-    @router.get("/root")
-    async def inspect_root_key(request: Request) -> Response:
-        """Show when the root key was replaced, and the managers that a rotation waits for."""
-        return edge.answer(root_key.show(await edge.principal(request)))
+    @router.read(key_api.inspect_root_key)
+    async def inspect_root_key(principal: Principal) -> key_api.RootKeyState:
+        return root_key.show(principal)
 
-    @router.post("/root/rotate")
-    async def rotate_root_key(request: Request, *, again: bool = False) -> Response:
-        """Start to replace the root key. Unless `again`, not within an hour after the last time."""
-        return edge.answer(await root_key.rotate(await edge.context(request), again=again))
+    @router.write(key_api.rotate_root_key)
+    async def rotate_root_key(
+        context: RequestContext, *, again: bool = False
+    ) -> Result[key_api.RootKeyRotation]:
+        return await root_key.rotate(context, again=again)
 
     return router
 
@@ -104,35 +106,25 @@ def exposure_routes(edge: Edge, exposure: Exposure, evictions: Evictions) -> Rou
     return router
 
 
-class LearnerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A joining manager's request to add its engine member."""
-
-    fresh: bool
-    """Whether it has no data, even if the members know it already."""
-
-
 def manager_routes(edge: Edge, membership: Membership, removal: ManagerRemover) -> Router:
     """Return the routes for joining managers and for removals."""
-    router = Router(prefix="/v1/managers", tags=["cluster"])
+    router = Router(edge)
 
-    @router.post("/learner")
-    async def add_learner(request: Request) -> Response:
-        """Add the calling manager's engine member as a learner."""
-        principal = await edge.principal(request)
-        asked = await decoded(request, LearnerRequest)
-        return edge.answer(await membership.add_learner(principal, fresh=asked.fresh))
+    @router.read(manager_api.add_learner)
+    async def add_learner(
+        principal: Principal, *, body: manager_api.LearnerRequest
+    ) -> manager_api.EngineMembers:
+        return await membership.add_learner(principal, fresh=body.fresh)
 
-    @router.post("/promote")
-    async def promote(request: Request) -> Response:
-        """Make the calling manager's engine member a voter once it has caught up, and the manager
-        active."""
-        return edge.answer(await membership.promote(await edge.principal(request)))
+    @router.read(manager_api.promote_manager)
+    async def promote_manager(principal: Principal) -> manager_api.PromotedManager:
+        return await membership.promote(principal)
 
-    @router.delete("/{name}")
-    async def remove_manager(request: Request, name: str) -> Response:
-        """Remove a manager. Its certificate is refused at once, and its engine member is removed as
-        soon as the engine allows it. Until then the list of managers shows it."""
-        return edge.answer(await removal.remove(await edge.context(request), name))
+    @router.write(manager_api.remove_manager)
+    async def remove_manager(
+        context: RequestContext, name: str
+    ) -> Result[manager_api.RemovedManager]:
+        return await removal.remove(context, name)
 
     return router
 
@@ -145,32 +137,6 @@ class NodeChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     availability: Availability | None = None
 
 
-class TokenDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A join token to create."""
-
-    role: TokenRole
-    ttl_s: Annotated[float, msgspec.Meta(gt=0, le=31 * 86_400)] = 3600.0
-    uses: int = 1
-    name: str = ""
-    networks: tuple[str, ...] = ()
-    drained: bool = False
-    """Whether its nodes get no tasks until they are activated."""
-
-
-class OperatorDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An operator to add."""
-
-    name: str
-    role: OperatorRole
-    labels: dict[str, str] = {}
-
-
-class SigningRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A certificate signing request, DER in base64."""
-
-    csr: bytes
-
-
 def routes(
     edge: Edge,
     nodes: Nodes,
@@ -180,23 +146,19 @@ def routes(
     status: StatusSource,
 ) -> Router:
     """Return the routes for running the cluster."""
-    router = Router(prefix="/v1")
+    router = Router(edge, prefix="/v1")
 
-    @router.get("/status", tags=["cluster"])
-    async def read_status(request: Request) -> Response:
-        """Show managers, leader, engine, agents, and every known problem."""
-        principal = await edge.principal(request)
-        return edge.answer(await status.read(principal))
+    @router.read(status_api.read_status)
+    async def read_status(principal: Principal) -> status_api.Status:
+        return await status.read(principal)
 
-    @router.get("/managers", tags=["cluster"])
-    async def list_managers(request: Request) -> Response:
-        """List managers."""
-        return edge.answer({"managers": await status.managers(await edge.principal(request))})
+    @router.read(manager_api.list_managers)
+    async def list_managers(principal: Principal) -> manager_api.ManagerList:
+        return {"managers": await status.managers(principal)}
 
-    @router.post("/upgrade/finish", tags=["cluster"])
-    async def finish_upgrade(request: Request) -> Response:
-        """Give the store the newest format, once every manager reads it."""
-        return edge.answer(await upgrade.finish(await edge.context(request)))
+    @router.write(manager_api.finish_upgrade)
+    async def finish_upgrade(context: RequestContext) -> manager_api.StoreFormat:
+        return await upgrade.finish(context)
 
     @router.get("/nodes", tags=["nodes"])
     async def list_nodes(
@@ -230,145 +192,118 @@ def routes(
         """Evict a node. Its sessions end at once, and its agent wipes its secrets."""
         return edge.answer(await nodes.remove(await edge.context(request), name))
 
-    @router.post("/tokens", status_code=201, tags=["tokens"])
-    async def create_token(request: Request) -> Response:
-        """Create a join token; only this answer shows its text."""
-        context = await edge.context(request)
-        draft = await decoded(request, TokenDraft)
-        answer = await tokens.create(
+    @router.write(token_api.create_token)
+    async def create_token(
+        context: RequestContext, *, body: token_api.TokenDraft
+    ) -> Result[token_api.NewToken]:
+        return await tokens.create(
             context,
-            draft.role,
-            timedelta(seconds=draft.ttl_s),
-            uses=draft.uses,
-            name=draft.name,
-            networks=draft.networks,
-            drained=draft.drained,
+            TokenRole(body.role),
+            timedelta(seconds=body.ttl_s),
+            uses=body.uses,
+            name=body.name,
+            networks=body.networks,
+            drained=body.drained,
         )
-        return edge.answer(answer)
 
-    @router.get("/tokens", tags=["tokens"])
-    async def list_tokens(request: Request) -> Response:
-        """List join tokens, without their text."""
-        return edge.answer({"tokens": tokens.list(await edge.principal(request))})
+    @router.read(token_api.list_tokens)
+    async def list_tokens(principal: Principal) -> token_api.TokenList:
+        return {"tokens": tokens.list(principal)}
 
-    @router.delete("/tokens/{token_id}", tags=["tokens"])
-    async def remove_token(request: Request, token_id: str) -> Response:
-        """Remove a join token."""
-        return edge.answer(await tokens.remove(await edge.context(request), token_id))
+    @router.write(token_api.remove_token)
+    async def remove_token(
+        context: RequestContext, token_id: str
+    ) -> Result[token_api.RemovedToken]:
+        return await tokens.remove(context, token_id)
 
-    @router.post("/operators", status_code=201, tags=["operators"])
-    async def add_operator(request: Request) -> Response:
-        """Add an operator; the answer has their one-time enrolment token."""
-        context = await edge.context(request)
-        draft = await decoded(request, OperatorDraft)
-        return edge.answer(await operators.add(context, draft.name, draft.role, draft.labels))
+    @router.write(operator_api.add_operator)
+    async def add_operator(
+        context: RequestContext, *, body: operator_api.OperatorDraft
+    ) -> Result[operator_api.NewOperator]:
+        return await operators.add(context, body.name, OperatorRole(body.role), body.labels)
 
-    @router.get("/operators", tags=["operators"])
-    async def list_operators(request: Request) -> Response:
-        """List operators."""
-        return edge.answer({"operators": operators.list(await edge.principal(request))})
+    @router.read(operator_api.list_operators)
+    async def list_operators(principal: Principal) -> operator_api.OperatorList:
+        return {"operators": operators.list(principal)}
 
-    @router.delete("/operators/{name}", tags=["operators"])
-    async def remove_operator(request: Request, name: str) -> Response:
-        """Remove an operator and revoke their certificates."""
-        return edge.answer(await operators.remove(await edge.context(request), name))
+    @router.write(operator_api.remove_operator)
+    async def remove_operator(
+        context: RequestContext, name: str
+    ) -> Result[operator_api.RemovedOperator]:
+        return await operators.remove(context, name)
 
-    @router.post("/renew", tags=["operators"])
-    async def renew_operator(request: Request) -> Response:
-        """Renew the calling operator's own certificate."""
-        principal = await edge.principal(request)
-        signing_request = await decoded(request, SigningRequest)
-        return edge.answer(await operators.renew(principal, signing_request.csr))
+    @router.read(operator_api.renew_own_certificate)
+    async def renew_own_certificate(
+        principal: Principal, *, body: operator_api.SigningRequest
+    ) -> OperatorEnrolment:
+        return await operators.renew(principal, body.csr)
 
     return router
 
 
 def authority_routes(edge: Edge, authorities: Authorities) -> Router:
     """Return the routes for the certificate authorities."""
-    router = Router(prefix="/v1/authorities", tags=["cluster"])
+    router = Router(edge)
 
-    @router.get("")
-    async def list_authorities(request: Request) -> Response:
-        """List the certificate authorities, and what the replacement of one waits for."""
-        listed = await authorities.list(await edge.principal(request))
-        return edge.answer({"authorities": listed})
+    @router.read(authority_api.list_authorities)
+    async def list_authorities(principal: Principal) -> authority_api.AuthorityList:
+        return {"authorities": await authorities.list(principal)}
 
-    @router.get("/control/anchors")
-    async def list_anchors(request: Request) -> Response:
-        """Show the certificates that managers are verified with. They are in the self-signed form
-        that most TLS libraries require."""
-        return edge.answer({"anchors": authorities.anchors(await edge.principal(request))})
+    @router.read(authority_api.list_anchors)
+    async def list_anchors(principal: Principal) -> authority_api.AnchorList:
+        return {"anchors": list(authorities.anchors(principal))}
 
-    @router.post("/{role}/rotate")
-    async def rotate_authority(request: Request, role: str) -> Response:
-        """Replace the control or workload authority by a new one; name it if this is under way."""
-        return edge.answer(await authorities.rotate(await edge.context(request), role))
+    @router.write(authority_api.rotate_authority)
+    async def rotate_authority(
+        context: RequestContext, role: str
+    ) -> Result[authority_api.AuthorityRotation]:
+        return await authorities.rotate(context, role)
 
     return router
-
-
-class UnlockKeyDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a key's owner derives from it for the cluster; bytes in base64."""
-
-    public_key: bytes
-    verifier: bytes
-
-    def __repr__(self) -> str:
-        return "UnlockKeyDraft(<redacted>)"
-
-    @property
-    def half(self) -> UnlockKeyHalf:
-        """The same, to seal to."""
-        return UnlockKeyHalf(self.public_key, self.verifier)
 
 
 def unlock_key_routes(edge: Edge, keys: UnlockKeys) -> Router:
     """Return the routes of unlock keys."""
-    router = Router(prefix="/v1/unlock-keys", tags=["cluster"])
+    router = Router(edge)
 
-    @router.get("")
-    async def list_unlock_keys(
-        request: Request, wait: Annotated[float, Query(ge=0, le=WAIT_LIMIT_S)] = 0.0
-    ) -> Response:
-        """List the unlock keys and the managers that each opens. `waiting` has the managers that
-        have not taken over the last change; with `wait`, answer when it is empty, or after so many
-        seconds."""
-        principal = await edge.principal(request)
+    @router.read(key_api.list_unlock_keys)
+    async def list_unlock_keys(principal: Principal, *, wait: float = 0.0) -> key_api.UnlockKeyList:
         with edge.waiting(principal, wait):
-            found = await long_poll(
+            return await long_poll(
                 edge.store.view, lambda: keys.list(principal), _is_everywhere, wait
             )
-        return edge.answer(found)
 
-    @router.post("/verify")
-    async def verify_unlock_key(request: Request) -> Response:
-        """Say which unlock key this is, and whether it is valid."""
-        principal = await edge.principal(request)
-        draft = await decoded(request, UnlockKeyDraft)
-        return edge.answer(keys.verify(principal, draft.half))
+    @router.read(key_api.verify_unlock_key)
+    async def verify_unlock_key(
+        principal: Principal, *, body: key_api.UnlockKeyDraft
+    ) -> key_api.UnlockKeyVerdict:
+        return keys.verify(principal, _half_of(body))
 
-    @router.put("/{name}", status_code=201)
-    async def add_unlock_key(request: Request, name: str) -> Response:
-        """Add an unlock key under a new name. The key itself stays with the caller."""
-        context = await edge.context(request)
-        draft = await decoded(request, UnlockKeyDraft)
-        return edge.answer(await keys.add(context, name, draft.half))
+    @router.write(key_api.add_unlock_key)
+    async def add_unlock_key(
+        context: RequestContext, name: str, *, body: key_api.UnlockKeyDraft
+    ) -> Result[key_api.ChangedUnlockKey]:
+        return await keys.add(context, name, _half_of(body))
 
-    @router.post("/{name}/rotate")
-    async def rotate_unlock_key(request: Request, name: str) -> Response:
-        """Replace the unlock key of this name by another one."""
-        context = await edge.context(request)
-        draft = await decoded(request, UnlockKeyDraft)
-        return edge.answer(await keys.rotate(context, name, draft.half))
+    @router.write(key_api.rotate_unlock_key)
+    async def rotate_unlock_key(
+        context: RequestContext, name: str, *, body: key_api.UnlockKeyDraft
+    ) -> Result[key_api.ChangedUnlockKey]:
+        return await keys.rotate(context, name, _half_of(body))
 
-    @router.delete("/{name}")
-    async def remove_unlock_key(request: Request, name: str) -> Response:
-        """Remove an unlock key. It opens a manager that is down until that one is back."""
-        return edge.answer(await keys.remove(await edge.context(request), name))
+    @router.write(key_api.remove_unlock_key)
+    async def remove_unlock_key(
+        context: RequestContext, name: str
+    ) -> Result[key_api.ChangedUnlockKey]:
+        return await keys.remove(context, name)
 
     return router
 
 
-def _is_everywhere(found: Mapping[str, JSON]) -> bool:
+def _half_of(body: key_api.UnlockKeyDraft) -> UnlockKeyHalf:
+    return UnlockKeyHalf(body.public_key, body.verifier)
+
+
+def _is_everywhere(found: key_api.UnlockKeyList) -> bool:
     # There is always a key, but a manager adds the one of 0.1.0 a moment after an upgrade.
     return bool(found["unlock_keys"]) and not found["waiting"]

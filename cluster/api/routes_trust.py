@@ -1,56 +1,39 @@
 """Routes of trust tokens: an admin creates one, and a node spends it on the join listener."""
 
-import msgspec
 from fastapi import Request
-from starlette.responses import Response
 
-from strongroom.cluster.api.application import Router
-from strongroom.cluster.api.edge import Edge, decoded
-from strongroom.cluster.api.error_map import json_response
+from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.api.router import Router
+from strongroom.cluster.api.routes_join import client_address
 from strongroom.cluster.control.operations.node_trust import NodeTrust
+from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.pki.join_token import JoinToken
-
-
-class TrustTokenDraft(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The limits of a new trust token."""
-
-    ttl_s: float = 3600.0
-    networks: tuple[str, ...] = ()
-
-
-class TrustRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A node's request for a certificate for a new key."""
-
-    token: str
-    csr: bytes
-    node_id: str
+from strongroom.cluster.protocol.api import enrolment
+from strongroom.cluster.protocol.api import tokens as api
 
 
 def routes(edge: Edge, trust: NodeTrust) -> Router:
     """Return the route for operators."""
-    router = Router(prefix="/v1")
+    router = Router(edge)
 
-    @router.post("/nodes/{name}/trust", status_code=201, tags=["nodes"])
-    async def create_trust_token(request: Request, name: str) -> Response:
-        """Create a single-use token with which a node gets a new key; only this response shows its
-        text."""
-        context = await edge.context(request)
-        draft = await decoded(request, TrustTokenDraft)
-        return edge.answer(await trust.create_token(context, name, draft.ttl_s, draft.networks))
+    @router.write(api.create_trust_token)
+    async def create_trust_token(
+        context: RequestContext, name: str, *, body: api.TrustTokenDraft
+    ) -> Result[api.NewToken]:
+        return await trust.create_token(context, name, body.ttl_s, body.networks)
 
     return router
 
 
 def join_routes(trust: NodeTrust) -> Router:
     """Return the route for callers without a certificate."""
-    router = Router(prefix="/v1")
+    router = Router()
 
-    @router.post("/trust", tags=["join"])
-    async def spend_trust_token(request: Request) -> Response:
-        """Certify a node's new key by its trust token, and revoke its other certificates."""
-        asked = await decoded(request, TrustRequest)
-        address = request.client.host if request.client else ""
-        token = JoinToken.parse(asked.token)
-        return json_response(await trust.spend_token(token, asked.csr, asked.node_id, address))
+    @router.public(enrolment.spend_trust_token)
+    async def spend_trust_token(
+        request: Request, *, body: enrolment.TrustRequest
+    ) -> enrolment.TrustEnrolment:
+        token = JoinToken.parse(body.token)
+        return await trust.spend_token(token, body.csr, body.node_id, client_address(request))
 
     return router

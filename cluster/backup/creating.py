@@ -26,9 +26,15 @@ from strongroom.cluster.backup.keys import check_public_key, recovery_key_id, se
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.keys import half_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
-from strongroom.cluster.control.requests import JSON, Answer, Decision, RequestContext, Requests
+from strongroom.cluster.control.requests import (
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.root_key import expose_root_key
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyId, RecoveryKeyState
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -369,7 +375,9 @@ class RecoveryKeys:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def create(self, context: RequestContext, public_key: bytes, proof_key: bytes) -> Answer:
+    async def create(
+        self, context: RequestContext, public_key: bytes, proof_key: bytes
+    ) -> Result[RecoveryKeyState]:
         """Store a key that opens all later backups.
 
         Raises InvalidRequest for invalid keys, and Conflict for too many or before the upgrade is
@@ -380,7 +388,7 @@ class RecoveryKeys:
             raise InvalidRequest("the proof key has 32 bytes")
         key_id = recovery_key_id(public_key)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[RecoveryKeyState]:
             require_format(view, FORMAT_2, "a recovery key")
             if view.recovery_keys.get(key_id) is not None:
                 raise AlreadyExists("the cluster has this recovery key already")
@@ -396,22 +404,22 @@ class RecoveryKeys:
                 created_at=self._requests.clock.now_s(),
                 created_by=context.principal.name,
             )
-            return Decision([Create(record)], _shown(record), status=201)
+            return Decision([Create(record)], _recovery_key_response(record), status=201)
 
         resource = Resource(Kind.RECOVERY_KEY.value, key_id)
         return await self._requests.run_once(context, Action.RECOVERY_KEY_CREATE, resource, decide)
 
-    def list(self, principal: Principal) -> list[dict[str, JSON]]:
+    def list(self, principal: Principal) -> list[RecoveryKeyState]:
         """Return every recovery key that is in force, oldest first."""
         self._requests.check(principal, Action.RECOVERY_KEY_LIST, Resource(Kind.RECOVERY_KEY.value))
         records = [stored.record for stored in self._requests.store.view.recovery_keys.values()]
         records.sort(key=lambda record: record.created_at)
-        return [_shown(record) for record in records if not record.waiting]
+        return [_recovery_key_response(record) for record in records if not record.waiting]
 
-    async def remove(self, context: RequestContext, key_id: str) -> Answer:
+    async def remove(self, context: RequestContext, key_id: str) -> Result[RecoveryKeyId]:
         """Remove a key: it does not open later backups. Raises NotFound."""
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> Decision[RecoveryKeyId]:
             stored = view.recovery_keys.get(key_id)
             if stored is None:
                 raise NotFound("there is no such recovery key; see `strongroom backup key ls`")
@@ -421,7 +429,7 @@ class RecoveryKeys:
         return await self._requests.run_once(context, Action.RECOVERY_KEY_REMOVE, resource, decide)
 
 
-def _shown(record: RecoveryKeyRecord) -> dict[str, JSON]:
+def _recovery_key_response(record: RecoveryKeyRecord) -> RecoveryKeyState:
     return {
         "id": record.id,
         "created_at": iso_time(record.created_at),

@@ -9,13 +9,13 @@ use the slot of their seal file, which its one unlock key opens.
     slot          HPKE(public key, salted seal(proof key, root key)); id: see `KeySlot`
 """
 
-import base64
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from strongroom.cluster.backup.file import KeySlot
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.errors import OpenFailed, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead, kept_key
@@ -67,13 +67,9 @@ class RecoveryKey:
         """The key that the cluster proves itself with, 32 bytes."""
         return aead.derive(self.key, b"", b"strongroom recovery proof 1")
 
-    def for_cluster(self) -> dict[str, str]:
+    def for_cluster(self) -> RecoveryKeyDraft:
         """Return the cluster's half, as `POST /v1/recovery-keys` takes it."""
-        proof_key = base64.b64encode(self.proof_key.reveal()).decode()
-        return {
-            "public_key": base64.b64encode(self.public_key).decode(),
-            "proof_key": proof_key,
-        }
+        return RecoveryKeyDraft(public_key=self.public_key, proof_key=self.proof_key.reveal())
 
     def open(self, slot: KeySlot, bound: bytes) -> SecretBytes:
         """Return the root key in a slot. Raises OpenFailed."""

@@ -6,9 +6,9 @@ the unlock key or a recovery key.
 """
 
 from argparse import Namespace
-from collections.abc import Iterator
+from operator import methodcaller
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from strongroom.cluster.cli import lost
 from strongroom.cluster.cli.arguments import (
@@ -21,8 +21,9 @@ from strongroom.cluster.cli.arguments import (
 )
 from strongroom.cluster.cli.backup_advice import ask_for_backup
 from strongroom.cluster.cli.backup_rights import add_rights_verbs
-from strongroom.cluster.client.connection import connect, path_of
+from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
     clear_progress,
     print_object,
@@ -32,7 +33,8 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.api import recovery_keys as api
+from strongroom.cluster.protocol.api.checked import present
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     InvalidRequest,
@@ -52,7 +54,11 @@ _FILES: Final = (
     ("CONTINUES", "continues"),
     ("PROBLEM", "problem"),
 )
-_KEYS: Final = (("ID", "id"), ("CREATED", "created_at"), ("BY", "created_by"))
+_KEYS: Columns[api.RecoveryKeyState] = (
+    ("ID", lambda key: key.get("id")),
+    ("CREATED", lambda key: key.get("created_at")),
+    ("BY", lambda key: key.get("created_by")),
+)
 
 
 def add_commands(parser: Parser) -> None:
@@ -284,7 +290,9 @@ def _create(args: Namespace) -> int:
     if name == "-":
         warn(f"{kind} of {shown['as_of']} written: {what}")
     else:
-        print_result(args, shown, f"{name}: {kind} of {shown['as_of']}, {what}", "file")
+        print_result(
+            args, shown, f"{name}: {kind} of {shown['as_of']}, {what}", name=shown.get("file")
+        )
     return ExitCode.DONE
 
 
@@ -339,7 +347,7 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
         if args.format == "json":
             # Whom a restore lists; too long for people.
             shown |= {"nodes": verification.nodes, "operators": verification.operators}
-    print_object(args, shown)
+    print_object(args, shown, name=None)
     if key is None:
         warn(
             "the file is complete, but its records were not decrypted; to verify them, pass "
@@ -361,7 +369,7 @@ def _list(args: Namespace) -> int:
             row["problem"] = listed.problem
         rows.append(row)
     rows.sort(key=lambda row: str(row.get("as_of", "")), reverse=True)
-    print_rows(args, rows, _FILES, "file")
+    print_rows(args, rows, [(heading, methodcaller("get", field)) for heading, field in _FILES])
     return ExitCode.DONE
 
 
@@ -396,12 +404,13 @@ def _restore(args: Namespace) -> int:
     from strongroom.cluster.client.context_files import ContextFiles, read_settings
     from strongroom.cluster.client.credentials import (
         ReservedFile,
-        json_body,
+        credential_text,
         read_credential,
         read_unlock_key,
-        request_text,
+        signing_request,
     )
     from strongroom.cluster.client.enrolment import keep
+    from strongroom.cluster.protocol.api import admin
 
     recovery = args.recovery_key_file is not None
     has_new_key = recovery or args.new_authorities
@@ -415,48 +424,46 @@ def _restore(args: Namespace) -> int:
     check_standard_input(*args.files, key_source)
     files = ContextFiles(read_settings())
     name = choose_context_name(files, args.context)
-    keys = {}
     if recovery:
-        keys["recovery_key"] = read_credential(args.recovery_key_file, "recovery key")
+        old_key = credential_text(
+            read_credential(args.recovery_key_file, "recovery key"), "recovery key"
+        )
     else:
-        field = "old_unlock_key" if has_new_key else "unlock_key"
-        keys[field] = read_unlock_key(args.unlock_key_file)
+        old_key = credential_text(read_unlock_key(args.unlock_key_file), "unlock key")
+    unlock_key = old_key
     with ReservedFile(args.new_unlock_key_file) if has_new_key else nullcontext() as reserved:
         with backup_files(args.files) as paths:
             send_backup(args.admin_socket, paths, args.engine)
         if reserved is not None:
-            path = f"/admin/unlock-key?engine={args.engine}"
-            answer = admin_socket.call(args.admin_socket, "POST", path)
-            keys["unlock_key"] = SecretBytes(answers.text(answer, "unlock_key").encode())
-            reserved.write(keys["unlock_key"])
+            request = admin.generate_unlock_key(engine=args.engine)
+            unlock_key = admin_socket.send(args.admin_socket, request)["unlock_key"]
+            reserved.write(SecretBytes(unlock_key.encode()))
     key_pem = files.pending_key(name)
-    fields = {"engine": args.engine, "operator": args.operator, "csr": request_text(key_pem)}
-    if args.new_authorities:
-        fields["new_authorities"] = True
-    found: answers.Answer = {}
+    body = admin.RestoreRequest(
+        unlock_key=unlock_key,
+        engine=args.engine,
+        operator=args.operator,
+        csr=signing_request(key_pem),
+        recovery_key=old_key if recovery else "",
+        old_unlock_key=old_key if has_new_key and not recovery else "",
+        new_authorities=args.new_authorities,
+    ).without_defaults()
+    restored = None
     try:
-        for line in _restoring(args.admin_socket, json_body(fields, **keys)):
+        for line in admin_socket.lines(args.admin_socket, admin.restore_backup(body=body)):
             if "reply" in line:
-                found = line
-                keep(files, name, answers.nested(line, "reply"), key_pem)
+                restored = cast("admin.Restored", line)
+                keep(files, name, restored["reply"], key_pem)
             else:
-                _show_step(str(line.get("step", "")))
+                _show_step(line.get("step", ""))
     except ClusterError as error:
         if has_new_key:
             remove_unused_key(args.admin_socket, args.new_unlock_key_file, error)
         raise
     clear_progress()
-    as_of = found.get("as_of")
-    print_restore_report(args, found, _time(as_of if isinstance(as_of, float) else 0.0), name)
+    restored = present(restored, "reply")
+    print_restore_report(args, dict(restored), _time(restored.get("as_of") or 0.0), name)
     return ExitCode.DONE
-
-
-def _restoring(socket_path: str, body: SecretBytes) -> Iterator[answers.Answer]:
-    """Yield the steps of the restore, and the line with its result."""
-    from strongroom.cluster.client import admin_socket
-
-    with admin_socket.stream(socket_path, "POST", "/admin/restore", body) as answer:
-        yield from admin_socket.contents(answer, socket_path)
 
 
 def _show_step(step: str) -> None:
@@ -479,29 +486,29 @@ def _create_key(args: Namespace) -> int:
     key = RecoveryKey.generate(Entropy())
     keep_new_key(args.output, key.text(), "recovery key")
     try:
-        answer = connection.write("POST", "/v1/recovery-keys", key.for_cluster())
+        response = connection.send(api.create_recovery_key(body=key.for_cluster()))
     except ClusterError:
         warn("run `strongroom backup key ls`; if it does not list the new key, destroy the key")
         raise
     in_file = args.output not in {None, "-"}
     if in_file:
-        line = f"recovery key {answer.get('id')} is in {args.output}: move it off this machine"
-        print_result(args, answer, line, "id")
+        line = f"recovery key {response.get('id')} is in {args.output}: move it off this machine"
+        print_result(args, response, line, name=response.get("id"))
     else:
-        warn(f"this is recovery key {answer.get('id')}; it opens all backups from now on")
+        warn(f"this is recovery key {response.get('id')}; it opens all backups from now on")
     ask_for_backup(args, connection)
     return ExitCode.DONE
 
 
 def _list_keys(args: Namespace) -> int:
-    keys = answers.rows(connect(args).get("/v1/recovery-keys"), "recovery_keys")
-    print_rows(args, keys, _KEYS, "id")
+    keys = connect(args).send(api.list_recovery_keys())["recovery_keys"]
+    print_rows(args, keys, _KEYS)
     return ExitCode.DONE
 
 
 def _remove_key(args: Namespace) -> int:
     connection = connect(args)
-    answer = connection.write("DELETE", path_of("recovery-keys", args.id))
-    print_result(args, answer, f"recovery key {args.id} removed", "id")
+    response = connection.send(api.remove_recovery_key(args.id))
+    print_result(args, response, f"recovery key {args.id} removed", name=response.get("id"))
     ask_for_backup(args, connection)
     return ExitCode.DONE

@@ -5,6 +5,7 @@ from contextlib import suppress
 
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.output import warn
+from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.errors import ClusterError
 
 
@@ -16,7 +17,7 @@ def ask_for_backup(args: Namespace, connection: Connection, *, is_finished: bool
     scheduled = [
         str(manager.get("name"))
         for manager in fetch_ready_managers(connection)
-        if isinstance(backup := manager.get("backup"), dict) and not backup.get("error")
+        if (backup := manager.get("backup")) is not None and not backup.get("error")
     ]
     if scheduled:
         warn(
@@ -30,10 +31,9 @@ def ask_for_backup(args: Namespace, connection: Connection, *, is_finished: bool
         )
 
 
-def fetch_ready_managers(connection: Connection) -> list[dict[str, object]]:
+def fetch_ready_managers(connection: Connection) -> list[api.Manager]:
     """Return the managers that are running and unlocked; none if that cannot be learned."""
     with suppress(ClusterError, TimeoutError):
-        managers = connection.get("/v1/managers").get("managers")
-        if isinstance(managers, list):
-            return [one for one in managers if one.get("state") == "ready"]
+        managers = connection.send(api.list_managers())["managers"]
+        return [one for one in managers if one.get("state") == "ready"]
     return []

@@ -16,6 +16,7 @@ from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import clear_progress, show_progress, warn
 from strongroom.cluster.protocol.api import backup_files as api
+from strongroom.cluster.protocol.api.admin import read_local_status
 from strongroom.cluster.protocol.disk_space import format_needed, is_disk_full
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -78,7 +79,7 @@ def _waits_for_quorum(args: Namespace) -> bool:
     """Return whether the local manager is unlocked, but has not opened its store."""
     if args.admin_socket is None:
         return False
-    status = admin_socket.call(args.admin_socket, "GET", "/admin/status")
+    status = admin_socket.send(args.admin_socket, read_local_status())
     return status.get("state") == "starting"
 
 

@@ -7,7 +7,7 @@ from typing import Final
 from strongroom.cluster.backup.reading import check_files, read_covers
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.output import clear_progress, show_progress, warn
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -17,7 +17,6 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     StorageFull,
 )
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 SENT_AT_ONCE: Final = 1024 * 1024
 _REFUSALS: Final = (Conflict, IntegrityError, InvalidRequest, PermissionDenied, StorageFull)
@@ -34,14 +33,20 @@ def send_backup(socket_path: str, paths: list[Path], engine: str) -> None:
         check_files(paths)  # the manager could not name the damaged one
     sizes = [path.stat().st_size for path in paths]
     export_bytes = min(sum(cover.head.export_bytes for cover in covers), sum(sizes))
-    whole = f"engine={engine}&file_bytes={sum(sizes)}&export_bytes={export_bytes}"
     for number, (path, size) in enumerate(zip(paths, sizes, strict=True)):
         at = 0
         with path.open("rb") as file:
             while content := file.read(SENT_AT_ONCE):
-                target = f"/admin/backup?at={at}&number={number}&{whole}"
-                response = admin_socket.call(socket_path, "POST", target, SecretBytes(content))
-                at = answers.number(response, "size")
+                request = api.receive_backup(
+                    body=content,
+                    at=at,
+                    number=number,
+                    engine=engine,
+                    file_bytes=sum(sizes),
+                    export_bytes=export_bytes,
+                )
+                response = admin_socket.send(socket_path, request)
+                at = response["size"]
                 show_progress(f"sent {at} of {size} bytes of {path.name} to the manager")
     clear_progress()
 
@@ -50,7 +55,7 @@ def remove_unused_key(socket_path: str, key_file: str, error: ClusterError) -> N
     """Delete the new unlock key of a refused restore, so that the same command can run again."""
     with suppress(ClusterError, OSError):
         if isinstance(error, _REFUSALS) and not isinstance(error, MalformedMessage):
-            status = admin_socket.call(socket_path, "GET", "/admin/status")
+            status = admin_socket.send(socket_path, api.read_local_status())
             if status.get("state") == "empty":
                 Path(key_file).unlink()
                 return

@@ -6,8 +6,9 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
 from strongroom.cluster.cli.backup_advice import ask_for_backup
-from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
     cell,
     clear_progress,
@@ -18,16 +19,9 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.api import authorities as api
 from strongroom.cluster.protocol.errors import NotFound, Unavailable
 
-_COLUMNS: Final = (
-    ("ROLE", "role"),
-    ("SIGNS", "signs"),
-    ("EXPIRES", "expires_at"),
-    ("STEP", "step"),
-    ("WAITS FOR", "waits_for"),
-)
 _STEPS: Final = {
     "workload": (
         "services learn to trust the new authority",
@@ -79,34 +73,35 @@ def add_commands(parser: Parser) -> None:
 
 
 def _list(args: Namespace) -> int:
-    rows = answers.rows(connect(args).get("/v1/authorities"), "authorities")
-    if args.format == "table":
-        rows = [{**row, "step": _step(row), "waits_for": _waits_for(row)} for row in rows]
-    print_rows(args, rows, _COLUMNS, "id")
+    rows = connect(args).send(api.list_authorities())["authorities"]
+    print_rows(args, rows, _COLUMNS, lambda row: row.get("id"))
     return ExitCode.DONE
 
 
 def _rotate(args: Namespace) -> int:
     connection = connect(args)
-    answer = connection.write("POST", path_of("authorities", args.authority, "rotate"))
+    response = connection.send(api.rotate_authority(args.authority))
     if args.detach:
         print_result(
-            args, answer, "the managers are replacing the authority; see `strongroom ca ls`", "id"
+            args,
+            response,
+            "the managers are replacing the authority; see `strongroom ca ls`",
+            name=response.get("id"),
         )
         ask_for_backup(args, connection, is_finished=False)
         return ExitCode.DONE
     tells = args.format == "table" and not args.quiet
-    if tells and not answer.get("started"):
+    if tells and not response.get("started"):
         say("it is being replaced already")
     try:
-        _follow(connection, args.authority, answers.text(answer, "id"), tells=tells)
+        _follow(connection, args.authority, response["id"], tells=tells)
     except KeyboardInterrupt:
         return complain(
             "interrupted; the managers continue, and `strongroom ca ls` shows their progress",
             ExitCode.INTERRUPTED,
         )
     done = f"the new {args.authority} authority alone is trusted; the old one's key is deleted"
-    print_result(args, answer, done, "id")
+    print_result(args, response, done, name=response.get("id"))
     ask_for_backup(args, connection)
     return ExitCode.DONE
 
@@ -116,20 +111,20 @@ def _follow(connection: Connection, role: str, authority: str, *, tells: bool) -
     clock, step, since_s, named = connection.clock, None, 0.0, False
     while True:
         try:
-            rows = answers.rows(connection.get("/v1/authorities"), "authorities")
+            rows = connection.send(api.list_authorities())["authorities"]
         except (Unavailable, TimeoutError):
             time.sleep(POLL_S)
             continue
         row = next((one for one in rows if one.get("id") == authority), None)
         if row is None:
             raise NotFound("another rotation has replaced this authority; see `strongroom ca ls`")
-        if row.get("step") is None:
+        if (current := row.get("step")) is None:
             clear_progress()
             return
-        if row["step"] != step:
-            step, since_s, named = row["step"], clock.monotonic_s(), False
+        if current != step:
+            step, since_s, named = current, clock.monotonic_s(), False
             if tells:
-                say(f"step {_step(row)}: {_STEPS[role][answers.number(row, 'step') - 1]}")
+                say(f"step {_step(row)}: {_STEPS[role][current - 1]}")
         waits_for = _waits_for(row)
         if waits_for and not named and clock.monotonic_s() - since_s >= NAMED_AFTER_S:
             named = True
@@ -139,11 +134,11 @@ def _follow(connection: Connection, role: str, authority: str, *, tells: bool) -
         time.sleep(POLL_S)
 
 
-def _step(row: answers.Answer) -> str:
+def _step(row: api.AuthorityState) -> str:
     return "" if row.get("step") is None else f"{row['step']} of {row.get('steps')}"
 
 
-def _way_on(row: answers.Answer) -> str:
+def _way_on(row: api.AuthorityState) -> str:
     """Return how the rotation continues without those that it waits for."""
     if row.get("waits_for_admission"):
         return (
@@ -160,9 +155,9 @@ def _way_on(row: answers.Answer) -> str:
     return f"their old certificates expire by {ends_at}, and then it continues without them"
 
 
-def _waits_for(row: answers.Answer) -> str:
+def _waits_for(row: api.AuthorityState) -> str:
     """Return whom a step waits for, with the services of nodes."""
-    waiting = answers.rows(row, "waiting") if row.get("waiting") else []
+    waiting = row["waiting"] if row.get("waiting") else []
     named = [
         f"{cell(one.get('kind'))} {cell(one.get('name'))}"
         + (f" ({cell(one['services'])})" if one.get("services") else "")
@@ -170,3 +165,12 @@ def _waits_for(row: answers.Answer) -> str:
     ]
     more = [f"{len(named) - _NAMED} more"] if len(named) > _NAMED else []
     return ", ".join([*named[:_NAMED], *more])
+
+
+_COLUMNS: Columns[api.AuthorityState] = (
+    ("ROLE", lambda row: row.get("role")),
+    ("SIGNS", lambda row: row.get("signs")),
+    ("EXPIRES", lambda row: row.get("expires_at")),
+    ("STEP", _step),
+    ("WAITS FOR", _waits_for),
+)

@@ -3,6 +3,7 @@
 import shlex
 from argparse import Namespace
 from datetime import UTC, datetime
+from operator import itemgetter
 from pathlib import Path
 
 from strongroom.cluster import durable
@@ -30,7 +31,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.parsing import flag, path_flag
 
-_COLUMNS = (
+_FIELDS = (
     ("", "used"),
     ("NAME", "name"),
     ("OPERATOR", "operator"),
@@ -111,7 +112,8 @@ def _list(args: Namespace) -> int:
             )
         except ClusterError as error:
             warn(error.message)
-    print_rows(args, rows, _COLUMNS)
+    columns = [(heading, itemgetter(field)) for heading, field in _FIELDS]
+    print_rows(args, rows, columns, itemgetter("name"))
     return ExitCode.DONE
 
 
@@ -120,7 +122,7 @@ def _show(args: Namespace) -> int:
     context = files.chosen(args.name or args.context)
     shown = _shown(files, context, is_used=False)
     del shown["used"]
-    print_object(args, {**shown, "revision": files.seen(context.name).revision})
+    print_object(args, {**shown, "revision": files.seen(context.name).revision}, name=context.name)
     return ExitCode.DONE
 
 
@@ -148,9 +150,11 @@ def _remove(args: Namespace) -> int:
 
 
 def _export(args: Namespace) -> int:
+    from strongroom.cluster.protocol.api.authorities import list_anchors
+
     connection = connect(args)
-    anchors = connection.get("/v1/authorities/control/anchors")["anchors"]
-    if not isinstance(anchors, list):
+    anchors = connection.send(list_anchors()).get("anchors")
+    if anchors is None:
         raise InvalidRequest("the manager has no certificates for Docker's clients; upgrade it")
     directory = Path(args.docker).absolute()
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -164,7 +168,7 @@ def _export(args: Namespace) -> int:
         )
     )
     for name, content in (
-        ("ca.pem", "".join(map(str, anchors)).encode()),
+        ("ca.pem", "".join(anchors).encode()),
         ("cert.pem", context.chain_pem.encode()),
         ("key.pem", context.key_pem.reveal()),
         ("env.sh", environment.encode()),
@@ -174,7 +178,7 @@ def _export(args: Namespace) -> int:
         args,
         {"directory": str(directory)},
         f"written; use it with: . {shlex.quote(str(directory / 'env.sh'))}",
-        "directory",
+        name=str(directory),
     )
     return ExitCode.DONE
 

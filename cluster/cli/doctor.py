@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket
 from strongroom.cluster.client.context_files import read_settings
 from strongroom.cluster.client.output import ExitCode, cell, print_json, say
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.api import admin as api
+from strongroom.cluster.protocol.api.status import Engine
 from strongroom.cluster.protocol.checks import Check, Strength, weakest
 from strongroom.cluster.protocol.dev_paths import get_dev_directory
 from strongroom.cluster.protocol.errors import ClusterError
@@ -101,16 +102,15 @@ def _manager_checks(socket_path: str) -> Iterator[Check]:
     from strongroom.cluster.client import admin_socket
 
     try:
-        status = admin_socket.call(socket_path, "GET", "/admin/status")
+        status = admin_socket.send(socket_path, api.read_local_status())
     except ClusterError as error:
         yield Check("manager", Strength.WEAK, error.message)
         return
     yield _manager(status)
-    if not isinstance(status.get("cluster"), dict):
+    if (cluster := status.get("cluster")) is None:
         return
-    cluster = answers.nested(status, "cluster")
-    engine = answers.nested(cluster, "engine")
-    findings = answers.rows(cluster, "findings")
+    engine = cluster["engine"]
+    findings = cluster["findings"]
     for finding in findings:
         level = _LEVELS.get(cell(finding.get("level")), Strength.WEAK)
         yield Check("cluster", level, cell(finding.get("why")))
@@ -118,16 +118,16 @@ def _manager_checks(socket_path: str) -> Iterator[Check]:
         yield Check("cluster", Strength.SECURE, "nothing is unhealthy or weak")
     yield _engine(engine)
     try:
-        found = admin_socket.call(socket_path, "GET", "/admin/doctor")
+        found = admin_socket.send(socket_path, api.check_members())
     except ClusterError as error:
         yield Check("members", Strength.WEAK, error.message)
         return
-    for row in answers.rows(found, "checks"):
-        strength = Strength(answers.text(row, "strength"))
-        yield Check(answers.text(row, "name"), strength, answers.text(row, "detail"))
+    for row in found["checks"]:
+        strength = Strength(row["strength"])
+        yield Check(row["name"], strength, row["detail"])
 
 
-def _manager(status: answers.Answer) -> Check:
+def _manager(status: api.LocalStatus) -> Check:
     state, reason = cell(status.get("state")), cell(status.get("reason"))
     if status.get("ready") is True:
         return Check("manager", Strength.SECURE, "serving")
@@ -137,10 +137,10 @@ def _manager(status: answers.Answer) -> Check:
     return Check("manager", Strength.WEAK, f"{state}{hint}")
 
 
-def _engine(engine: answers.Answer) -> Check:
+def _engine(engine: Engine) -> Check:
     """Return the engine's version and size. Its problems are among the cluster's findings."""
     version = f"{cell(engine.get('kind'))} {cell(engine.get('version'))}"
-    size = answers.number(engine, "size_bytes") // 1024**2
-    quota = answers.number(engine, "quota_bytes") // 1024**2
+    size = engine["size_bytes"] // 1024**2
+    quota = engine["quota_bytes"] // 1024**2
     space = f"{size} of {quota} MiB" if quota else f"{size} MiB"
     return Check("engine", Strength.SECURE, f"{version}, {space}")

@@ -178,7 +178,7 @@ def _list(args: Namespace) -> int:
     digests = _find_digests([args.image]) if args.image else []
     connection = connect(args)
     by_id: dict[str, api.Signature] = {}
-    for part in [(digest,) for digest in digests] or [()]:
+    for part in [[digest] for digest in digests] or [[]]:
         request = api.list_image_signatures(
             digest=part, signer=args.signer or "", withdrawn=args.withdrawn
         )

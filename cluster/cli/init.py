@@ -13,10 +13,15 @@ from typing import Final
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, duration
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
-from strongroom.cluster.client.credentials import ReservedFile, json_body, request_text, show_once
+from strongroom.cluster.client.credentials import (
+    ReservedFile,
+    credential_text,
+    show_once,
+    signing_request,
+)
 from strongroom.cluster.client.enrolment import keep, new_name
 from strongroom.cluster.client.output import say, warn
-from strongroom.cluster.protocol.answers import Answer, text, texts
+from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -120,7 +125,7 @@ def _init(args: Namespace) -> int:
             show_once(unlock_key)
     key_pem = files.pending_key(name)
     try:
-        reply = _found(args, unlock_key, key_pem)
+        reply = _create_cluster(args, unlock_key, key_pem)
     except ClusterError:
         if args.unlock_key_file:
             warn(
@@ -130,11 +135,11 @@ def _init(args: Namespace) -> int:
             )
         raise
     context = keep(files, name, reply, key_pem)
-    say(f"cluster {text(reply, 'cluster_id')} ({context.trust_domain}) is up on {args.engine}")
+    say(f"cluster {reply['cluster_id']} ({context.trust_domain}) is up on {args.engine}")
     say(f"you are operator {context.operator} ({context.role}); context {context.name} is ready")
     if args.unlock_key_file:
         say(f"the unlock key is in {args.unlock_key_file}: move it away from this machine")
-    _advise_to_move_the_key(context, texts(reply, "join_addresses"))
+    _advise_to_move_the_key(context, reply["join_addresses"])
     return 0
 
 
@@ -153,7 +158,7 @@ def _advise_to_move_the_key(context: Context, managers: Sequence[str]) -> None:
 
 def _require_empty(socket_path: str) -> None:
     """Raise Conflict if the manager has a cluster, before an unused key is created."""
-    state = admin_socket.call(socket_path, "GET", "/admin/status").get("state")
+    state = admin_socket.send(socket_path, api.read_local_status()).get("state")
     if state != "empty":
         raise Conflict(
             f"this manager already belongs to a cluster (state: {state}); to create another one, "
@@ -163,20 +168,21 @@ def _require_empty(socket_path: str) -> None:
 
 def _new_unlock_key(socket_path: str, engine: str) -> SecretBytes:
     """Return a new key, or raise if the manager finds no program for the engine."""
-    answer = admin_socket.call(socket_path, "POST", f"/admin/unlock-key?engine={engine}")
-    return SecretBytes(text(answer, "unlock_key").encode())
+    response = admin_socket.send(socket_path, api.generate_unlock_key(engine=engine))
+    return SecretBytes(response["unlock_key"].encode())
 
 
-def _found(args: Namespace, unlock_key: SecretBytes, key_pem: SecretBytes) -> Answer:
-    fields = {
-        "engine": args.engine,
-        "trust_domain": args.trust_domain,
-        "operator": args.operator,
-        "node_ttl_s": args.node_ttl,
-        "service_ttl_s": args.service_ttl,
-        "csr": request_text(key_pem),
-    }
-    if args.service_ids is not None:
-        fields["service_ids"] = args.service_ids
-    body = json_body(fields, unlock_key=unlock_key)
-    return admin_socket.call(args.admin_socket, "POST", "/admin/init", body)
+def _create_cluster(
+    args: Namespace, unlock_key: SecretBytes, key_pem: SecretBytes
+) -> api.NewCluster:
+    body = api.InitRequest(
+        unlock_key=credential_text(unlock_key, "unlock key"),
+        engine=args.engine,
+        trust_domain=args.trust_domain,
+        operator=args.operator,
+        csr=signing_request(key_pem),
+        node_ttl_s=args.node_ttl,
+        service_ttl_s=args.service_ttl,
+        service_ids=args.service_ids,
+    )
+    return admin_socket.send(args.admin_socket, api.create_cluster(body=body.without_nulls()))

@@ -5,8 +5,9 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, add_join_addresses
 from strongroom.cluster.client import admin_socket
-from strongroom.cluster.client.credentials import json_body, read_credential, read_unlock_key
+from strongroom.cluster.client.credentials import credential_text, read_credential, read_unlock_key
 from strongroom.cluster.client.output import say
+from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
@@ -38,8 +39,12 @@ def _join(args: Namespace) -> int:
         )
     token = read_credential(args.token_file, "join token")
     unlock_key = read_unlock_key(args.unlock_key_file)
-    body = json_body({"managers": args.manager}, token=token, unlock_key=unlock_key)
-    for step in admin_socket.steps(args.admin_socket, "/admin/join", body):
+    body = api.JoinRequest(
+        managers=args.manager,
+        token=credential_text(token, "token or unlock key"),
+        unlock_key=credential_text(unlock_key, "token or unlock key"),
+    )
+    for step in admin_socket.steps(args.admin_socket, api.join_cluster(body=body)):
         say(step)
     say("this manager has joined the cluster")
     return 0

@@ -5,6 +5,7 @@ This machine creates a new unlock key, and the cluster gets only what it needs t
 
 import time
 from argparse import Namespace
+from collections.abc import Callable
 from typing import Final
 
 from strongroom.cluster.cli.arguments import (
@@ -14,8 +15,9 @@ from strongroom.cluster.cli.arguments import (
     verbs_of,
 )
 from strongroom.cluster.cli.backup_advice import ask_for_backup, fetch_ready_managers
-from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
     cell,
     clear_progress,
@@ -27,8 +29,8 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
-from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.answers import Answer, rows, texts
+from strongroom.cluster.protocol.api import keys as api
+from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Unavailable
 from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
 
@@ -81,33 +83,37 @@ def _rotate(args: Namespace) -> int:
     if args.again or args.detach:
         raise InvalidRequest("--again and --detach go with --root")
     connection = connect(args)
-    answer = connection.write("POST", "/v1/keys/rotate")
-    line = f"key epoch {answer.get('epoch')}; {answer.get('resealed')} records sealed again"
-    print_result(args, answer, line, "epoch")
+    response = connection.send(api.rotate_key())
+    line = f"key epoch {response.get('epoch')}; {response.get('resealed')} records sealed again"
+    print_result(args, response, line, name=response.get("epoch"))
     ask_for_backup(args, connection)
     return ExitCode.DONE
 
 
 def _rotate_root(args: Namespace) -> int:
     connection = connect(args)
-    query = (("again", "true"),) if args.again else ()
-    answer = connection.write("POST", "/v1/keys/root/rotate", query=query)
+    response = connection.send(api.rotate_root_key(again=args.again))
     tells = args.format == "table" and not args.quiet
-    if not answer.get("started"):
-        if answer.get("step") is None:
-            replaced = f"the root key was replaced at {cell(answer.get('replaced_at'))}"
-            print_result(args, answer, f"{replaced}; --again replaces it once more", "replaced_at")
+    if not response.get("started"):
+        if response.get("step") is None:
+            replaced = f"the root key was replaced at {cell(response.get('replaced_at'))}"
+            print_result(
+                args,
+                response,
+                f"{replaced}; --again replaces it once more",
+                name=response.get("replaced_at"),
+            )
             return ExitCode.DONE
         if tells:
             say("it is being replaced already")
     if args.detach:
-        if not answer.get("started") and answer.get("removals_since"):
+        if not response.get("started") and response.get("removals_since"):
             warn("a key may have been removed since it began; run this command again afterwards")
         line = (
             "the managers are replacing the root key; `strongroom status` shows which managers it "
             "is waiting for"
         )
-        print_result(args, answer, line, "replaced_at")
+        print_result(args, response, line, name=response.get("replaced_at"))
         ask_for_backup(args, connection, is_finished=False)
         return ExitCode.DONE
     try:
@@ -117,51 +123,53 @@ def _rotate_root(args: Namespace) -> int:
             "interrupted; the managers continue, and the same command shows their progress",
             ExitCode.INTERRUPTED,
         )
-    if not answer.get("started") and found.get("removals_since"):
+    if not response.get("started") and found.get("removals_since"):
         # That rotation began before this command, and a key that was removed meanwhile opens it.
         return _rotate_root(args)
     line = "the root key is replaced; the old one opens nothing that is written from now on"
-    print_result(args, found, line, "replaced_at")
+    print_result(args, found, line, name=found.get("replaced_at"))
     if tells:
         _print_remaining_keys(found)
     ask_for_backup(args, connection)
     return ExitCode.DONE
 
 
-def _print_remaining_keys(root_key: Answer) -> None:
+def _print_remaining_keys(root_key: api.RootKeyState) -> None:
     """Name the keys that open the new root key, in seal files and in new backups."""
     if "unlock_keys" not in root_key:  # a manager of an earlier release
         return
     say("these keys open the new root key; remove any that a person who left may have:")
-    for kind in ("unlock", "recovery"):
-        for key in rows(root_key, f"{kind}_keys"):
+    for kind, keys in (
+        ("unlock", root_key["unlock_keys"]),
+        ("recovery", root_key["recovery_keys"]),
+    ):
+        for key in keys:
             name = f"{key['name']} ({key.get('id')})" if "name" in key else key.get("id")
             creator = cell(key.get("created_by")).rpartition("/")[2]
             say(f"  {kind} key {name}" + ("" if creator == "-" else f", created by {creator}"))
 
 
-def _follow(connection: Connection, *, tells: bool) -> answers.Answer:
+def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
     """Wait until the root key is replaced, print the progress, and return the last answer."""
     clock, step, since_s, named = connection.clock, None, 0.0, False
     while True:
         try:
-            found = connection.get("/v1/keys/root")
+            found = connection.send(api.inspect_root_key())
         except (Unavailable, TimeoutError):
             time.sleep(POLL_S)
             continue
-        if found.get("step") is None:
+        if (number := found.get("step")) is None:
             clear_progress()
             return found
-        waiting = ", ".join(answers.texts(found, "waiting"))
-        if found["step"] != step:
-            step, since_s, named = found["step"], clock.monotonic_s(), False
+        waiting = ", ".join(found["waiting"])
+        if number != step:
+            step, since_s, named = number, clock.monotonic_s(), False
             if tells:
-                number = answers.number(found, "step")
                 say(f"step {number} of {len(_STEPS)}: {_STEPS[number - 1]}")
         elif waiting and not named:
             named = True  # at the second look: managers that run need less than a second
             running = {str(one.get("name")) for one in fetch_ready_managers(connection)}
-            advice = advise_on_root_key(answers.texts(found, "waiting"), running)
+            advice = advise_on_root_key(found["waiting"], running)
             warn(f"waiting for {advice}; the old root key stays in use until then")
         elif step == len(_STEPS) and not named and clock.monotonic_s() - since_s > LONG_S:
             named = True
@@ -176,12 +184,12 @@ def _follow(connection: Connection, *, tells: bool) -> answers.Answer:
 WAIT_S: Final = 5
 """How long a change waits for the managers; those that are down take it when they are back."""
 MARGIN_S: Final = 10.0
-_COLUMNS: Final = (
-    ("NAME", "name"),
-    ("ID", "id"),
-    ("CREATED", "created_at"),
-    ("OPENS", "opens"),
-    ("STATE", "state"),
+_COLUMNS: Columns[api.UnlockKeyState] = (
+    ("NAME", lambda key: key.get("name")),
+    ("ID", lambda key: key.get("id")),
+    ("CREATED", lambda key: key.get("created_at")),
+    ("OPENS", lambda key: key.get("opens")),
+    ("STATE", lambda key: "removed" if key.get("removed") else "valid"),
 )
 LEAVER: Final = (
     "the old key still decrypts earlier copies of seal files and backups. The root key in them",
@@ -262,27 +270,31 @@ def _add_new_key(parser: Parser) -> None:
 
 def _add(args: Namespace) -> int:
     connection = connect(args)
-    answer = _create(args, connection, "PUT", path_of("unlock-keys", args.name))
-    _report(args, connection, answer, f"unlock key {answer.get('id')} of {args.name} is valid")
+    response = _create(args, connection, lambda body: api.add_unlock_key(args.name, body=body))
+    _report(args, connection, response, f"unlock key {response.get('id')} of {args.name} is valid")
     return ExitCode.DONE
 
 
 def _rotate_unlock_key(args: Namespace) -> int:
     connection = connect(args)
-    answer = _create(args, connection, "POST", path_of("unlock-keys", args.name, "rotate"))
-    line = f"unlock key {answer.get('id')} of {args.name} replaces the old one"
-    _report(args, connection, answer, line, leaver=True)
+    response = _create(args, connection, lambda body: api.rotate_unlock_key(args.name, body=body))
+    line = f"unlock key {response.get('id')} of {args.name} replaces the old one"
+    _report(args, connection, response, line, leaver=True)
     return ExitCode.DONE
 
 
 def _remove(args: Namespace) -> int:
     connection = connect(args)
-    answer = connection.write("DELETE", path_of("unlock-keys", args.name))
-    _report(args, connection, answer, f"the unlock key of {args.name} is removed", leaver=True)
+    response = connection.send(api.remove_unlock_key(args.name))
+    _report(args, connection, response, f"the unlock key of {args.name} is removed", leaver=True)
     return ExitCode.DONE
 
 
-def _create(args: Namespace, connection: Connection, method: str, path: str) -> Answer:
+def _create(
+    args: Namespace,
+    connection: Connection,
+    request_for: Callable[[api.UnlockKeyDraft], ApiRequest[api.ChangedUnlockKey]],
+) -> api.ChangedUnlockKey:
     """Create a key, hand it over, and let the cluster seal to it."""
     from strongroom.cluster.backup.keys import UnlockKey
     from strongroom.cluster.client.credentials import keep_new_key
@@ -291,7 +303,7 @@ def _create(args: Namespace, connection: Connection, method: str, path: str) -> 
     key = UnlockKey.generate(Entropy())
     keep_new_key(args.output, key.text(), "unlock key")
     try:
-        return connection.write(method, path, key.for_cluster())
+        return connection.send(request_for(key.for_cluster()))
     except ClusterError:
         warn(
             f"run `strongroom key unlock ls`; if it does not list {key.half.id}, destroy the new "
@@ -301,19 +313,24 @@ def _create(args: Namespace, connection: Connection, method: str, path: str) -> 
 
 
 def _report(
-    args: Namespace, connection: Connection, answer: Answer, line: str, *, leaver: bool = False
+    args: Namespace,
+    connection: Connection,
+    response: api.ChangedUnlockKey,
+    line: str,
+    *,
+    leaver: bool = False,
 ) -> None:
     """Wait until the managers have taken over the change, and name those that have not."""
     show_progress("waiting for the managers")
-    query = (("wait", str(WAIT_S)),)
+    found: api.UnlockKeyList | None
     waiting: list[str] | None
     try:
-        found = connection.get("/v1/unlock-keys", query, timeout_s=WAIT_S + MARGIN_S)
-        waiting = list(texts(found, "waiting"))
+        found = connection.send(api.list_unlock_keys(wait=WAIT_S), timeout_s=WAIT_S + MARGIN_S)
+        waiting = list(found["waiting"])
     except ClusterError:
-        found, waiting = {}, None
+        found, waiting = None, None
     clear_progress()
-    print_result(args, {**answer, "waiting": waiting}, line, "name")
+    print_result(args, {**response, "waiting": waiting}, line, name=response.get("name"))
     _warn_of_self_unlocking(found, was_removed=leaver)
     if args.format == "json" or args.quiet:
         return
@@ -333,9 +350,9 @@ def _report(
     ask_for_backup(args, connection)
 
 
-def _warn_of_self_unlocking(keys: Answer, *, was_removed: bool) -> None:
+def _warn_of_self_unlocking(keys: api.UnlockKeyList | None, *, was_removed: bool) -> None:
     """Name the managers whose next start stays locked, or after a removal, may stay locked."""
-    for manager in rows(keys, "self_unlocking") if "self_unlocking" in keys else ():
+    for manager in keys.get("self_unlocking", ()) if keys else ():
         name, then = manager.get("manager"), "its next start stays locked; give it a valid key"
         if manager.get("valid") is False:
             key = f"key {manager.get('key_id')}, which is not valid"
@@ -345,16 +362,13 @@ def _warn_of_self_unlocking(keys: Answer, *, was_removed: bool) -> None:
 
 
 def _list(args: Namespace) -> int:
-    found = connect(args).get("/v1/unlock-keys")
-    keys = rows(found, "unlock_keys")
-    waiting = texts(found, "waiting")
+    found = connect(args).send(api.list_unlock_keys())
+    keys = found["unlock_keys"]
+    waiting = found["waiting"]
     if args.format == "json":
         print_json({"unlock_keys": keys, "waiting": list(waiting)})
         return ExitCode.DONE
-    states = ({True: "removed", False: "valid"}[bool(key.get("removed"))] for key in keys)
-    listed = [{**key, "state": state} for key, state in zip(keys, states, strict=True)]
-    print_rows(args, listed, _COLUMNS)
-    _warn_of_self_unlocking(found, was_removed=False)
+    print_rows(args, keys, _COLUMNS)
     if waiting and not args.quiet:
         warn(
             f"without the last change: {', '.join(waiting)}; start and unlock it with a key that "
@@ -368,12 +382,17 @@ def _verify(args: Namespace) -> int:
     from strongroom.cluster.client.credentials import read_unlock_key
 
     key = UnlockKey.parse(read_unlock_key(args.unlock_key_file))
-    answer = connect(args).write("POST", "/v1/unlock-keys/verify", key.for_cluster())
-    if answer.get("valid") is True:
-        print_result(args, answer, f"this is the valid unlock key of {answer.get('name')}", "name")
+    response = connect(args).send(api.verify_unlock_key(body=key.for_cluster()))
+    if response.get("valid") is True:
+        print_result(
+            args,
+            response,
+            f"this is the valid unlock key of {response.get('name')}",
+            name=response.get("name"),
+        )
         return ExitCode.DONE
     if args.format == "json":
-        print_json(answer)
-    opens = ", ".join(texts(answer, "opens"))
+        print_json(response)
+    opens = ", ".join(response["opens"])
     still = f"; it was removed, and still opens {opens}" if opens else ""
-    return complain(f"key {answer.get('id')} is not an unlock key of this cluster{still}")
+    return complain(f"key {response.get('id')} is not an unlock key of this cluster{still}")

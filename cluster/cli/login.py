@@ -5,7 +5,6 @@ the address that an admin gave, later from the context.
 """
 
 import webbrowser
-from base64 import b64decode
 from collections.abc import Callable, Sequence
 from threading import Thread
 from typing import Final
@@ -17,12 +16,12 @@ from strongroom.cluster.client.context_files import (
     has_browser,
     read_settings,
 )
-from strongroom.cluster.client.credentials import json_body, request_text
+from strongroom.cluster.client.credentials import credential_text, signing_request
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, keep
 from strongroom.cluster.client.output import say, warn
 from strongroom.cluster.pki.csr import check_csr, public_key_digest
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
-from strongroom.cluster.protocol.answers import Answer, number, parse, text, texts
+from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     InvalidRequest,
@@ -32,7 +31,6 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
 )
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.sign_on.client import Client
 from strongroom.cluster.sign_on.login_address import LoginAddress
 from strongroom.cluster.sign_on.provider import Web
@@ -54,16 +52,16 @@ def login(
     place = _given_place(addresses) if addresses else _known_place(files, name)
     wanted, operator = _context(files, place, name if addresses else files.chosen(name).name)
     cluster = _proven(place)
-    offer = parse(cluster.ask("/v1/login"))
+    offer = cluster.send(api.read_login_offer())
     key_pem = files.pending_key(wanted)
-    request = request_text(key_pem)
-    web = Web(text(offer, "authorities"), clock)
+    csr = signing_request(key_pem)
+    web = Web(offer["authorities"], clock)
     client = Client(
         web=web,
-        provider=web.find(text(offer, "issuer")),
-        client_id=text(offer, "client_id"),
-        claims=texts(offer, "claims"),
-        nonce=public_key_digest(check_csr(b64decode(request))),
+        provider=web.find(offer["issuer"]),
+        client_id=offer["client_id"],
+        claims=tuple(offer["claims"]),
+        nonce=public_key_digest(check_csr(csr)),
     )
     if device:
         from strongroom.cluster.sign_on.client import by_device_code
@@ -78,20 +76,20 @@ def login(
         from strongroom.cluster.sign_on.client import by_browser
 
         opens = opens_browser and has_browser()
-        id_token = by_browser(client, number(offer, "port"), entropy, _opener(opens=opens))
-    reply = _exchange(cluster, json_body({"csr": request}, id_token=id_token))
-    if operator not in {"", text(reply, "name")}:
+        id_token = by_browser(client, offer["port"], entropy, _opener(opens=opens))
+    reply = _exchange(cluster, api.Login(id_token=credential_text(id_token, "id token"), csr=csr))
+    if operator not in {"", reply["name"]}:
         raise PermissionDenied(
-            f"you signed on as {text(reply, 'name')}, but context {wanted} is {operator}'s; choose "
+            f"you signed on as {reply['name']}, but context {wanted} is {operator}'s; choose "
             f"the account of {operator}, or name another context with --context and --manager"
         )
-    if text(reply, "role") == "member" and not texts(reply, "teams"):
-        groups = ", ".join(texts(reply, "groups")) or "none"
+    if reply["role"] == "member" and not reply["teams"]:
+        groups = ", ".join(reply["groups"]) or "none"
         warn(
             "you are not in any team yet, so you have no access; ask an admin to add you, or one "
             f"of your groups at the provider ({groups}), to a team"
         )
-    again = dict.fromkeys((*place.managers, *texts(reply, "join_addresses")))
+    again = dict.fromkeys((*place.managers, *reply["join_addresses"]))
     place = place._replace(managers=tuple(again))
     return keep(files, wanted, reply, key_pem, place.root_digest, place)
 
@@ -141,11 +139,11 @@ def _proven(place: SignOnPlace) -> ProvenCluster:
         ) from None
 
 
-def _exchange(cluster: ProvenCluster, body: SecretBytes) -> Answer:
+def _exchange(cluster: ProvenCluster, body: api.Login) -> api.LoginEnrolment:
     """Return the manager's reply to the ID token."""
     for _ in range(TRIES):
         try:
-            return parse(cluster.ask("/v1/login", body.reveal()))
+            return cluster.send(api.log_in(body=body))
         except OutcomeUnknown:
             continue
         except PayloadTooLarge:

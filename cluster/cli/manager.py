@@ -11,8 +11,9 @@ from strongroom.cluster.cli.arguments import (
     duration,
     verbs_of,
 )
-from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
+    Columns,
     ExitCode,
     clear_progress,
     complain,
@@ -21,7 +22,7 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.errors import Unavailable
 
 POLL_S: Final = 0.3
@@ -32,19 +33,19 @@ _TWO: Final = 2
 def remove(args: Namespace) -> int:
     """Remove a manager and wait until it has left the engine; return the exit code."""
     connection = connect(args)
-    answer = connection.write("DELETE", path_of("managers", args.name))
-    name = answers.text(answer, "name")
+    response = connection.send(api.remove_manager(args.name))
+    name = response["name"]
     if args.detach:
-        print_result(args, answer, f"manager {name} is being removed", "name")
+        print_result(args, response, f"manager {name} is being removed", name=response.get("name"))
         return ExitCode.DONE
-    if not _is_gone(connection, answers.text(answer, "id"), args.timeout):
+    if not _is_gone(connection, response["id"], args.timeout):
         return complain(
             f"manager {name} is not removed yet: the engine waits for the other managers to "
             "connect; the removal continues, see `strongroom manager ls`",
             ExitCode.STILL_WAITING,
         )
-    print_result(args, {**answer, "state": "removed"}, f"manager {name} removed", "name")
-    if answers.number(answer, "managers_left") <= _TWO:
+    print_result(args, {**response, "state": "removed"}, f"manager {name} removed", name=name)
+    if response["managers_left"] <= _TWO:
         warn("the remaining managers tolerate no failure; see `strongroom status`")
     return ExitCode.DONE
 
@@ -54,12 +55,12 @@ def _is_gone(connection: Connection, manager_id: str, timeout_s: float) -> bool:
     until = connection.clock.monotonic_s() + timeout_s
     while True:
         try:
-            managers = answers.rows(connection.get("/v1/managers"), "managers")
+            managers = connection.send(api.list_managers())["managers"]
         except Unavailable:
             managers = None  # perhaps the leader was removed; the removal itself is durable
         if managers is not None and all(one.get("id") != manager_id for one in managers):
             clear_progress()
-            connection.remember_managers([answers.text(one, "api_address") for one in managers])
+            connection.remember_managers([one["api_address"] for one in managers])
             return True
         if connection.clock.monotonic_s() >= until:
             clear_progress()
@@ -70,13 +71,13 @@ def _is_gone(connection: Connection, manager_id: str, timeout_s: float) -> bool:
 
 REMOVAL_TIMEOUT_S: Final = 60.0
 
-_COLUMNS = (
-    ("NAME", "name"),
-    ("STATE", "state"),
-    ("LEADER", "leader"),
-    ("API ADDRESS", "api_address"),
-    ("JOIN ADDRESS", "join_address"),
-    ("JOINED", "joined_at"),
+_COLUMNS: Columns[api.Manager] = (
+    ("NAME", lambda manager: manager.get("name")),
+    ("STATE", lambda manager: manager.get("state")),
+    ("LEADER", lambda manager: manager.get("leader")),
+    ("API ADDRESS", lambda manager: manager.get("api_address")),
+    ("JOIN ADDRESS", lambda manager: manager.get("join_address")),
+    ("JOINED", lambda manager: manager.get("joined_at")),
 )
 
 _SETTINGS = (
@@ -173,7 +174,7 @@ def _run(args: Namespace) -> int:
 
 
 def _list(args: Namespace) -> int:
-    managers = answers.rows(connect(args).get("/v1/managers"), "managers")
+    managers = connect(args).send(api.list_managers())["managers"]
     print_rows(args, managers, _COLUMNS)
     return ExitCode.DONE
 

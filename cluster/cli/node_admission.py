@@ -8,7 +8,8 @@ from strongroom.cluster.cli.arguments import Verbs, add_connection, duration
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import Connection, connect, path_of
 from strongroom.cluster.client.output import print_result, warn
-from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.protocol.api import enrolment as api
+from strongroom.cluster.protocol.api import tokens
 
 CALL_WAIT_S: Final = 15.0
 """For all named nodes together: how long their agents have to call, and then to connect."""
@@ -64,10 +65,12 @@ def add_admission_verbs(verbs: Verbs) -> None:
 def _create_trust_token(args: Namespace) -> int:
     from strongroom.cluster.client.credentials import deliver_token
 
-    connection, draft = connect(args), {"ttl_s": args.ttl, "networks": args.network}
+    connection = connect(args)
+    draft = tokens.TrustTokenDraft(ttl_s=args.ttl, networks=args.network)
     return deliver_token(
         args,
-        lambda: connection.write("POST", path_of("nodes", args.name, "trust"), draft),
+        lambda: connection.send(tokens.create_trust_token(args.name, body=draft)),
+        lambda token: token.get("expires_at"),
         "strongroom token rm ID",
     )
 
@@ -75,19 +78,18 @@ def _create_trust_token(args: Namespace) -> int:
 def _admit(args: Namespace) -> int:
     connection = connect(args)
     end_s = connection.clock.monotonic_s() + CALL_WAIT_S
-    admitted: list[tuple[str, Answer, object]] = []
+    admitted: list[tuple[str, api.AdmittedNode, object]] = []
 
     def admit(name: str) -> None:
         wait_s = max(0.0, end_s - connection.clock.monotonic_s())
         before = _session_of(connection, name)
-        path = path_of("nodes", name, "admit")
-        answer = connection.write("POST", path, query=[("wait", f"{wait_s:.1f}")])
-        admitted.append((name, answer, before))
+        response = connection.send(api.admit_node(name, wait=round(wait_s, 1)))
+        admitted.append((name, response, before))
 
     code = for_each(args.names, admit)
     end_s = connection.clock.monotonic_s() + CALL_WAIT_S
-    for name, answer, before in admitted:
-        _report(args, name, answer, _wait_for_session(connection, name, before, end_s))
+    for name, response, before in admitted:
+        _report(args, name, response, _wait_for_session(connection, name, before, end_s))
     return code
 
 
@@ -106,9 +108,9 @@ def _wait_for_session(connection: Connection, name: str, before: object, end_s: 
     return True
 
 
-def _report(args: Namespace, name: str, answer: Answer, is_connected: bool) -> None:
-    line = f"node {name} admitted, at {answer.get('address')}"
-    print_result(args, {**answer, "connected": is_connected}, line, "name")
+def _report(args: Namespace, name: str, response: api.AdmittedNode, is_connected: bool) -> None:
+    line = f"node {name} admitted, at {response.get('address')}"
+    print_result(args, {**response, "connected": is_connected}, line, name=response.get("name"))
     if not is_connected:
         warn(
             f"node {name} has not connected; check that its agent still runs, and read its log; if "

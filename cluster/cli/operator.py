@@ -3,7 +3,7 @@ renews."""
 
 from argparse import Namespace
 from datetime import datetime
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.arguments import (
     Parser,
@@ -21,21 +21,24 @@ from strongroom.cluster.cli.leftovers import (
     warn_of_unknown_origins,
 )
 from strongroom.cluster.cli.signing_key import add_signing_key_verbs
-from strongroom.cluster.client.connection import connect, path_of
-from strongroom.cluster.client.output import ExitCode, print_result, print_rows, say, warn
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, say, warn
+from strongroom.cluster.protocol.api import operators as api
+from strongroom.cluster.protocol.api.sign_on import admit_operator
 from strongroom.cluster.protocol.parsing import flag
 
 if TYPE_CHECKING:
-    from strongroom.cluster.protocol.api.rights import Leftover
     from strongroom.cluster.sign_on.login_address import LoginAddress
 
-_COLUMNS = (
-    ("NAME", "name"),
-    ("ROLE", "role"),
-    ("SCOPE", "labels"),
-    ("ENROLLED", "enrolled"),
-    ("CERTIFICATE EXPIRES", "certificate_expires_at"),
+_COLUMNS: Columns[api.Operator] = (
+    ("NAME", lambda operator: operator.get("name")),
+    ("ROLE", lambda operator: operator.get("role")),
+    ("SCOPE", lambda operator: operator.get("labels")),
+    ("ENROLLED", lambda operator: operator.get("enrolled")),
+    ("CERTIFICATE EXPIRES", lambda operator: operator.get("certificate_expires_at")),
+)
+_PROVIDER_COLUMNS: Columns[api.Operator] = (
+    ("SIGNS ON AT", lambda operator: operator.get("provider")),
 )
 
 
@@ -161,20 +164,19 @@ def _add(args: Namespace) -> int:
     from strongroom.cluster.client.credentials import deliver_token
 
     connection = connect(args)
-    draft = {"name": args.name, "role": args.role, "labels": dict(args.label)}
+    draft = api.OperatorDraft(name=args.name, role=args.role, labels=dict(args.label))
     return deliver_token(
         args,
-        lambda: connection.write("POST", "/v1/operators", draft),
+        lambda: connection.send(api.add_operator(body=draft)),
+        lambda operator: operator.get("token_expires_at"),
         f"strongroom operator rm {args.name}",
     )
 
 
 def _list(args: Namespace) -> int:
-    operators = answers.rows(connect(args).get("/v1/operators"), "operators")
+    operators = connect(args).send(api.list_operators())["operators"]
     has_provider = any(operator.get("provider") for operator in operators)
-    print_rows(
-        args, operators, (*_COLUMNS, ("SIGNS ON AT", "provider")) if has_provider else _COLUMNS
-    )
+    print_rows(args, operators, (*_COLUMNS, *_PROVIDER_COLUMNS) if has_provider else _COLUMNS)
     return ExitCode.DONE
 
 
@@ -182,16 +184,16 @@ def _remove(args: Namespace) -> int:
     connection = connect(args)
 
     def remove(name: str) -> None:
-        answer = connection.write("DELETE", path_of("operators", name))
-        print_result(args, answer, f"operator {name} removed", "name")
-        if answer.get("unknown_origin"):
-            warn_of_unknown_origins(name, answers.texts(answer, "unknown_origin"))
-        if answer.get("leftovers"):
-            leftovers = cast("list[Leftover]", answers.rows(answer, "leftovers"))
-            print_leftovers(args, name, leftovers, answers.number(answer, "more_leftovers"))
+        response = connection.send(api.remove_operator(name))
+        print_result(args, response, f"operator {name} removed", name=response.get("name"))
+        if response.get("unknown_origin"):
+            warn_of_unknown_origins(name, response["unknown_origin"])
+        if response.get("leftovers"):
+            leftovers = response["leftovers"]
+            print_leftovers(args, name, leftovers, response["more_leftovers"])
             return
         # Managers of earlier releases list only tokens.
-        for token in answers.texts(answer, "tokens") if answer.get("tokens") else ():
+        for token in response["tokens"] if response.get("tokens") else ():
             warn(
                 "a join token of theirs is still valid; remove it with `strongroom token rm "
                 f"{token}`"
@@ -210,8 +212,10 @@ def _admit(args: Namespace) -> int:
     connection = connect(args)
 
     def admit(name: str) -> None:
-        answer = connection.write("POST", path_of("operators", name, "admit"))
-        print_result(args, answer, f"operator {name} may sign on again", "name")
+        response = connection.send(admit_operator(name))
+        print_result(
+            args, response, f"operator {name} may sign on again", name=response.get("name")
+        )
 
     return for_each(args.names, admit)
 

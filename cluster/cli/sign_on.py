@@ -13,8 +13,14 @@ from strongroom.cluster.cli.arguments import (
     verbs_of,
 )
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import ExitCode, print_object, print_result, say, warn
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.client.output import (
+    ExitCode,
+    print_object,
+    print_result,
+    say,
+    warn,
+)
+from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.parsing import path_flag
 
@@ -101,44 +107,44 @@ def add_commands(parser: Parser) -> None:
 
 
 def _set(args: Namespace) -> int:
-    draft = {
-        "issuer": args.issuer,
-        "client_id": args.client_id,
-        "name_claim": args.name_claim,
-        "groups_claim": args.groups_claim,
-        "admin_group": args.admin_group,
-        "ttl_s": args.ttl,
-        "authorities": "" if args.ca_file is None else _certificates(args),
-        "device_codes": args.device_codes,
-        "port": args.port,
-    }
-    answer = connect(args).write("PUT", "/v1/sign-on", draft)
-    print_result(args, answer, "people sign on with:", "issuer")
+    draft = api.SignOnDraft(
+        issuer=args.issuer,
+        client_id=args.client_id,
+        name_claim=args.name_claim,
+        groups_claim=args.groups_claim,
+        admin_group=args.admin_group,
+        ttl_s=args.ttl,
+        authorities="" if args.ca_file is None else _certificates(args),
+        device_codes=args.device_codes,
+        port=args.port,
+    )
+    response = connect(args).send(api.set_sign_on(body=draft))
+    print_result(args, response, "people sign on with:", name=response.get("issuer"))
     if args.format == "table" and not args.quiet:
-        say(_command(answer))
+        say(_command(response))
     return ExitCode.DONE
 
 
 def _show(args: Namespace) -> int:
-    answer = connect(args).get("/v1/sign-on")
+    response = connect(args).send(api.show_sign_on())
     if args.format == "json" or args.quiet:
-        print_object(args, answer, "issuer")
+        print_object(args, response, name=response.get("issuer"))
         return ExitCode.DONE
-    shown = {key: value for key, value in answer.items() if key not in _SHOWN_OTHERWISE}
+    shown = {key: value for key, value in response.items() if key not in _SHOWN_OTHERWISE}
     own = {
-        "port": answer.get("port") or "any",
-        "certificates": f"{float(str(answer.get('ttl_s'))) / 3600:g} hours",
-        "provider's authority": "from --ca-file" if answer.get("authorities") else "public",
+        "port": response.get("port") or "any",
+        "certificates": f"{response['ttl_s'] / 3600:g} hours",
+        "provider's authority": "from --ca-file" if response.get("authorities") else "public",
     }
     print_object(args, {**shown, **own})
     say("people sign on with:")
-    say(_command(answer))
+    say(_command(response))
     return ExitCode.DONE
 
 
 def _remove(args: Namespace) -> int:
-    answer = connect(args).write("DELETE", "/v1/sign-on")
-    print_result(args, answer, "nobody signs on any more", "issuer")
+    response = connect(args).send(api.remove_sign_on())
+    print_result(args, response, "nobody signs on any more", name=response.get("issuer"))
     warn(
         "who is signed on has access until the certificate ends; `strongroom operator rm NAME` "
         "ends it at once"
@@ -146,8 +152,8 @@ def _remove(args: Namespace) -> int:
     return ExitCode.DONE
 
 
-def _command(answer: answers.Answer) -> str:
-    managers = " ".join(f"--manager {address}" for address in answers.texts(answer, "login"))
+def _command(response: api.SignOnSettings) -> str:
+    managers = " ".join(f"--manager {address}" for address in response["login"])
     return f"strongroom operator login {managers}"
 
 

@@ -2,15 +2,19 @@
 
 from argparse import Namespace
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.arguments import Parser, add_connection
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import ExitCode, cell, print_json, print_table, say
-from strongroom.cluster.client.summaries import manager_addresses
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.client.summaries import list_api_addresses
+from strongroom.cluster.protocol.api import status as api
+from strongroom.cluster.protocol.api.managers import Unlocking
+
+if TYPE_CHECKING:
+    from strongroom.cluster.protocol.api.admin import LocalStatus
 
 _HEADINGS = ("NAME", "STATE", "LEADER", "API ADDRESS", "JOIN ADDRESS")
-_KEY = ("by", "stolen_disk", "stolen_machine", "root")
 
 
 def add_commands(parser: Parser) -> None:
@@ -29,32 +33,36 @@ def add_commands(parser: Parser) -> None:
 
 def _status(args: Namespace) -> int:
     if args.admin_socket is not None:
-        from strongroom.cluster.client import admin_socket
+        return _show_local_status(args)
+    from strongroom.cluster.client.connection import connect
 
-        status = admin_socket.call(args.admin_socket, "GET", "/admin/status")
-    else:
-        status = _ask_cluster(args)
+    connection = connect(args)
+    status = connection.send(api.read_status())
+    connection.remember_managers(list_api_addresses(status))
     if args.format == "json":
         print_json(status)
     elif args.quiet:
-        say(cell(status.get("state") or status.get("lock")))
-    elif args.admin_socket is not None:
-        _print_local(status)
+        say(cell(status.get("lock")))
     else:
         _print(status)
     return ExitCode.DONE
 
 
-def _ask_cluster(args: Namespace) -> answers.Answer:
-    from strongroom.cluster.client.connection import connect
+def _show_local_status(args: Namespace) -> int:
+    from strongroom.cluster.client import admin_socket
+    from strongroom.cluster.protocol.api.admin import read_local_status
 
-    connection = connect(args)
-    status = connection.get("/v1/status")
-    connection.remember_managers(manager_addresses(status))
-    return status
+    status = admin_socket.send(args.admin_socket, read_local_status())
+    if args.format == "json":
+        print_json(status)
+    elif args.quiet:
+        say(cell(status.get("state")))
+    else:
+        _print_local(status)
+    return ExitCode.DONE
 
 
-def _print_local(status: answers.Answer) -> None:
+def _print_local(status: "LocalStatus") -> None:
     """Print the state of one manager, then that of the cluster if the manager serves."""
     state, reason = cell(status.get("state")), status.get("reason")
     say(f"manager      {cell(status.get('name'))}")
@@ -67,15 +75,15 @@ def _print_local(status: answers.Answer) -> None:
         say("run `strongroom unlock` on this machine")
     elif state == "empty":
         say("run `strongroom init` to create a cluster, or `strongroom join` to add it to one")
-    if isinstance(status.get("cluster"), dict):
-        _print(answers.nested(status, "cluster"))
-    elif isinstance(status.get("unlocking"), dict) and state != "empty":
-        _print_unlocking([status])
+    if (cluster := status.get("cluster")) is not None:
+        _print(cluster)
+    elif state != "empty":
+        _print_unlocking([(status.get("name"), status.get("unlocking"))])
 
 
-def _print(status: answers.Answer) -> None:
+def _print(status: api.ClusterSummary) -> None:
     engine = status.get("engine")
-    kind = f"{engine.get('kind')} {engine.get('version')}" if isinstance(engine, dict) else "-"
+    kind = f"{engine.get('kind')} {engine.get('version')}" if engine is not None else "-"
     nodes = status.get("nodes")
     say(f"cluster      {cell(status.get('cluster_id'))} ({cell(status.get('trust_domain'))})")
     if status.get("incarnation"):
@@ -89,18 +97,20 @@ def _print(status: answers.Answer) -> None:
     say(f"secrets      {cell(status.get('secrets'))}")
     say(f"services     {cell(status.get('services'))}")
     say("")
-    print_table(
-        _HEADINGS,
-        [
-            [
-                cell(manager.get(key))
-                for key in ("name", "state", "leader", "api_address", "join_address")
-            ]
-            for manager in answers.rows(status, "managers")
-        ],
+    managers = status["managers"]
+    rows = (
+        (
+            one.get("name"),
+            one.get("state"),
+            one.get("leader"),
+            one.get("api_address"),
+            one.get("join_address"),
+        )
+        for one in managers
     )
-    _print_unlocking(answers.rows(status, "managers"))
-    findings = answers.rows(status, "findings")
+    print_table(_HEADINGS, [list(map(cell, row)) for row in rows])
+    _print_unlocking([(one.get("name"), one.get("unlocking")) for one in managers])
+    findings = status["findings"]
     say("")
     for finding in findings:
         say(f"{cell(finding.get('level'))}: {cell(finding.get('why'))}")
@@ -108,12 +118,18 @@ def _print(status: answers.Answer) -> None:
         say("nothing is unhealthy or weak")
 
 
-def _print_unlocking(managers: Sequence[answers.Answer]) -> None:
+def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) -> None:
     """Print what gives each manager its key, and what its data are to thieves and to root."""
     rows = [
-        [cell(one.get("name")), *(cell(answers.nested(one, "unlocking").get(key)) for key in _KEY)]
-        for one in managers
-        if isinstance(one.get("unlocking"), dict)  # a manager of 0.1.0 does not say it
+        [
+            cell(name),
+            cell(one.get("by")),
+            cell(one.get("stolen_disk")),
+            cell(one.get("stolen_machine")),
+            cell(one.get("root")),
+        ]
+        for name, one in managers
+        if one is not None  # a manager of 0.1.0 does not send it
     ]
     if rows:
         say("")

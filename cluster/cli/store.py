@@ -6,9 +6,8 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, verbs_of
 from strongroom.cluster.client import admin_socket
-from strongroom.cluster.client.credentials import json_body
 from strongroom.cluster.client.output import ExitCode, cell, complain, say, warn
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _CONSENT: Final = "data may be lost"
@@ -17,16 +16,15 @@ _CONSENT: Final = "data may be lost"
 def recover(args: Namespace) -> int:
     """Make the local manager the only one of the cluster, after showing what is lost and asking for
     consent; return the exit code."""
-    loss = admin_socket.call(args.admin_socket, "GET", "/admin/lost-quorum")
+    loss = admin_socket.send(args.admin_socket, api.inspect_lost_quorum())
     _explain(loss)
     if not args.yes:
         _ask()
-    body = json_body({"data_may_be_lost": True})
-    review: answers.Answer = {}
-    with admin_socket.stream(args.admin_socket, "POST", "/admin/recover-quorum", body) as lines:
-        for line in admin_socket.contents(lines, args.admin_socket):
-            say(cell(line.get("step")))
-            review = answers.nested(line, "review") if "review" in line else review
+    request = api.recover_quorum(body=api.RecoverRequest(data_may_be_lost=True))
+    review = None
+    for line in admin_socket.lines(args.admin_socket, request):
+        say(cell(line.get("step")))
+        review = line.get("review") or review
     say("this manager is now the only one of the cluster")
     warn(
         "join new managers with empty data directories; check recent evictions, removed operators "
@@ -35,21 +33,21 @@ def recover(args: Namespace) -> int:
     if review:
         from strongroom.cluster.cli.restore_report import print_recovery_report
 
-        print_recovery_report(review)
+        print_recovery_report(dict(review))
     return ExitCode.DONE
 
 
-def _explain(loss: answers.Answer) -> None:
-    voters, unreachable = answers.texts(loss, "voters"), answers.texts(loss, "unreachable")
+def _explain(loss: api.LostQuorum) -> None:
+    voters, unreachable = loss["voters"], loss["unreachable"]
     warn(f"{len(unreachable)} of {len(voters)} managers do not answer: {', '.join(unreachable)}")
     for address in voters:
-        if address not in {answers.text(loss, "own"), *unreachable}:
+        if address not in {loss["own"], *unreachable}:
             warn(
                 f"{address} responds, but will be removed too; if its data is newer, run this "
                 "command there instead"
             )
-    if answers.number(loss, "revision"):
-        warn(f"this manager has the data up to revision {answers.number(loss, 'revision')}")
+    if loss["revision"]:
+        warn(f"this manager has the data up to revision {loss['revision']}")
     warn(
         "all other managers will be removed. Changes that only they have will be lost, including "
         "revocations. If this manager was killed, its last changes before that will be lost too. "
@@ -106,9 +104,9 @@ def add_commands(parser: Parser) -> None:
 
 
 def _recover_space(args: Namespace) -> int:
-    answer = admin_socket.call(args.admin_socket, "POST", "/admin/recover-space")
-    say(f"{answer.get('size_bytes')} of {answer.get('quota_bytes')} bytes in use")
-    if answer.get("alarms"):
+    response = admin_socket.send(args.admin_socket, api.recover_space())
+    say(f"{response.get('size_bytes')} of {response.get('quota_bytes')} bytes in use")
+    if response.get("alarms"):
         return complain(
             "the engine still refuses writes; run this command on the other managers too, or "
             "remove secrets",
@@ -118,7 +116,8 @@ def _recover_space(args: Namespace) -> int:
 
 
 def _migrate(args: Namespace) -> int:
-    for step in admin_socket.steps(args.admin_socket, "/admin/migrate", json_body({"to": args.to})):
+    request = api.migrate_store(body=api.MigrateRequest(to=args.to))
+    for step in admin_socket.steps(args.admin_socket, request):
         say(step)
     say(
         "the store is on etcd; to add managers, start with `strongroom token create --role manager`"

@@ -13,19 +13,19 @@ from strongroom.cluster.cli.arguments import (
     verbs_of,
 )
 from strongroom.cluster.cli.bulk import for_each
-from strongroom.cluster.client.connection import connect, path_of
+from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import deliver_token
-from strongroom.cluster.client.output import ExitCode, print_result, print_rows
-from strongroom.cluster.protocol import answers
+from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows
+from strongroom.cluster.protocol.api import tokens as api
 
-_COLUMNS = (
-    ("ID", "id"),
-    ("ROLE", "role"),
-    ("NAME", "name"),
-    ("NETWORKS", "networks"),
-    ("USES LEFT", "uses_left"),
-    ("EXPIRES", "expires_at"),
-    ("CREATED BY", "created_by"),
+_COLUMNS: Columns[api.Token] = (
+    ("ID", lambda token: token.get("id")),
+    ("ROLE", lambda token: token.get("role")),
+    ("NAME", lambda token: token.get("name")),
+    ("NETWORKS", lambda token: token.get("networks")),
+    ("USES LEFT", lambda token: token.get("uses_left")),
+    ("EXPIRES", lambda token: token.get("expires_at")),
+    ("CREATED BY", lambda token: token.get("created_by")),
 )
 
 
@@ -95,26 +95,26 @@ def add_commands(parser: Parser) -> None:
 
 
 def _create(args: Namespace) -> int:
-    draft = {
-        "role": "worker" if args.role == "node" else args.role,
-        "ttl_s": args.ttl,
-        "uses": args.uses,
-        "name": args.name,
-        "networks": args.network,
-    }
-    if args.drained:  # a manager of 0.1.0 knows no such field
-        draft["drained"] = True
+    draft = api.TokenDraft(
+        role="worker" if args.role == "node" else args.role,
+        ttl_s=args.ttl,
+        uses=args.uses,
+        name=args.name,
+        networks=args.network,
+        **({"drained": True} if args.drained else {}),  # a manager of 0.1.0 knows no such field
+    )
     connection = connect(args)
     return deliver_token(
         args,
-        lambda: connection.write("POST", "/v1/tokens", draft),
+        lambda: connection.send(api.create_token(body=draft)),
+        lambda token: token.get("expires_at"),
         "strongroom token rm ID",
     )
 
 
 def _list(args: Namespace) -> int:
-    tokens = answers.rows(connect(args).get("/v1/tokens"), "tokens")
-    print_rows(args, tokens, _COLUMNS, key="id")
+    tokens = connect(args).send(api.list_tokens())["tokens"]
+    print_rows(args, tokens, _COLUMNS)
     return ExitCode.DONE
 
 
@@ -122,7 +122,7 @@ def _remove(args: Namespace) -> int:
     connection = connect(args)
 
     def remove(token_id: str) -> None:
-        answer = connection.write("DELETE", path_of("tokens", token_id))
-        print_result(args, answer, f"token {token_id} removed", "id")
+        response = connection.send(api.remove_token(token_id))
+        print_result(args, response, f"token {token_id} removed", name=response.get("id"))
 
     return for_each(args.ids, remove)

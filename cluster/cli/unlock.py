@@ -4,8 +4,9 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket
 from strongroom.cluster.client import admin_socket
-from strongroom.cluster.client.credentials import json_body, read_unlock_key
+from strongroom.cluster.client.credentials import credential_text, read_unlock_key
 from strongroom.cluster.client.output import say
+from strongroom.cluster.protocol.api import admin as api
 
 
 def add_commands(parser: Parser) -> None:
@@ -25,8 +26,10 @@ def add_commands(parser: Parser) -> None:
 
 
 def _unlock(args: Namespace) -> int:
-    body = json_body({}, unlock_key=read_unlock_key(args.key_file))
-    for step in admin_socket.steps(args.admin_socket, "/admin/unlock", body):
+    body = api.UnlockRequest(
+        unlock_key=credential_text(read_unlock_key(args.key_file), "unlock key")
+    )
+    for step in admin_socket.steps(args.admin_socket, api.unlock_manager(body=body)):
         say(step)
         if args.detach:
             # The first line means that the seal file is open; later steps wait for other managers.

@@ -5,6 +5,8 @@ from argparse import Namespace
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import ExitCode, print_result
+from strongroom.cluster.protocol.api import managers as api
+from strongroom.cluster.protocol.api.status import read_status
 from strongroom.cluster.protocol.errors import Conflict, NotFound
 
 
@@ -24,14 +26,21 @@ def add_commands(parser: Parser) -> None:
 def _finish(args: Namespace) -> int:
     connection = connect(args)
     try:
-        answer = connection.write("POST", "/v1/upgrade/finish")
+        response = connection.send(api.finish_upgrade())
     except NotFound:
         # A manager of 0.1.0 does not have this path.
-        name = connection.get("/v1/status").get("manager")
+        name = connection.send(read_status()).get("manager")
         raise Conflict(
             f"manager {name} runs an earlier release; upgrade every manager, then run this command "
             "again"
         ) from None
-    done = "the upgrade is finished" if answer.get("changed") else "the upgrade was finished before"
-    print_result(args, answer, f"{done}; the store has format {answer.get('format')}", "format")
+    done = (
+        "the upgrade is finished" if response.get("changed") else "the upgrade was finished before"
+    )
+    print_result(
+        args,
+        response,
+        f"{done}; the store has format {response.get('format')}",
+        name=response.get("format"),
+    )
     return ExitCode.DONE

@@ -2,14 +2,17 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
-from strongroom.cluster.protocol.answers import Answer, error_of, parse, parse_line
+from strongroom.cluster.protocol.answers import Answer, error_of, parse
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import LineStream, stream_lines
 from strongroom.cluster.protocol.https_client import request as send_request
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+if TYPE_CHECKING:
+    from strongroom.cluster.protocol.api.admin import Step
 
 CALL_TIMEOUT_S: Final = 60.0
 """`strongroom init` starts an engine and flushes disks."""
@@ -57,10 +60,11 @@ def call(
     return parse(response.body)
 
 
-def steps(socket_path: str, path: str, body: SecretBytes) -> Iterator[str]:
+def steps(socket_path: str, request: "ApiRequest[Iterator[Step]]") -> Iterator[str]:
     """Yield each line of progress as text until the manager reports the end."""
-    with stream(socket_path, "POST", path, body) as answer:
-        yield from map(_text, contents(answer, socket_path))
+    for step in lines(socket_path, request):
+        name, detail = step.get("step", ""), step.get("detail")
+        yield f"{name}, {detail}" if detail else name
 
 
 def lines(socket_path: str, request: ApiRequest[Iterator[Line]]) -> Iterator[Line]:
@@ -77,25 +81,6 @@ def lines(socket_path: str, request: ApiRequest[Iterator[Line]]) -> Iterator[Lin
                 f"`strongroom status --admin-socket {socket_path}`"
             )
         raise Unavailable("the manager's response is incomplete; run the command again")
-
-
-def contents(answer: LineStream, changed_at: str = "") -> Iterator[Answer]:
-    """Yield each line until the manager marks the end.
-
-    `changed_at`: the socket's path, if the request may have changed something. Raises
-    OutcomeUnknown then, else Unavailable, if the end is missing.
-    """
-    for line in answer.lines():
-        content = parse_line(line, "answer")
-        if content.get("done") is True:
-            return
-        yield content
-    if changed_at:
-        raise OutcomeUnknown(
-            "the manager's response ended before the work was done; check its state with "
-            f"`strongroom status --admin-socket {changed_at}`"
-        )
-    raise Unavailable("the manager's response is incomplete; run the command again")
 
 
 @contextmanager
@@ -122,11 +107,6 @@ def stream(
         if error is not None:
             raise error
         yield answer
-
-
-def _text(step: Answer) -> str:
-    name, detail = step.get("step", ""), step.get("detail", "")
-    return f"{name}, {detail}" if detail else str(name)
 
 
 def _revealed(body: SecretBytes | None) -> bytes | None:

@@ -12,6 +12,7 @@ from argparse import Namespace
 from base64 import b64decode
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Final, TypeVar
 from urllib.parse import quote
 
@@ -359,7 +360,9 @@ class Connection:
     def _renew(self) -> None:
         from strongroom.cluster.client.enrolment import renew_on_use
 
-        self.context = renew_on_use(self._files, self.context, self._send_renewal, self._entropy)
+        # Without retries: two lost responses in a row would lock the operator out.
+        send = partial(self.send_to, self.endpoints)
+        self.context = renew_on_use(self._files, self.context, send, self._entropy)
         self._must_renew = False
 
     def _take_renewed(self) -> bool:
@@ -370,14 +373,6 @@ class Connection:
         stored = self._files.load(self.context.name)
         before, self.context = self.context, stored
         return stored.chain_pem != before.chain_pem
-
-    def _send_renewal(self, content: object) -> Answer:
-        """Request a certificate, without retries: two lost answers in a row would lock the operator
-        out."""
-        headers = {"content-type": "application/json"}
-        return self._exchange(
-            self.endpoints, "POST", "/v1/renew", _encoded(content), headers, ANSWER_TIMEOUT_S
-        )
 
 
 def connect(args: Namespace) -> Connection:

@@ -14,11 +14,12 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NotRequired, TypedDict, cast
 
 from strongroom.cluster import durable
 from strongroom.cluster.protocol import dev_paths
-from strongroom.cluster.protocol.answers import Answer, nested, parse, text, texts
+from strongroom.cluster.protocol.answers import parse
+from strongroom.cluster.protocol.api.checked import checked_response
 from strongroom.cluster.protocol.errors import (
     InvalidName,
     InvalidRequest,
@@ -113,7 +114,7 @@ class Context(NamedTuple):
     sign_on: SignOnPlace | None = None
     """Set if the certificate is not renewed, because the operator signs on at a provider."""
 
-    def public(self) -> Answer:
+    def public(self) -> dict[str, object]:
         """Return everything but the key."""
         signed = {} if self.sign_on is None else {"sign_on": self.sign_on._asdict()}
         return {
@@ -129,6 +130,31 @@ class Context(NamedTuple):
             "not_after": self.not_after,
             **signed,
         }
+
+
+class _StoredPlace(TypedDict):
+    managers: list[str]
+    root_digest: str
+
+
+class _ContextFile(TypedDict):
+    name: str
+    operator: str
+    role: str
+    trust_domain: str
+    endpoints: list[str]
+    chain: str
+    control: list[str]
+    renew_at: float
+    not_after: float
+    key: str
+    sign_on: NotRequired[_StoredPlace]
+
+
+class _SeenFile(TypedDict):
+    revision: str
+    endpoints: list[str]
+    given: NotRequired[list[str]]
 
 
 class Seen(NamedTuple):
@@ -247,8 +273,9 @@ class ContextFiles:
         """Return what was last seen of the cluster, or an empty `Seen`."""
         try:
             content = parse(self._seen_path(name).read_bytes())
-            given = texts(content, "given") if "given" in content else ()
-            return Seen(text(content, "revision"), texts(content, "endpoints"), given)
+            seen = cast("_SeenFile", checked_response(content, _SeenFile))
+            given = seen.get("given") or ()
+            return Seen(seen["revision"], tuple(seen["endpoints"]), tuple(given))
         except (OSError, MalformedMessage):
             return Seen()
 
@@ -307,30 +334,31 @@ class ContextFiles:
 
 def _decode(content: bytes, path: Path) -> Context:
     try:
-        fields = parse(content)
-        if isinstance(fields.get("format"), int) and fields["format"] != FORMAT:
+        parsed = parse(content)
+        if isinstance(parsed.get("format"), int) and parsed["format"] != FORMAT:
             raise InvalidRequest(
                 f"{path} was written by a newer release; use the `strongroom` of that release"
             )
+        fields = cast("_ContextFile", checked_response(parsed, _ContextFile))
         return Context(
-            name=text(fields, "name"),
-            operator=text(fields, "operator"),
-            role=text(fields, "role"),
-            trust_domain=text(fields, "trust_domain"),
-            endpoints=texts(fields, "endpoints"),
-            chain_pem=text(fields, "chain"),
-            control=texts(fields, "control"),
-            renew_at=_seconds(fields, "renew_at"),
-            not_after=_seconds(fields, "not_after"),
-            key_pem=SecretBytes(text(fields, "key").encode("ascii")),
-            sign_on=_sign_on_place(nested(fields, "sign_on")) if "sign_on" in fields else None,
+            name=fields["name"],
+            operator=fields["operator"],
+            role=fields["role"],
+            trust_domain=fields["trust_domain"],
+            endpoints=tuple(fields["endpoints"]),
+            chain_pem=fields["chain"],
+            control=tuple(fields["control"]),
+            renew_at=_seconds(fields["renew_at"]),
+            not_after=_seconds(fields["not_after"]),
+            key_pem=SecretBytes(fields["key"].encode("ascii")),
+            sign_on=_sign_on_place(fields["sign_on"]) if "sign_on" in fields else None,
         )
     except (MalformedMessage, UnicodeEncodeError):
         raise _damaged(path, "is damaged") from None
 
 
-def _sign_on_place(fields: Answer) -> SignOnPlace:
-    return SignOnPlace(texts(fields, "managers"), text(fields, "root_digest"))
+def _sign_on_place(fields: _StoredPlace) -> SignOnPlace:
+    return SignOnPlace(tuple(fields["managers"]), fields["root_digest"])
 
 
 def _damaged(path: Path, what: str) -> InvalidRequest:
@@ -344,8 +372,7 @@ def _without_waiting(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_NONBLOCK)
 
 
-def _seconds(fields: Answer, key: str) -> float:
-    value = fields.get(key)
-    if not isinstance(value, int | float) or not 0 <= value <= _LAST_SECOND:
+def _seconds(value: float) -> float:
+    if not 0 <= value <= _LAST_SECOND:
         raise MalformedMessage
     return float(value)

@@ -6,19 +6,16 @@ durable before anything depends on it.
 """
 
 import codecs
-import json
 import os
 import sys
 from argparse import Namespace
-from base64 import b64encode
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Final, Self, TypeVar
 
 from strongroom.cluster.client.checkouts import warn_if_in_checkout
 from strongroom.cluster.client.output import ExitCode, print_json, say, warn
 from strongroom.cluster.durable import flush_directory
-from strongroom.cluster.protocol.answers import Answer
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     InvalidRequest,
@@ -35,46 +32,47 @@ from strongroom.cluster.protocol.written_files import (
 
 if TYPE_CHECKING:
     from strongroom.cluster.pki.csr import ReceivedLeaf
+    from strongroom.cluster.protocol.api.tokens import OneTimeToken
+
+Issued = TypeVar("Issued", bound="OneTimeToken")
 
 
-def deliver_token(args: Namespace, ask: Callable[[], Answer], undo: str) -> ExitCode:
-    """Create a token with `ask` and print it, or write it to the file that `--output` names.
+def deliver_token(
+    args: Namespace, create: Callable[[], Issued], expiry: Callable[[Issued], str | None], undo: str
+) -> ExitCode:
+    """Create a token and print it, or write it to the file that `--output` names.
 
-    `undo`: the command that removes the token if the answer with its text was lost.
+    `expiry`: reads the time at which it expires. `undo`: the command that removes the token if the
+    response with its text was lost.
     """
     if args.output is None or args.output == "-":
-        answer = ask()
-        token = _taken(answer, undo)
+        response = create()
+        token = _read_token(response, undo)
         if args.format == "json":
             # The JSON contains the token, because nothing else is printed.
-            print_json(with_secret(answer, "token", token))
+            print_json(response)
         else:
             show_once(token)
         return ExitCode.DONE
     with ReservedFile(args.output) as file:
-        answer = ask()
-        file.write(_taken(answer, undo))
+        response = create()
+        file.write(_read_token(response, undo))
     if args.format == "json":
-        print_json(answer)
+        print_json({key: value for key, value in response.items() if key != "token"})
     elif not args.quiet:
-        say(f"token written to {args.output}; it expires {_expiry(answer)}")
+        say(f"token written to {args.output}; it expires {expiry(response) or 'soon'}")
     return ExitCode.DONE
 
 
-def _taken(answer: Answer, undo: str) -> SecretBytes:
-    """Remove the token from the answer and return it."""
-    token = answer.pop("token", None)
-    if not isinstance(token, str) or not token:
-        # The first answer was lost. The answer to a repeated request does not contain the token.
+def _read_token(response: "OneTimeToken", undo: str) -> SecretBytes:
+    token = response.get("token")
+    if not token:
+        # The first response was lost. That to a repeated request does not contain the token.
         raise OutcomeUnknown(
             f"the token was created, but the response that contained it was lost; run `{undo}`, "
             "then run this command again"
         )
     return SecretBytes(token.encode())
-
-
-def _expiry(answer: Answer) -> str:
-    return str(answer.get("token_expires_at") or answer.get("expires_at") or "soon")
 
 
 VALUE_LIMIT: Final = 511_999
@@ -132,23 +130,21 @@ def read_unlock_key(source: str | None) -> SecretBytes:
     return read_credential(source, "unlock key")
 
 
-def json_body(fields: Mapping[str, object], **secrets: SecretBytes) -> SecretBytes:
-    """Return a JSON body with `fields` and the given secrets."""
+def credential_text(secret: SecretBytes, what: str) -> str:
+    """Return a token or key for the body of a request; `what` names it in the error."""
     try:
-        revealed = {name: value.reveal().decode("ascii") for name, value in secrets.items()}
+        return secret.reveal().decode("ascii")
     except UnicodeDecodeError:
-        names = " or ".join(secrets).replace("_", " ")
         raise InvalidRequest(
-            f"the input is not a valid {names}; check that you copied all of it"
+            f"the input is not a valid {what}; check that you copied all of it"
         ) from None
-    return SecretBytes(json.dumps({**fields, **revealed}).encode())
 
 
-def request_text(key_pem: SecretBytes) -> str:
-    """Return a certificate request for the key: DER in base64."""
+def signing_request(key_pem: SecretBytes) -> bytes:
+    """Return a certificate request for the key, in DER."""
     from strongroom.cluster.pki.csr import key_from_pem, make_csr
 
-    return b64encode(make_csr(key_from_pem(key_pem.reveal()))).decode()
+    return make_csr(key_from_pem(key_pem.reveal()))
 
 
 def check_chain(
@@ -165,11 +161,6 @@ def pinned_root(token: SecretBytes) -> str:
     from strongroom.cluster.pki.join_token import JoinToken
 
     return JoinToken.read(token).root_digest
-
-
-def with_secret(content: Mapping[str, object], name: str, secret: SecretBytes) -> dict[str, object]:
-    """Return the answer with its credential as plain text, for JSON output."""
-    return {**content, name: secret.reveal().decode()}
 
 
 def show_once(secret: SecretBytes) -> None:

@@ -18,9 +18,16 @@ from strongroom.cluster.client.context_files import (
     SignOnPlace,
     read_settings,
 )
-from strongroom.cluster.client.credentials import check_chain, json_body, pinned_root, request_text
+from strongroom.cluster.client.credentials import (
+    check_chain,
+    credential_text,
+    pinned_root,
+    signing_request,
+)
 from strongroom.cluster.client.output import warn
-from strongroom.cluster.protocol.answers import Answer, nested, parse, text, texts
+from strongroom.cluster.protocol.api import admin, operators
+from strongroom.cluster.protocol.api import enrolment as api
+from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -47,8 +54,10 @@ def enrol(managers: Sequence[str], token_text: SecretBytes, name: str | None) ->
     root_digest = pinned_root(token_text)
     cluster = ProvenCluster.prove(managers, root_digest)
     key_pem = files.pending_key(wanted)
-    body = json_body({"csr": request_text(key_pem)}, token=token_text).reveal()
-    reply = parse(cluster.ask("/v1/enrol", body))
+    body = api.EnrolRequest(
+        token=credential_text(token_text, "token"), csr=signing_request(key_pem)
+    )
+    reply = cluster.send(api.enrol_operator(body=body))
     return keep(files, wanted, reply, key_pem, root_digest)
 
 
@@ -61,8 +70,8 @@ def renew_as_root(socket_path: str, operator: str, name: str | None) -> Context:
             f"context {wanted} belongs to another operator; give a new name with --context NAME"
         )
     key_pem = files.pending_key(wanted)
-    body = json_body({"name": check_name(operator), "csr": request_text(key_pem)})
-    reply = admin_socket.call(socket_path, "POST", "/admin/operator-renew", body)
+    body = admin.RenewRequest(name=check_name(operator), csr=signing_request(key_pem))
+    reply = admin_socket.send(socket_path, admin.renew_operator(body=body))
     return keep(files, wanted, reply, key_pem)
 
 
@@ -80,7 +89,7 @@ def new_name(files: ContextFiles, name: str | None) -> str:
 def keep(
     files: ContextFiles,
     name: str,
-    reply: Answer,
+    reply: api.OperatorEnrolment | admin.FirstOperator,
     key_pem: SecretBytes,
     root_digest: str | None = None,
     sign_on: SignOnPlace | None = None,
@@ -103,7 +112,11 @@ def _context_of(files: ContextFiles, operator: str) -> str | None:
 
 
 def context_of(
-    name: str, reply: Answer, key_pem: SecretBytes, entropy: Entropy, root_digest: str | None = None
+    name: str,
+    reply: api.OperatorEnrolment | admin.FirstOperator,
+    key_pem: SecretBytes,
+    entropy: Entropy,
+    root_digest: str | None = None,
 ) -> Context:
     """Return the context from a reply; raise PermissionDenied if its certificate is not for us.
 
@@ -112,12 +125,12 @@ def context_of(
     from strongroom.cluster.pki.renewal import renew_at
     from strongroom.cluster.pki.trust_bundle import TrustBundle
 
-    bundle = TrustBundle.from_dict(nested(reply, "bundle"))
+    bundle = TrustBundle.from_dict(reply["bundle"])
     if root_digest is not None:
         bundle.verify(root_digest)
     chain = _chain(reply)
     leaf = check_chain(chain, key_pem, bundle.control)
-    trust_domain = text(reply, "trust_domain")
+    trust_domain = reply["trust_domain"]
     if leaf.identity.kind is not Kind.OPERATOR or leaf.identity.trust_domain != trust_domain:
         raise PermissionDenied(
             "the manager's certificate is not for an operator; ask for a token from "
@@ -127,9 +140,9 @@ def context_of(
     return Context(
         name=name,
         operator=leaf.identity.subject,
-        role=text(reply, "role"),
+        role=reply["role"],
         trust_domain=trust_domain,
-        endpoints=texts(reply, "managers"),
+        endpoints=tuple(reply["managers"]),
         chain_pem="".join(ssl.DER_cert_to_PEM_cert(der) for der in chain),
         control=tuple(b64encode(der).decode() for der in bundle.control),
         renew_at=renew_at(leaf.not_before, leaf.not_after, draw).timestamp(),
@@ -139,7 +152,10 @@ def context_of(
 
 
 def renew_on_use(
-    files: ContextFiles, context: Context, send: Callable[[object], Answer], entropy: Entropy
+    files: ContextFiles,
+    context: Context,
+    send: Callable[[ApiRequest[api.OperatorEnrolment]], api.OperatorEnrolment],
+    entropy: Entropy,
 ) -> Context:
     """Return the context with a new certificate, or unchanged if that fails: it is still valid."""
     with files.renewing(context.name) as ours:
@@ -151,7 +167,8 @@ def renew_on_use(
             return stored
         try:
             key_pem = files.pending_key(context.name)
-            reply = send({"csr": request_text(key_pem)})
+            body = operators.SigningRequest(csr=signing_request(key_pem))
+            reply = send(operators.renew_own_certificate(body=body))
             renewed = context_of(context.name, reply, key_pem, entropy)
             if renewed.trust_domain != context.trust_domain:
                 raise PermissionDenied("the new certificate is from another cluster")
@@ -163,8 +180,8 @@ def renew_on_use(
         return renewed
 
 
-def _chain(reply: Answer) -> list[bytes]:
+def _chain(reply: api.Enrolment) -> list[bytes]:
     try:
-        return [b64decode(item, validate=True) for item in texts(reply, "certificate_chain")]
+        return [b64decode(item, validate=True) for item in reply["certificate_chain"]]
     except ValueError:
         raise MalformedMessage("the manager's answer contains no valid certificate") from None

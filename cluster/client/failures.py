@@ -79,10 +79,11 @@ def _local_advice(admin_socket: str) -> str:
 
     Only root can ask it. After a restart, this is the usual reason why no manager answers.
     """
-    from strongroom.cluster.client.admin_socket import call
+    from strongroom.cluster.client.admin_socket import send
+    from strongroom.cluster.protocol.api.admin import read_local_status
 
     try:
-        status = call(admin_socket, "GET", "/admin/status", timeout_s=_LOCAL_TIMEOUT_S)
+        status = send(admin_socket, read_local_status(), timeout_s=_LOCAL_TIMEOUT_S)
     except (ClusterError, OSError):
         return ""
     name, state = status.get("name"), status.get("state")

@@ -6,6 +6,7 @@ from strongroom.cluster.protocol import answers
 
 if TYPE_CHECKING:
     from strongroom.cluster.protocol.api.audit import AuditLogEntry
+    from strongroom.cluster.protocol.api.status import ClusterSummary
 
 
 def with_delivery_names(entry: "AuditLogEntry") -> "AuditLogEntry":
@@ -32,6 +33,12 @@ def with_names(entry: answers.Answer) -> answers.Answer:
     )
     caller = f"node/{node}" if node else entry.get("caller")
     return {**entry, "caller": caller, "detail": ", ".join(objects)}
+
+
+def list_api_addresses(status: "ClusterSummary") -> list[str]:
+    """Return the API addresses of the managers that have joined."""
+    joined = (one for one in status["managers"] if one.get("state") != "joining")
+    return [manager["api_address"] for manager in joined if manager.get("api_address")]
 
 
 def manager_addresses(status: answers.Answer) -> list[str]:

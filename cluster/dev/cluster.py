@@ -16,7 +16,7 @@ from typing import Final
 
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.context_files import ContextFiles, Settings
-from strongroom.cluster.client.credentials import ReservedFile, json_body, request_text
+from strongroom.cluster.client.credentials import ReservedFile, signing_request
 from strongroom.cluster.client.enrolment import keep
 from strongroom.cluster.dev import kernel
 from strongroom.cluster.dev.processes import (
@@ -27,7 +27,9 @@ from strongroom.cluster.dev.processes import (
     reserve_port,
 )
 from strongroom.cluster.protocol import dev_paths
-from strongroom.cluster.protocol.answers import Answer, rows, text
+from strongroom.cluster.protocol.answers import rows
+from strongroom.cluster.protocol.api import admin, tokens
+from strongroom.cluster.protocol.api.checked import present
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Clock
@@ -78,8 +80,9 @@ class DevCluster:
             self._spawn("page", "strongroom.cluster.cli.dev_page", [])
             self._create_cluster()
         self._send("page", b"")
-        token = self._call("/v1/tokens", {"role": "worker", "name": NODE, "ttl_s": 600})
-        self._send("agent", text(token, "token").encode())
+        draft = tokens.TokenDraft(role="worker", name=NODE, ttl_s=600)
+        token = admin_socket.send(self._admin_socket, tokens.create_token(body=draft))
+        self._send("agent", present(token["token"], "token").encode())
         self.isolation = self._read_line("agent")
         self._wait_until("the node is ready", self._is_node_ready)
         self.page_address = self._read_line("page")
@@ -117,30 +120,23 @@ class DevCluster:
     def _create_cluster(self) -> None:
         files = ContextFiles(Settings(self.directory / dev_paths.CONTEXTS, None))
         key_pem = files.pending_key(dev_paths.CONTEXT)
-        fields: Answer = {
-            "engine": "sqlite",
-            "trust_domain": "strongroom.internal",
-            "operator": "admin",
-            "csr": request_text(key_pem),
-        }
         self._wait_until("the manager responds", self._is_manager_listening)
-        created = admin_socket.call(self._admin_socket, "POST", "/admin/unlock-key?engine=sqlite")
-        unlock_key = SecretBytes(text(created, "unlock_key").encode())
+        created = admin_socket.send(self._admin_socket, admin.generate_unlock_key())
         with ReservedFile(str(self.directory / "var/unlock-key")) as file:
-            file.write(unlock_key)
-        keep(
-            files,
-            dev_paths.CONTEXT,
-            self._call("/admin/init", fields, unlock_key=unlock_key),
-            key_pem,
+            file.write(SecretBytes(created["unlock_key"].encode()))
+        body = admin.InitRequest(
+            unlock_key=created["unlock_key"],
+            engine="sqlite",
+            trust_domain="strongroom.internal",
+            operator="admin",
+            csr=signing_request(key_pem),
         )
-
-    def _call(self, path: str, fields: Answer, **secrets: SecretBytes) -> Answer:
-        return admin_socket.call(self._admin_socket, "POST", path, json_body(fields, **secrets))
+        reply = admin_socket.send(self._admin_socket, admin.create_cluster(body=body))
+        keep(files, dev_paths.CONTEXT, reply, key_pem)
 
     def _is_manager_listening(self) -> bool:
         with suppress(ClusterError):
-            return bool(admin_socket.call(self._admin_socket, "GET", "/admin/status"))
+            return bool(admin_socket.send(self._admin_socket, admin.read_local_status()))
         return False
 
     def _is_node_ready(self) -> bool:

@@ -11,8 +11,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from strongroom.cluster.config import Config
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.migration import Migration, require_migratable, run_migration
@@ -27,7 +25,8 @@ from strongroom.cluster.manager.space_estimates import (
     measure_content,
     require_free_space,
 )
-from strongroom.cluster.protocol.admin import MigrateRequest, RecoverRequest, State, Step
+from strongroom.cluster.protocol.admin import State
+from strongroom.cluster.protocol.api.admin import LostQuorum, MigrateRequest, RecoverRequest, Step
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey
 from strongroom.cluster.system import Clock, Entropy
@@ -67,7 +66,7 @@ class Background:
             await asyncio.wait({task, next_step}, return_when=asyncio.FIRST_COMPLETED)
             if next_step.done():
                 step = next_step.result()
-                yield Step(step) if isinstance(step, str) else step
+                yield Step(step=step) if isinstance(step, str) else step
             else:
                 next_step.cancel()
         task.result()
@@ -104,14 +103,18 @@ class EngineChanges:
             raise InvalidRequest("a store can only be migrated to etcd")
         return self.background.run(self._migrate)
 
-    async def lost_quorum(self) -> dict[str, object]:
+    async def lost_quorum(self) -> LostQuorum:
         """Return which managers are unreachable and how recent this one's data are.
 
         Raises Conflict if a majority answers.
         """
         loss = await inspect_loss(self.config, self.life.engine())
-        shown: dict[str, object] = msgspec.to_builtins(loss)
-        return shown
+        return {
+            "own": loss.own,
+            "voters": list(loss.voters),
+            "unreachable": list(loss.unreachable),
+            "revision": loss.revision,
+        }
 
     def recover_quorum(self, request: RecoverRequest) -> AsyncIterator[Step]:
         """Continue as a new cluster of this manager alone, after the majority is lost for good."""
@@ -129,8 +132,8 @@ class EngineChanges:
                 self.config, contents, self.clock, self.entropy, loss.voters, key.opener
             )
             following, failure = await run_recovery(recovery, old, report)
-            if failure is None:
-                report(Step("rights are suspended", review=recovery.review))
+            if failure is None and recovery.review is not None:
+                report(Step(step="rights are suspended", review=recovery.review))
             return following, failure
 
         await self._change(

@@ -40,6 +40,7 @@ from strongroom.cluster.engine.sqlite import SqliteEngine
 from strongroom.cluster.engine.sqlite_file import tombstone_of
 from strongroom.cluster.pki.ca import Authority, issue_engine_certificate
 from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.api.status import EngineSpace
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     IntegrityError,
@@ -85,7 +86,7 @@ class StartedEngine:
     member: EtcdMember | None = None
     fds: tuple[int, ...] = ()
 
-    async def recover_space(self) -> dict[str, object]:
+    async def recover_space(self) -> EngineSpace:
         """Free space after the quota was reached, and return the engine's size afterwards."""
         await self.engine.recover_space()
         status = await self.engine.status()

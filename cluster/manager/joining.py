@@ -12,9 +12,9 @@ acknowledged writes would break the leader's count. Source: etcd's learner desig
 
 import asyncio
 import shutil
-from collections.abc import Mapping
+from base64 import b64decode
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 from cryptography import x509
@@ -28,6 +28,9 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import TIMEOUT_S, ProvenCluster, TrustBundle
 from strongroom.cluster.protocol.answers import checked, parse
+from strongroom.cluster.protocol.api import enrolment as api
+from strongroom.cluster.protocol.api import managers as manager_api
+from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.enrolment import ETCD_HEADER, FORMAT_HEADER
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -38,7 +41,7 @@ from strongroom.cluster.protocol.errors import (
     Unauthenticated,
     Unavailable,
 )
-from strongroom.cluster.protocol.https_client import request
+from strongroom.cluster.protocol.https_client import request as send_request
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
@@ -62,6 +65,8 @@ ROLE_TIMEOUT_S: Final = 10.0
 ADMISSION_ATTEMPTS: Final = 25
 RETRY_S: Final = 0.2
 
+R = TypeVar("R")
+
 
 class _Pending(msgspec.Struct, frozen=True):
     """The keys of an unfinished join."""
@@ -71,16 +76,6 @@ class _Pending(msgspec.Struct, frozen=True):
 
     def __repr__(self) -> str:
         return "_Pending(<redacted>)"
-
-
-class _Reply(msgspec.Struct, frozen=True):
-    """The reply to a joining manager; bytes are in base64."""
-
-    manager_id: str
-    trust_domain: str
-    sealed: bytes
-    certificate_chain: tuple[bytes, ...]
-    managers: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,10 +105,10 @@ class Joiner:
         is_first_attempt = not self.config.seal_file.exists()
         contents, seal_key, pending = self._keys(unlock_key)
         cluster = ProvenCluster.prove(join_addresses, token.root_digest)
-        asked = self._request(token, unlock_key, contents, pending)
+        body = self._request(token, unlock_key, contents, pending)
         try:
             headers = {FORMAT_HEADER: str(NEWEST_FORMAT), ETCD_HEADER: self.etcd}
-            reply = cluster.ask("/v1/join-manager", asked, headers)
+            response = cluster.send(api.join_manager(body=body), headers)
         except PermissionDenied:
             if contents.manager_id:
                 # Admitted with these keys and interrupted later, perhaps already as a voter.
@@ -127,11 +122,13 @@ class Joiner:
             raise
         key = SecretBytes(pending.hpke_private)
         try:
-            admitted = msgspec.json.decode(reply, type=_Reply)
-            chain = _pem(admitted.certificate_chain)
-            opened = hpke_open(key, JOIN_PURPOSE, pending.hpke_public, admitted.sealed)
+            manager_id, trust_domain = response["manager_id"], response["trust_domain"]
+            managers = tuple(response["managers"])
+            chain = _pem(tuple(map(b64decode, response["certificate_chain"])))
+            sealed = b64decode(response["sealed"])
+            opened = hpke_open(key, JOIN_PURPOSE, pending.hpke_public, sealed)
             secrets = msgspec.msgpack.decode(opened.reveal(), type=JoinSecrets)
-        except (msgspec.MsgspecError, *UNREADABLE):
+        except (MalformedMessage, msgspec.MsgspecError, *UNREADABLE):
             # `from None`: the cause may quote decrypted keys.
             raise MalformedMessage(
                 "the manager's answer cannot be read; install the release that the other managers "
@@ -143,13 +140,13 @@ class Joiner:
             engine_ca_key=SecretBytes(secrets.engine_ca_key),
             tls_certificate_chain=chain,
             tls_key=contents.tls_key,
-            manager_id=admitted.manager_id,
-            trust_domain=admitted.trust_domain,
+            manager_id=manager_id,
+            trust_domain=trust_domain,
             cluster_id=secrets.cluster_id,
             pending=contents.pending,
         )
         rewrite_seal_file(self.config.seal_file, seal_key, complete, self.entropy)
-        return Admitted(complete, seal_key, cluster.bundle, admitted.managers)
+        return Admitted(complete, seal_key, cluster.bundle, managers)
 
     def _request(
         self,
@@ -157,19 +154,18 @@ class Joiner:
         unlock_key: UnlockKey,
         contents: SealFileContents,
         pending: "_Pending",
-    ) -> bytes:
+    ) -> api.ManagerJoinRequest:
         csr = make_csr(key_from_pem(contents.tls_key.reveal()))
-        asked = {
-            "token": token.format(),
-            "csr": csr,
-            "hpke_key": pending.hpke_public,
-            "unlock_verifier": unlock_verifier(unlock_key),
-            "name": self.config.name,
-            "api_address": self.config.api_address,
-            "join_address": self.config.join_address,
-            "peer_address": self.config.peer_address,
-        }
-        return msgspec.json.encode(asked)
+        return api.ManagerJoinRequest(
+            token=token.format(),
+            csr=csr,
+            hpke_key=pending.hpke_public,
+            unlock_verifier=unlock_verifier(unlock_key),
+            name=self.config.name,
+            api_address=self.config.api_address,
+            join_address=self.config.join_address,
+            peer_address=self.config.peer_address,
+        )
 
     def become_learner(self, admitted: Admitted, *, fresh: bool) -> tuple[dict[str, str], bool]:
         """Have this manager's member added as a learner.
@@ -177,33 +173,32 @@ class Joiner:
         Returns all members as name -> peer address, and whether the member was added just now.
         `fresh`: this manager has no engine data, even if the cluster knows its member.
         """
-        reply = self._call(admitted, "/v1/managers/learner", {"fresh": fresh})
-        members = reply.get("initial_cluster")
-        if not isinstance(members, dict):
-            raise Unavailable("the manager's answer names no members")
-        return {str(name): str(peer) for name, peer in members.items()}, bool(reply.get("added"))
+        body = manager_api.LearnerRequest(fresh=fresh)
+        members = self._send(admitted, manager_api.add_learner(body=body))
+        return members["initial_cluster"], members["added"]
 
     def become_voter(self, admitted: Admitted) -> None:
         """Have the member promoted to a voter. Raises Unavailable until it has caught up."""
-        self._call(admitted, "/v1/managers/promote", {})
+        self._send(admitted, manager_api.promote_manager())
 
-    def _call(self, admitted: Admitted, path: str, body: Mapping[str, object]) -> dict[str, object]:
+    def _send(self, admitted: Admitted, request: ApiRequest[R]) -> R:
         """Send a request with this manager's new certificate."""
         contents = admitted.contents
         context = client_context(
             admitted.bundle.control, contents.tls_certificate_chain, contents.tls_key.reveal()
         )
-        answer = request(
+        body = request.encode_body()
+        response = send_request(
             admitted.managers,
-            "POST",
-            path,
-            body=msgspec.json.encode(body),
-            headers={"content-type": "application/json"},
+            request.method,
+            request.target,
+            body=None if body is None else body.reveal(),
+            headers=request.headers,
             context=context,
             trust_domain=contents.trust_domain,
             timeout_s=TIMEOUT_S,
         )
-        return parse(checked(answer))
+        return request.typed_response(parse(checked(response)))
 
     def complete(self, admitted: Admitted) -> SealFileContents:
         """Remove the keys of the finished join from the seal file."""

@@ -56,18 +56,24 @@ from strongroom.cluster.manager.serving import UnlockedManager
 from strongroom.cluster.manager.unlocking import KeySource, SealFile, key_source, protection
 from strongroom.cluster.metrics import Metrics
 from strongroom.cluster.pki.join_token import JoinToken
-from strongroom.cluster.protocol.admin import (
+from strongroom.cluster.protocol.admin import State
+from strongroom.cluster.protocol.api.admin import (
     InitRequest,
     JoinRequest,
+    LocalStatus,
+    LostQuorum,
     MigrateRequest,
+    NewCluster,
+    ReceivedSize,
     RecoverRequest,
     RenewRequest,
     Restored,
     RestoreRequest,
-    State,
     Step,
     UnlockRequest,
 )
+from strongroom.cluster.protocol.api.enrolment import OperatorEnrolment
+from strongroom.cluster.protocol.api.status import EngineSpace
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -172,7 +178,7 @@ class Lifecycle:
             await check_etcd(self.config)
             require_free(self.config.peer_listen)
 
-    async def init(self, request: InitRequest) -> dict[str, object]:
+    async def init(self, request: InitRequest) -> NewCluster:
         """Found a cluster with this manager as its first.
 
         Raises AlreadyExists if the directory holds a manager's data, InvalidRequest, and the
@@ -192,7 +198,7 @@ class Lifecycle:
 
     async def receive_backup(
         self, at: int, content: bytes, number: int = 0, size: RestoreSize | None = None
-    ) -> dict[str, object]:
+    ) -> ReceivedSize:
         """Take a part of the backup to restore, which begins at byte `at`; return the size.
 
         `number`: 0 for the whole backup, then its increments. `size`: of all that will be sent.
@@ -223,7 +229,7 @@ class Lifecycle:
                 backup = await asyncio.to_thread(self._received.open, key)
                 size = await asyncio.to_thread(self._received.unpack, backup, request.engine)
                 if request.new_authorities:
-                    yield Step("verifying the backup and replacing its keys")
+                    yield Step(step="verifying the backup and replacing its keys")
                     backup = await asyncio.to_thread(
                         RekeyedBackup.create, backup, unlock_key, self.clock, self.entropy
                     )
@@ -235,14 +241,14 @@ class Lifecycle:
                             self._begin(step.contents, step.seal_key, step.started, step.store)
                             yield step.answer
                         else:
-                            yield Step(step)
+                            yield Step(step=step)
             except (ClusterError, OSError) as error:
                 if size is None:
                     raise
                 raise await asyncio.to_thread(self._received.explain, error, size) from None
             finally:
                 self._received.remove()
-            yield Step("opening the store")
+            yield Step(step="opening the store")
             await self._until_serving()
         yield Step(done=True)
 
@@ -260,21 +266,23 @@ class Lifecycle:
             require_free(self.config.peer_listen)
             etcd = await check_etcd(self.config)
             joiner = Joiner(self.config, self.entropy, etcd)
-            yield Step("requesting admission")
-            admitted = await asyncio.to_thread(joiner.ask, token, unlock_key, request.managers)
-            yield Step("becoming a learner")
+            yield Step(step="requesting admission")
+            admitted = await asyncio.to_thread(
+                joiner.ask, token, unlock_key, tuple(request.managers)
+            )
+            yield Step(step="becoming a learner")
             started = await start_learner(joiner, admitted, self.clock, self.entropy)
             try:
-                yield Step("catching up")
+                yield Step(step="catching up")
                 await promoted(joiner, admitted, started)
                 contents = await asyncio.to_thread(joiner.complete, admitted)
             except BaseException:
                 await started.stop()
                 raise
             self._begin(contents, admitted.seal_key, started)
-            yield Step("opening the store")
+            yield Step(step="opening the store")
             await self._until_serving()
-        yield Step("waiting until it is listed as ready")
+        yield Step(step="waiting until it is listed as ready")
         await wait_until_listed_ready(started.engine, contents.manager_id)
         yield Step(done=True)
 
@@ -289,7 +297,7 @@ class Lifecycle:
                 raise cluster_error(self._failure)
             if self._step != reported:
                 reported = self._step
-                yield Step(reported)
+                yield Step(step=reported)
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._serving.wait(), QUORUM_POLL_S)
         yield Step(done=True)
@@ -298,7 +306,7 @@ class Lifecycle:
         """Move the store to another engine and yield the steps."""
         return self._changes.migrate(request)
 
-    async def lost_quorum(self) -> dict[str, object]:
+    async def lost_quorum(self) -> LostQuorum:
         """Return which managers are unreachable and how recent this one's data are."""
         return await self._changes.lost_quorum()
 
@@ -306,9 +314,9 @@ class Lifecycle:
         """Continue as a new cluster of this manager alone, and yield the steps."""
         return self._changes.recover_quorum(request)
 
-    async def status(self) -> dict[str, object]:
+    async def status(self) -> LocalStatus:
         """Return the status of this manager, and of the cluster if it serves."""
-        own: dict[str, object] = {
+        own: LocalStatus = {
             "name": self.config.name,
             "state": self.state.value,
             "step": self._step,
@@ -324,12 +332,12 @@ class Lifecycle:
                 own["cluster"] = await self._unlocked.status.summary()
         return own
 
-    async def renew_operator(self, request: RenewRequest) -> dict[str, object]:
+    async def renew_operator(self, request: RenewRequest) -> OperatorEnrolment:
         """Renew an operator's certificate as local root, for operators whose certificate has
         expired."""
-        return dict(await self.serving().cases.operators.renew_as_root(request.name, request.csr))
+        return await self.serving().cases.operators.renew_as_root(request.name, request.csr)
 
-    async def recover_space(self) -> dict[str, object]:
+    async def recover_space(self) -> EngineSpace:
         """Free space in this manager's engine after its quota was reached."""
         return await self.engine().recover_space()
 

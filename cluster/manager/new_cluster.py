@@ -11,6 +11,7 @@ acknowledged to a client and may be deleted. Without it, they must not be.
 
 import asyncio
 import shutil
+from base64 import b64encode
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -21,6 +22,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import serial_text
+from strongroom.cluster.control.issuing import bundle_response
 from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
 from strongroom.cluster.manager.engine_start import (
     EngineKind,
@@ -39,7 +41,7 @@ from strongroom.cluster.pki.ca import (
 )
 from strongroom.cluster.pki.csr import check_csr, key_to_pem, new_key
 from strongroom.cluster.pki.trust_bundle import TrustBundle
-from strongroom.cluster.protocol.admin import InitRequest
+from strongroom.cluster.protocol.api.admin import InitRequest, NewCluster
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import check_name
@@ -127,7 +129,7 @@ class Founding:
     keyring: Keyring
     contents: SealFileContents
     records: tuple[Record, ...]
-    reply: dict[str, object]
+    reply: NewCluster
     """The answer to the first operator: a certificate and the cluster's addresses."""
 
 
@@ -194,14 +196,16 @@ class Founder:
         bundle = TrustBundle(
             roots=(_der(root),), control=(_der(control),), workload=(_der(workload),)
         )
-        reply: dict[str, object] = {
+        reply: NewCluster = {
             "cluster_id": cluster.cluster_id,
             "trust_domain": trust_domain,
             "manager_id": manager.id,
             "name": operator,
             "role": OperatorRole.ADMIN.value,
-            "certificate_chain": [leaf.public_bytes(Encoding.DER), _der(control)],
-            "bundle": bundle.to_dict(),
+            "certificate_chain": [
+                b64encode(der).decode() for der in (leaf.public_bytes(Encoding.DER), _der(control))
+            ],
+            "bundle": bundle_response(bundle),
             "managers": [self.config.api_address],
             "join_addresses": [self.config.join_address],
         }

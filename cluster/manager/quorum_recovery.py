@@ -58,7 +58,7 @@ from strongroom.cluster.manager.engine_start import (
 from strongroom.cluster.manager.migration import NewIncarnation
 from strongroom.cluster.manager.space_estimates import require_free_space
 from strongroom.cluster.manager.suspending import commit_in_batches, suspend_and_list_rights
-from strongroom.cluster.protocol.admin import Review
+from strongroom.cluster.protocol.api.admin import Review
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -335,9 +335,9 @@ class Recovery:
         rights = await suspend_and_list_rights(store, self.clock.now_s(), valid)
         operators = (stored.record for stored in store.view.operators.values())
         return Review(
-            rights=tuple(rights),
-            operators=tuple(sorted(one.id for one in operators if one.removed_at is None)),
-            unlock_keys=tuple(key.name for key in store.cluster.unlock_keys),
+            rights=list(rights),
+            operators=sorted(one.id for one in operators if one.removed_at is None),
+            unlock_keys=[key.name for key in store.cluster.unlock_keys],
         )
 
     async def _commit(self) -> None:

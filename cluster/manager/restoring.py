@@ -46,7 +46,12 @@ from strongroom.cluster.manager.engine_start import (
 from strongroom.cluster.manager.migration import NewIncarnation
 from strongroom.cluster.manager.new_cluster import DataDirectory, Founder
 from strongroom.cluster.manager.suspending import commit_in_batches, suspend_and_list_rights
-from strongroom.cluster.protocol.admin import Restored
+from strongroom.cluster.protocol.api.admin import (
+    FirstOperator,
+    Restored,
+    RestoredNode,
+    RestoredOperator,
+)
 from strongroom.cluster.protocol.api.rights import Right
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -78,7 +83,6 @@ from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
 
-Described = tuple[dict[str, object], ...]
 _RENAMED: Final = frozenset({Kind.MANAGER, Kind.OPERATOR})
 
 
@@ -165,12 +169,14 @@ class Restorer:
             raise
         directory.end_founding()
         log.warning("backup.restored", revision=backup.cover.head.revision)
-        answer = Restored(reply, backup.cover.head.at, nodes, operators, tuple(rights))
+        answer = Restored(
+            reply=reply, as_of=backup.cover.head.at, nodes=nodes, operators=operators, rights=rights
+        )
         yield RestoredStore(contents, seal_key, started, store, answer)
 
     async def _begin(
         self, store: SealedStore, new: NewIncarnation, manager: ManagerRecord, request: Request
-    ) -> tuple[dict[str, object], list[Right]]:
+    ) -> tuple[FirstOperator, list[Right]]:
         """Admit this manager and one operator alone, and begin the new incarnation.
 
         Returns the operator's certificate, and the rights that wait for admission.
@@ -199,7 +205,7 @@ class Restorer:
         unlock_key = self._choose_unlock_key_entry(store.view)
         rights = await suspend_and_list_rights(store, self.clock.now_s(), unlock_key)
         await new.begin_in(store, self._incarnation_write)
-        reply: dict[str, object] = {
+        reply: FirstOperator = {
             "name": admin.id,
             "role": admin.role.value,
             "cluster_id": cluster.record.cluster_id,
@@ -240,17 +246,17 @@ def _source_of(backup: OpenBackup) -> Callable[[], AsyncIterator[Sealed]]:
     return entries
 
 
-def _members(view: View) -> tuple[Described, Described]:
+def _members(view: View) -> tuple[list[RestoredNode], list[RestoredOperator]]:
     """Return the nodes and operators that the backup admits, for people."""
     nodes = (stored.record for stored in view.nodes.values())
     operators = (stored.record for stored in view.operators.values())
     return (
-        tuple({"name": n.name, "labels": n.labels} for n in nodes if n.revoked_at is None),
-        tuple(
+        [{"name": n.name, "labels": n.labels} for n in nodes if n.revoked_at is None],
+        [
             {"name": one.id, "role": one.role.value, "labels": one.labels}
             for one in operators
             if one.removed_at is None
-        ),
+        ],
     )
 
 

@@ -4,159 +4,111 @@ It is a unix socket with mode 0600 in a directory with mode 0700. A locked manag
 else. Source: ADR 0010.
 """
 
-from collections.abc import AsyncIterator, Callable
-from dataclasses import asdict
-from typing import TYPE_CHECKING, Annotated, Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
 
-import msgspec
-import structlog
-from fastapi import Query, Request
-from starlette.responses import Response, StreamingResponse
+from fastapi import Request
+from starlette.responses import Response
 
-from strongroom.cluster.api.application import Router
-from strongroom.cluster.api.edge import decoded
-from strongroom.cluster.api.error_map import json_response
+from strongroom.cluster.api.router import Lines, Router
 from strongroom.cluster.api.routes_backup_files import send_file
 from strongroom.cluster.doctor.members import MemberChecks
 from strongroom.cluster.manager.received_backup import RestoreSize
-from strongroom.cluster.protocol.admin import (
-    InitRequest,
-    JoinRequest,
-    MigrateRequest,
-    RecoverRequest,
-    RenewRequest,
-    Restored,
-    RestoreRequest,
-    Step,
-    UnlockRequest,
-)
+from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.api import backup_files
-from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.api.enrolment import OperatorEnrolment
+from strongroom.cluster.protocol.api.status import EngineSpace
 
 if TYPE_CHECKING:
     from strongroom.cluster.manager.lifecycle import Lifecycle
 
 
-log = structlog.get_logger(__name__)
-
-MOST_FILES: Final = 10_000
-"""Increments that one restore takes."""
-MOST_BYTES: Final = 2**50
+_FAILED: Final = "admin.failed"
 
 
 def doctor_routes(members: Callable[[], MemberChecks]) -> Router:
     """Return the route for `strongroom doctor`; `members` raises while the manager is locked."""
-    router = Router(prefix="/admin", tags=["admin"])
+    router = Router()
 
-    @router.get("/doctor")
-    async def look() -> Response:
-        """Check expiry dates, and the clocks and certificates of all managers."""
-        found = await members().run()
-        return json_response({"checks": [asdict(check) for check in found]})
+    @router.public(api.check_members)
+    async def check_members(_request: Request) -> api.MemberCheckList:
+        checks = await members().run()
+        return {
+            "checks": [
+                {"name": one.name, "strength": one.strength, "detail": one.detail} for one in checks
+            ]
+        }
 
     return router
 
 
 def routes(admin: "Lifecycle") -> Router:
     """Return the routes of the admin socket."""
-    router = Router(prefix="/admin", tags=["admin"])
+    router = Router()
 
-    @router.post("/unlock-key")
-    async def new_unlock_key(engine: str = "sqlite") -> Response:
-        """Return a new unlock key, if a store can be created on this engine; the client saves it
-        before it creates or joins a cluster."""
+    @router.public(api.read_local_status)
+    async def read_local_status(_request: Request) -> api.LocalStatus:
+        return await admin.status()
+
+    @router.public(api.generate_unlock_key)
+    async def generate_unlock_key(_request: Request, *, engine: str = "sqlite") -> api.NewUnlockKey:
         await admin.check_engine(engine)
-        return json_response({"unlock_key": admin.new_unlock_key()})
+        return {"unlock_key": admin.new_unlock_key()}
 
-    @router.post("/init")
-    async def init(request: Request) -> Response:
-        """Create a cluster with this manager as its first."""
-        return json_response(await admin.init(await decoded(request, InitRequest)))
+    @router.public(api.create_cluster)
+    async def create_cluster(_request: Request, *, body: api.InitRequest) -> api.NewCluster:
+        return await admin.init(body)
 
     @router.file(backup_files.create_backup_while_waiting)
     async def create_backup_while_waiting(_request: Request) -> Response:
         return send_file(await admin.create_backup_while_waiting())
 
-    @router.post("/backup")
+    @router.public(api.receive_backup)
     async def receive_backup(
-        request: Request,
+        _request: Request,
         *,
+        body: bytes,
         at: int,
-        number: Annotated[int, Query(ge=0, le=MOST_FILES)] = 0,
+        number: int = 0,
         engine: str = "sqlite",
-        file_bytes: Annotated[int, Query(ge=0, le=MOST_BYTES)] = 0,
-        export_bytes: Annotated[int, Query(ge=0, le=MOST_BYTES)] = 0,
-    ) -> Response:
-        """Take a part of a backup, which begins at byte `at`, at most 1 MiB; `restore` reads
-        them. `number`: 0 for a whole backup, then its increments in order. `file_bytes`: the size
-        of all files, `export_bytes`: of the audit exports in them; with these, the first part is
-        refused if a restore onto `engine` does not fit on the disk."""
+        file_bytes: int = 0,
+        export_bytes: int = 0,
+    ) -> api.ReceivedSize:
         size = RestoreSize(engine, file_bytes, export_bytes) if file_bytes else None
-        return json_response(await admin.receive_backup(at, await request.body(), number, size))
+        return await admin.receive_backup(at, body, number, size)
 
-    @router.post("/restore")
-    async def restore(request: Request) -> Response:
-        """Restore the backup that was sent into this empty manager; the answer is one line per
-        step, and one with the first operator's certificate."""
-        return _lines(admin.restore(await decoded(request, RestoreRequest)))
+    @router.stream(api.restore_backup)
+    async def restore_backup(
+        _request: Request, *, body: api.RestoreRequest
+    ) -> Lines[api.Step | api.Restored]:
+        return Lines(admin.restore(body), _FAILED)
 
-    @router.post("/join")
-    async def join(request: Request) -> Response:
-        """Join this manager to a cluster; the answer is one line per step."""
-        return _lines(admin.join(await decoded(request, JoinRequest)))
+    @router.stream(api.join_cluster)
+    async def join_cluster(_request: Request, *, body: api.JoinRequest) -> Lines[api.Step]:
+        return Lines(admin.join(body), _FAILED)
 
-    @router.post("/unlock")
-    async def unlock(request: Request) -> Response:
-        """Unlock this manager; the answer is one line per step, until a majority is unlocked."""
-        return _lines(admin.unlock(await decoded(request, UnlockRequest)))
+    @router.stream(api.unlock_manager)
+    async def unlock_manager(_request: Request, *, body: api.UnlockRequest) -> Lines[api.Step]:
+        return Lines(admin.unlock(body), _FAILED)
 
-    @router.get("/status")
-    async def status() -> Response:
-        """Show this manager's state."""
-        return json_response(await admin.status())
+    @router.stream(api.migrate_store)
+    async def migrate_store(_request: Request, *, body: api.MigrateRequest) -> Lines[api.Step]:
+        return Lines(admin.migrate(body), _FAILED)
 
-    @router.post("/operator-renew")
-    async def renew_operator(request: Request) -> Response:
-        """Renew an operator's certificate as local root."""
-        return json_response(await admin.renew_operator(await decoded(request, RenewRequest)))
+    @router.stream(api.recover_quorum)
+    async def recover_quorum(_request: Request, *, body: api.RecoverRequest) -> Lines[api.Step]:
+        return Lines(admin.recover_quorum(body), _FAILED)
 
-    @router.post("/migrate")
-    async def migrate(request: Request) -> Response:
-        """Move a single manager's store from SQLite to etcd; the answer is one line per step. It
-        continues if the client disconnects."""
-        return _lines(admin.migrate(await decoded(request, MigrateRequest)))
+    @router.public(api.renew_operator)
+    async def renew_operator(_request: Request, *, body: api.RenewRequest) -> OperatorEnrolment:
+        return await admin.renew_operator(body)
 
-    @router.get("/lost-quorum")
-    async def lost_quorum() -> Response:
-        """Show this manager's data for the recovery of a lost quorum; an error if there is a
-        quorum."""
-        return json_response(await admin.lost_quorum())
+    @router.public(api.inspect_lost_quorum)
+    async def inspect_lost_quorum(_request: Request) -> api.LostQuorum:
+        return await admin.lost_quorum()
 
-    @router.post("/recover-quorum")
-    async def recover_quorum(request: Request) -> Response:
-        """Make a cluster of this manager alone, after the majority is lost for ever; the answer is
-        one line per step. It continues if the client disconnects."""
-        return _lines(admin.recover_quorum(await decoded(request, RecoverRequest)))
-
-    @router.post("/recover-space")
-    async def recover_space() -> Response:
-        """Free space in this manager's engine and accept writes again."""
-        return json_response(await admin.recover_space())
+    @router.public(api.recover_space)
+    async def recover_space(_request: Request) -> EngineSpace:
+        return await admin.recover_space()
 
     return router
-
-
-def _lines(steps: AsyncIterator[Step] | AsyncIterator[Step | Restored]) -> Response:
-    return StreamingResponse(_encoded(steps), media_type="application/x-ndjson")
-
-
-async def _encoded(
-    steps: AsyncIterator[Step] | AsyncIterator[Step | Restored],
-) -> AsyncIterator[bytes]:
-    """Encode steps as lines; an error becomes the last line, since the status has been sent."""
-    try:
-        async for step in steps:
-            yield msgspec.json.encode(step) + b"\n"
-    except ClusterError as error:
-        log.warning("admin.failed", code=error.code)
-        yield msgspec.json.encode({"error": {"code": error.code, "message": error.message}}) + b"\n"

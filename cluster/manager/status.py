@@ -6,7 +6,7 @@ Read-only.
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 from strongroom.cluster.backup import due, lost
 from strongroom.cluster.config import Config
@@ -27,7 +27,7 @@ from strongroom.cluster.control.policy import (
     scopes_of,
     sees_all,
 )
-from strongroom.cluster.control.requests import JSON, Requests
+from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules import held_containers, rotation_report, service_ids
 from strongroom.cluster.control.rules.authorities import (
     CONTROL,
@@ -47,6 +47,8 @@ from strongroom.cluster.manager.damage import damage_findings
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.etcd_findings import version_findings
 from strongroom.cluster.manager.unlocking import KeySource, key_source, protection
+from strongroom.cluster.protocol.api.managers import Manager
+from strongroom.cluster.protocol.api.status import ClusterSummary, ExpiringVersion, Finding, Status
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
 from strongroom.cluster.seal.keyring import FORMAT_2, NEWEST_FORMAT
@@ -79,15 +81,15 @@ class ClusterStatus:
         """Raise PermissionDenied unless the caller may read the status."""
         self.requests.check(principal, Action.STATUS_READ, Resource("cluster"))
 
-    async def read(self, principal: Principal) -> dict[str, JSON]:
+    async def read(self, principal: Principal) -> Status:
         """Return the whole status, for an operator."""
         self.check(principal)
         expiring = _unless_damaged(lambda: self._expiring(principal)) or []
         return {**await self.summary(principal, findings(expiring)), "expiring": expiring}
 
     async def summary(
-        self, principal: Principal = LOCAL_ROOT, more: Iterable[dict[str, JSON]] = ()
-    ) -> dict[str, JSON]:
+        self, principal: Principal = LOCAL_ROOT, more: Iterable[Finding] = ()
+    ) -> ClusterSummary:
         """Return the status without a check of permissions: the caller has made it, or is local
         root.
 
@@ -124,7 +126,7 @@ class ClusterStatus:
             "findings": [*self._findings(principal, engine, holders, etcd_version), *more],
         }
 
-    def _expiring(self, principal: Principal) -> list[dict[str, JSON]]:
+    def _expiring(self, principal: Principal) -> list[ExpiringVersion]:
         # Only the secrets that the caller may see are read, so that one team with many secrets does
         # not slow the status for all others; for who sees all, those that may expire.
         view = self.store.view
@@ -136,7 +138,7 @@ class ClusterStatus:
         visible = (one.record for one in stored if in_reach(principal, one.record.labels))
         return expiring_shown(expiring_of(visible, self.requests.clock.now_s()))
 
-    async def managers(self, principal: Principal) -> list[dict[str, JSON]]:
+    async def managers(self, principal: Principal) -> list[Manager]:
         """Return every manager."""
         self.requests.check(principal, Action.MANAGER_LIST, Resource("manager"))
         self.store.view.managers.check()
@@ -165,7 +167,7 @@ class ClusterStatus:
 
     def _manager(
         self, record: ManagerRecord, engine: EngineStatus, alive: frozenset[str]
-    ) -> dict[str, JSON]:
+    ) -> Manager:
         if record.state is ManagerState.PENDING:
             state = "joining"
         elif record.state is ManagerState.REMOVING:
@@ -195,7 +197,7 @@ class ClusterStatus:
             return ""
         return record.unlocked_by or KeySource.OPERATOR.value
 
-    def _nodes(self) -> dict[str, JSON]:
+    def _nodes(self) -> dict[str, int]:
         counts = dict.fromkeys((state.value for state in NodeState), 0)
         for stored in self.store.view.nodes.values():
             if stored.record.revoked_at is None:
@@ -209,14 +211,14 @@ class ClusterStatus:
         engine: EngineStatus,
         holders: Mapping[str, str],
         etcd_version: Minor | None,
-    ) -> Iterable[dict[str, JSON]]:
+    ) -> Iterable[Finding]:
         """Yield the findings: what is unhealthy or weak, and why."""
         view = self.store.view
         if reason := self.why_unwritable():
             yield _unhealthy(f"nothing can be changed or issued: {reason}")
         engines = self.presence.engine_states()
         # Each source is a generator, so it reads the view only in the loop below.
-        sources: tuple[Iterable[dict[str, JSON]], ...] = (
+        sources: tuple[Iterable[Finding], ...] = (
             map(_unhealthy, damage_findings(view, principal, holders, self.presence.manager_id)),
             self._managers_found(live_managers(holders), engine.kind),
             self._backups(),
@@ -230,7 +232,10 @@ class ClusterStatus:
             self._continued_elsewhere(),
             map(_unhealthy, object_findings.exposed_secrets(view, principal)),
             self._rotating(),
-            rotation_report.findings(view, principal, self.requests.clock.now_s()),
+            cast(
+                "Iterable[Finding]",
+                rotation_report.findings(view, principal, self.requests.clock.now_s()),
+            ),
             self._replacing_authority(),
             self._replacing_root_key(live_managers(holders)),
             map(_unhealthy, object_findings.nodes_down(view, principal)),
@@ -244,7 +249,7 @@ class ClusterStatus:
             map(_unhealthy, object_findings.paused_rollouts(view, principal)),
             self._upgrading(holders),
             self._short(principal),
-            service_ids.findings(view, principal),
+            cast("Iterable[Finding]", service_ids.findings(view, principal)),
             map(_unhealthy, lost.findings(view, principal, self.presence.lost)),
             map(_weak, lost.pause_findings(view)),
             map(_weak, signing_findings.signers_who_left(view, principal)),
@@ -255,9 +260,7 @@ class ClusterStatus:
             with suppress(IntegrityError):
                 yield from source
 
-    def _engine_found(
-        self, engine: EngineStatus, etcd_version: Minor | None
-    ) -> Iterable[dict[str, JSON]]:
+    def _engine_found(self, engine: EngineStatus, etcd_version: Minor | None) -> Iterable[Finding]:
         for alarm in engine.alarms:
             yield _unhealthy(
                 f"the engine raised {alarm}; run `strongroom store recover-space` on a manager, "
@@ -271,7 +274,7 @@ class ClusterStatus:
                 "store recover-space` as root on one manager after the other"
             )
 
-    def _managers_found(self, alive: frozenset[str], engine_kind: str) -> Iterable[dict[str, JSON]]:
+    def _managers_found(self, alive: frozenset[str], engine_kind: str) -> Iterable[Finding]:
         self.store.view.managers.check()  # the advice depends on their number
         active = [r for r in self._records() if r.state is ManagerState.ACTIVE]
         for record in active:
@@ -306,7 +309,7 @@ class ClusterStatus:
                 f"start with {first}"
             )
 
-    def _backups(self) -> Iterable[dict[str, JSON]]:
+    def _backups(self) -> Iterable[Finding]:
         for record in self._records():
             if record.state is not ManagerState.ACTIVE or record.backup is None:
                 continue
@@ -321,7 +324,7 @@ class ClusterStatus:
                     f"the scheduled backups of manager {record.name} are overdue; {last}"
                 )
 
-    def _unlocked_from_disk(self) -> Iterable[dict[str, JSON]]:
+    def _unlocked_from_disk(self) -> Iterable[Finding]:
         for record in self._records():
             source = self._key_source(record)
             if source == KeySource.FILE:
@@ -335,7 +338,7 @@ class ClusterStatus:
                     f"a TPM or a command keeps the key elsewhere: see {UNLOCKING_PAGE}"
                 )
 
-    def _continued_elsewhere(self) -> Iterable[dict[str, JSON]]:
+    def _continued_elsewhere(self) -> Iterable[Finding]:
         # Nodes say this, and any of them may lie: it is shown, and nothing else depends on it.
         for incarnation, nodes in self.presence.later_incarnations():
             yield _unhealthy(
@@ -343,7 +346,7 @@ class ClusterStatus:
                 f"it was restored elsewhere, switch this one off: see {SECOND_LIFE_PAGE}"
             )
 
-    def _upgrading(self, holders: Mapping[str, str]) -> Iterable[dict[str, JSON]]:
+    def _upgrading(self, holders: Mapping[str, str]) -> Iterable[Finding]:
         if self.store.keyring.format == NEWEST_FORMAT:
             return
         outdated = outdated_managers(self.store.view, holders)
@@ -352,7 +355,7 @@ class ClusterStatus:
             then = f"{', '.join(outdated)} do not run this release yet; afterwards {then}"
         yield _weak(f"an upgrade is not finished, so its new features are off: {then}")
 
-    def _rotating(self) -> Iterable[dict[str, JSON]]:
+    def _rotating(self) -> Iterable[Finding]:
         failing = failing_rotations(self.store.view)
         if failing:
             yield _unhealthy(
@@ -360,7 +363,7 @@ class ClusterStatus:
                 "see `strongroom secret ls`"
             )
 
-    def _replacing_authority(self) -> Iterable[dict[str, JSON]]:
+    def _replacing_authority(self) -> Iterable[Finding]:
         for role in (CONTROL, WORKLOAD):
             if find_rotation(self.store.view, role) is not None:
                 yield _weak(
@@ -368,7 +371,7 @@ class ClusterStatus:
                     "trusted; see `strongroom ca ls`"
                 )
 
-    def _replacing_root_key(self, alive: frozenset[str]) -> Iterable[dict[str, JSON]]:
+    def _replacing_root_key(self, alive: frozenset[str]) -> Iterable[Finding]:
         if rotation_of(self.store.view) is not None:
             waiting = managers_without_new_key(self.store.view)
             then = "`strongroom key rotate --root` shows how far it is"
@@ -377,7 +380,7 @@ class ClusterStatus:
                 then = f"it waits for {advise_on_root_key(waiting, running)}"
             yield _weak(f"the root key is being replaced; {then}")
 
-    def _short(self, principal: Principal) -> Iterable[dict[str, JSON]]:
+    def _short(self, principal: Principal) -> Iterable[Finding]:
         view = self.store.view
         if principal.role is not Role.LOCAL_ROOT:
             stored = view.services.by_name(scopes=scopes_of(principal))
@@ -386,7 +389,7 @@ class ClusterStatus:
         elif short := sum(short_of_tasks(view, one.record) for one in view.services.values()):
             yield _unhealthy(f"services that lack tasks: {short}; see `strongroom service ls`")
 
-    def _nodes_found(self) -> Iterable[dict[str, JSON]]:
+    def _nodes_found(self) -> Iterable[Finding]:
         for stored in self.store.view.node_statuses.values():
             node = self.store.view.nodes.get(stored.record.id)
             if node is None or node.record.revoked_at is not None:
@@ -410,9 +413,9 @@ def _unless_damaged(read: Callable[[], T]) -> T | None:
     return None
 
 
-def _weak(why: str) -> dict[str, JSON]:
+def _weak(why: str) -> Finding:
     return {"level": "weak", "why": why}
 
 
-def _unhealthy(why: str) -> dict[str, JSON]:
+def _unhealthy(why: str) -> Finding:
     return {"level": "unhealthy", "why": why}

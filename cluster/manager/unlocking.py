@@ -31,6 +31,7 @@ from strongroom.cluster.control.operations.keys import (
 )
 from strongroom.cluster.hook.program import check_directory, check_owned, read_output
 from strongroom.cluster.protocol.admin import State
+from strongroom.cluster.protocol.api.managers import Unlocking
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.written_files import (
@@ -254,7 +255,7 @@ def key_source(config: Config) -> KeySource:
     return _sealed_by(passed_credential(SEALED_CREDENTIAL))
 
 
-def protection(source: str) -> dict[str, str]:
+def protection(source: str) -> Unlocking:
     """Return against whom the data of a locked manager are protected, for `strongroom status`."""
     disk, machine, root = _AGAINST.get(source, ("unknown", "unknown", "unknown"))
     return {"by": source, "stolen_disk": disk, "stolen_machine": machine, "root": root}

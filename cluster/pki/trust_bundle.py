@@ -11,7 +11,7 @@ manager of this cluster. It blocks. Source: ADR 0007.
 import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Final, Self, TypeVar
 
 import msgspec
 from cryptography import x509
@@ -21,19 +21,23 @@ from cryptography.x509.oid import NameOID
 from strongroom.cluster.pki.csr import UNREADABLE
 from strongroom.cluster.pki.tls import client_context, unverified_context
 from strongroom.cluster.protocol.answers import checked, parse
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.enrolment import read_trust_bundle
 from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     MalformedMessage,
     PermissionDenied,
     Unauthenticated,
 )
-from strongroom.cluster.protocol.https_client import request
+from strongroom.cluster.protocol.https_client import request as send_request
 from strongroom.cluster.protocol.system_calls import require_memory_files
 
 FORMAT = 1
 CERTIFICATES_LIMIT = 8
 """Limit for each list; replacing an authority needs two."""
 TIMEOUT_S: Final = 30.0
+
+R = TypeVar("R")
 
 
 class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
@@ -136,29 +140,29 @@ class ProvenCluster:
         require_memory_files()
         context = unverified_context()
         try:
-            answer = request(addresses, "GET", "/v1/ca", context=context, timeout_s=TIMEOUT_S)
+            response = send_request(
+                addresses, "GET", read_trust_bundle.path, context=context, timeout_s=TIMEOUT_S
+            )
         except Unauthenticated:
             raise InvalidRequest(
                 f"{addresses[0]} demands a certificate, as a manager's API does (port 7443); give "
                 "the manager's join address, whose port is 7444 by default"
             ) from None
-        bundle = TrustBundle.from_dict(parse(checked(answer)))
+        bundle = TrustBundle.from_dict(parse(checked(response)))
         bundle.verify(root_digest)
         return cls(addresses, bundle.trust_domain(root_digest), bundle)
 
-    def ask(
-        self, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
-    ) -> bytes:
-        """Send a request, POST if there is a body, and return the body of the answer, or raise the
-        error in it."""
-        answer = request(
+    def send(self, request: ApiRequest[R], headers: Mapping[str, str] | None = None) -> R:
+        """Return the response to a request, or raise the error in it."""
+        body = request.encode_body()
+        response = send_request(
             self.addresses,
-            "GET" if body is None else "POST",
-            path,
-            body=body,
-            headers={"content-type": "application/json", **(headers or {})},
+            request.method,
+            request.target,
+            body=None if body is None else body.reveal(),
+            headers={**request.headers, **(headers or {})},
             context=client_context(self.bundle.control),
             trust_domain=self.trust_domain,
             timeout_s=TIMEOUT_S,
         )
-        return checked(answer)
+        return request.typed_response(parse(checked(response)))

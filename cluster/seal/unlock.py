@@ -21,7 +21,6 @@ they can seal to a key and not open with it. Source: ADR 0019.
     slot   id of the unlock key 5 | the seal key, sealed by `cluster.seal.kept_key`, 140
 """
 
-from base64 import b64encode
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -30,6 +29,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster import durable
+from strongroom.cluster.protocol.api.keys import UnlockKeyDraft
 from strongroom.cluster.protocol.errors import (
     IntegrityError,
     InvalidRequest,
@@ -125,13 +125,9 @@ class UnlockKey:
         public_key = aead.hpke_keypair(self._private_key).public_key
         return UnlockKeyHalf(public_key, unlock_verifier(self))
 
-    def for_cluster(self) -> dict[str, str]:
+    def for_cluster(self) -> UnlockKeyDraft:
         """Return that half, as `POST /v1/unlock-keys` takes it."""
-        half = self.half
-        return {
-            "public_key": b64encode(half.public_key).decode(),
-            "verifier": b64encode(half.verifier).decode(),
-        }
+        return UnlockKeyDraft(public_key=self.half.public_key, verifier=self.half.verifier)
 
     def open(self, purpose: str, info: bytes, sealed: bytes, bound: bytes) -> SecretBytes:
         """Return the secret of `UnlockKeyHalf.seal`. Raises OpenFailed."""

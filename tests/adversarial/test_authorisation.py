@@ -72,8 +72,8 @@ ALL = f"newcomer viewer red-member blue-deployer red-deployer {READERS}"
 SIGNERS = ALL.replace("auditor ", "")
 DIGESTS = {"digests": [f"sha256:{0:064}"]}
 CSR = base64.b64encode(make_csr(new_key())).decode()
-UNLOCK_KEY = dict(UnlockKey.generate(Entropy()).for_cluster())
-RECOVERY_KEY = dict(RecoveryKey.generate(Entropy()).for_cluster())
+UNLOCK_KEY = UnlockKey.generate(Entropy()).for_cluster().to_json()
+RECOVERY_KEY = RecoveryKey.generate(Entropy()).for_cluster().to_json()
 SPEC = {"uid": 20_001, "gid": 20_001, "labels": {"team": "red"}, "replicas": 0}
 
 Body = bytes | dict[str, Any] | None

@@ -20,10 +20,8 @@ MAY_REVEAL = {
     "cluster/cli/context.py": "writes the operator's key for a Docker client, 0600",
     "cluster/client/context_files.py": "writes the operator's key, 0600",
     "cluster/client/credentials.py": "reads and shows tokens and keys on the terminal or in a file",
-    "cluster/client/enrolment.py": "sends the operator's one-time token",
     "cluster/cli/backup_export.py": "writes a backup's values to a pipe or a tmpfs, for its key",
     "cluster/cli/import_formats.py": "reads the values in a file to import",
-    "cluster/cli/login.py": "sends the ID token of a person who signs on",
     "cluster/control/operations/configs.py": (
         "answers a config, which may be read back, to operators"
     ),
@@ -53,6 +51,7 @@ MAY_REVEAL = {
     "cluster/pki/node_envelope.py": "hands values and message keys to the envelope's cipher",
     "cluster/pki/generated_keys.py": "derives the public half of a key that was just generated",
     "cluster/pki/join_token.py": "writes the token for the operator, and its digest for the store",
+    "cluster/pki/trust_bundle.py": "sends a token to a manager that has proven its cluster",
     "cluster/pki/value_mark.py": "derives from a value, with a key, the mark in a request id",
     "cluster/protocol/written_files.py": "removes from tokens and keys what copying added",
     "cluster/seal/aead.py": "hands keys and plaintext to the cipher",

@@ -23,7 +23,7 @@ from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Committed, Put
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.protocol.addresses import Address
-from strongroom.cluster.protocol.admin import UnlockRequest
+from strongroom.cluster.protocol.api.admin import UnlockRequest
 from strongroom.cluster.protocol.errors import IntegrityError, Unavailable
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.store.key_epochs import KEYRING_KEY
@@ -140,7 +140,7 @@ class Trial:
     async def unlock(self, life: Lifecycle) -> None:
         """Unlock, and wait until the store is checked and the duties run."""
         async with asyncio.timeout(PATIENCE_S):
-            async for _ in life.unlock(UnlockRequest(self.filled.unlock_key)):
+            async for _ in life.unlock(UnlockRequest(unlock_key=self.filled.unlock_key)):
                 pass
             while not life.failed.is_set():
                 names = {task.get_name() for task in asyncio.all_tasks()}

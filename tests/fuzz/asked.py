@@ -28,7 +28,9 @@ from strongroom.cluster.pki import audit_statement
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead
 from strongroom.cluster.protocol import answers, templates
 from strongroom.cluster.protocol.addresses import parse_loopback_url
+from strongroom.cluster.protocol.api.checked import checked_response
 from strongroom.cluster.protocol.api.declaration import Body
+from strongroom.cluster.protocol.api.enrolment import NodeEnrolment
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import Response
 from strongroom.cluster.protocol.identity import Kind
@@ -91,8 +93,7 @@ def _join_answer(data: bytes) -> None:
     """Read what somebody who poses as a manager answers to who joins."""
     with contextlib.suppress(ClusterError):
         answers.checked(Response(500, {}, data))
-    answers.parse(data)
-    node_joining.read_reply(data)
+    node_joining.read_reply(checked_response(answers.parse(data), NodeEnrolment))
 
 
 def _failure(data: bytes) -> None:

@@ -12,7 +12,7 @@ import msgspec
 
 from strongroom.agent.config import AgentConfig
 from strongroom.cluster.config import Config
-from strongroom.cluster.protocol.admin import Step
+from strongroom.cluster.protocol.api.admin import Step
 from strongroom.cluster.protocol.errors import ClusterError
 from tools.docs_api import bodies, routes
 from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
@@ -52,12 +52,14 @@ def interface() -> Found:
     for _, route in routes():
         for method in getattr(route, "methods", None) or ["WebSocket"]:
             yield Offered("", f"{method} {route.path}"), False
-    for body in (*bodies(), Step):
+    for body in bodies():
         for field in msgspec.structs.fields(body):
             yield (
                 Offered(_EARLIER_NAMES.get(body.__name__, body.__name__), field.encode_name),
                 field.required,
             )
+    for name in Step.__annotations__:
+        yield Offered(Step.__name__, name), False
 
 
 def settings() -> Found:

@@ -16,7 +16,7 @@ from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.backup.reading import digest_of, read_cover
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.pki.csr import make_csr, new_key
-from strongroom.cluster.protocol.admin import InitRequest
+from strongroom.cluster.protocol.api.admin import InitRequest
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
@@ -29,7 +29,15 @@ async def make(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
     life = Lifecycle(config_of(base), PastClock(), entropy)
     try:
         unlock_key = life.new_unlock_key()
-        await life.init(InitRequest(unlock_key, "sqlite", DOMAIN, "ada", make_csr(new_key())))
+        await life.init(
+            InitRequest(
+                unlock_key=unlock_key,
+                engine="sqlite",
+                trust_domain=DOMAIN,
+                operator="ada",
+                csr=make_csr(new_key()),
+            )
+        )
         manager = life.serving()
         maker = Maker(manager)
         await maker.fill()

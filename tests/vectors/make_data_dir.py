@@ -27,7 +27,7 @@ from strongroom.cluster.manager.serving import UnlockedManager
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.addresses import Address
-from strongroom.cluster.protocol.admin import InitRequest
+from strongroom.cluster.protocol.api.admin import InitRequest
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import (
@@ -153,7 +153,15 @@ async def make(base: Path) -> str:
     life = Lifecycle(config_of(base), PastClock(), Entropy())
     try:
         key = life.new_unlock_key()
-        await life.init(InitRequest(key, "sqlite", DOMAIN, "ada", make_csr(new_key())))
+        await life.init(
+            InitRequest(
+                unlock_key=key,
+                engine="sqlite",
+                trust_domain=DOMAIN,
+                operator="ada",
+                csr=make_csr(new_key()),
+            )
+        )
         await Maker(life.serving()).fill()
     finally:
         await life.stop()

@@ -14,13 +14,12 @@ Source: docs/explanation/keys.md, ADR 0019, ADR 0021.
 
 import hmac
 from collections.abc import Callable, Iterable
-from typing import Final, TypeAlias, cast
+from typing import Final, TypeAlias
 
 import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import (
-    JSON,
     Decision,
     RequestContext,
     Requests,
@@ -251,14 +250,14 @@ class UnlockKeys:
 
         return await self._change(context, Action.UNLOCK_KEY_REMOVE, name, change)
 
-    def list(self, principal: Principal) -> dict[str, JSON]:
+    def list(self, principal: Principal) -> api.UnlockKeyList:
         """Return every key with the managers that it opens, and the managers that have not taken
         over the last change.
 
         A removed key is listed while it opens a manager.
         """
         self._requests.check(principal, Action.UNLOCK_KEY_LIST, Resource(_KIND))
-        return cast("dict[str, JSON]", described(self._requests.store.view))
+        return described(self._requests.store.view)
 
     def verify(self, principal: Principal, half: UnlockKeyHalf) -> api.UnlockKeyVerdict:
         """Return which key this is, from what its owner derives from it; `valid`: whether the

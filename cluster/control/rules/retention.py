@@ -5,13 +5,12 @@ Expiry only causes warnings: an expired version is still issued, because a node 
 an old file than with none.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.revocations import owed_revocations
 from strongroom.cluster.control.rules.rotation import needed_by_rotations
 from strongroom.cluster.control.rules.versions import (
@@ -22,6 +21,7 @@ from strongroom.cluster.control.rules.versions import (
     previous_primary,
     retire_due,
 )
+from strongroom.cluster.protocol.api.status import ExpiringVersion, Finding
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records import SecretRecord, SecretVersion, VersionState
@@ -161,7 +161,7 @@ def next_warning(secrets: Iterable[SecretRecord], now_s: float) -> float | None:
     return min(moments, default=None)
 
 
-def expiring_shown(found: Iterable[Expiring]) -> list[dict[str, JSON]]:
+def expiring_shown(found: Iterable[Expiring]) -> list[ExpiringVersion]:
     """Return expiring versions for an answer, sorted by expiry."""
     return [
         {
@@ -174,7 +174,7 @@ def expiring_shown(found: Iterable[Expiring]) -> list[dict[str, JSON]]:
     ]
 
 
-def findings(shown: Sequence[Mapping[str, JSON]]) -> Iterator[dict[str, JSON]]:
+def findings(shown: Sequence[ExpiringVersion]) -> Iterator[Finding]:
     """Yield the findings of `status` about the versions in `shown`."""
     for one in shown[:NAMED]:
         word = "expired" if one["expired"] else "expires"

@@ -100,6 +100,11 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
         """Return the body without the fields that are None, such as flags that were not given."""
         return type(self)(**{name: one for name, one in vars(self).items() if one is not None})
 
+    def without_defaults(self) -> Self:
+        """Return the body without the fields that have their default, for older managers."""
+        cls, fields = type(self), vars(self).items()
+        return cls(**{name: one for name, one in fields if one != getattr(cls, name, UNSET)})
+
     def over(self, base: "Body | Mapping[str, object] | None") -> Self:
         """Return a body to send, with the fields of `base` where this one has none.
 

@@ -191,7 +191,7 @@ class SigningPolicyUpdate(Body):
     remove: Sequence[str] = ()
 
 
-class SigningPolicy(TypedDict):
+class SigningPolicy(Written):
     """The teams that must sign for a `service` or `secret`, and whether that object exists."""
 
     kind: str
@@ -200,7 +200,7 @@ class SigningPolicy(TypedDict):
     exists: bool
 
 
-class ChangedSigningPolicy(SigningPolicy, Written):
+class ChangedSigningPolicy(SigningPolicy):
     """A policy after a change, with the teams that were added and removed."""
 
     added: list[str]

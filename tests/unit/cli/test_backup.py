@@ -160,7 +160,7 @@ def test_recovery_key_is_written_before_the_cluster_has_it(
     assert "recovery key abc" in done.out
     text = SecretBytes(path.read_bytes())
     assert "run `strongroom backup create DIRECTORY`" in done.err
-    assert manager.asked[0].json == RecoveryKey.parse(text).for_cluster()
+    assert manager.asked[0].json == RecoveryKey.parse(text).for_cluster().to_json()
     assert path.read_text().strip() not in done.out + done.err
     assert run("backup", "key", "create", "--output", "-").out.startswith("SRRECV-1-")
     assert run("backup", "key", "create", "--output", f"{path}2", "-q").out == "abc\n"

@@ -20,7 +20,9 @@ ADD = ("operator", "add", "bob", "--role", "deployer", "--label", "team=red")
 @pytest.fixture(params=[CREATE, ADD], ids=["token", "operator"])
 def words(request: pytest.FixtureRequest, manager: Canned) -> tuple[str, ...]:
     manager.on("POST /v1/tokens", (201, MADE))
-    manager.on("POST /v1/operators", (201, {**MADE, "name": "bob"}))
+    manager.on(
+        "POST /v1/operators", (201, {"name": "bob", "token_expires_at": "then", "token": TOKEN})
+    )
     return tuple(request.param)
 
 

@@ -11,7 +11,6 @@ from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from strongroom.cluster.config import Config
@@ -20,7 +19,7 @@ from strongroom.cluster.manager.new_cluster import FOUNDING_MARK
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.addresses import Address
-from strongroom.cluster.protocol.admin import (
+from strongroom.cluster.protocol.api.admin import (
     InitRequest,
     JoinRequest,
     RenewRequest,
@@ -75,7 +74,7 @@ def founding(unlock_key: str, /, **changes: object) -> InitRequest:
         operator="ada",
         csr=make_csr(new_key()),
     )
-    return msgspec.structs.replace(asked, **changes)
+    return InitRequest(**vars(asked) | changes)
 
 
 async def founded(config: Config) -> str:
@@ -88,7 +87,7 @@ async def founded(config: Config) -> str:
 
 async def steps(life: Lifecycle, unlock_key: str) -> list[Step]:
     async with asyncio.timeout(PATIENCE_S):
-        return [step async for step in life.unlock(UnlockRequest(unlock_key))]
+        return [step async for step in life.unlock(UnlockRequest(unlock_key=unlock_key))]
 
 
 # --- founding -----------------------------------------------------------------------------------
@@ -188,7 +187,9 @@ async def _init(life: Lifecycle) -> None:
 
 async def _join(life: Lifecycle) -> None:
     token = JoinToken.new(hashlib.sha256(b"root").hexdigest(), Entropy()).format()
-    async for _ in life.join(JoinRequest(life.new_unlock_key(), token, ("127.0.0.1:1",))):
+    async for _ in life.join(
+        JoinRequest(unlock_key=life.new_unlock_key(), token=token, managers=("127.0.0.1:1",))
+    ):
         pass
 
 
@@ -215,7 +216,7 @@ async def test_restarted_manager_is_locked_until_unlocked(config: Config) -> Non
         assert life.health() == (False, "the manager is locked")
         assert "cluster" not in await life.status()
         with pytest.raises(Locked):
-            await life.renew_operator(RenewRequest("ada", make_csr(new_key())))
+            await life.renew_operator(RenewRequest(name="ada", csr=make_csr(new_key())))
         assert (await steps(life, unlock_key))[-1] == Step(done=True)
         assert stands(life, State.SERVING)
         assert await steps(life, unlock_key) == [Step(done=True)]
@@ -235,7 +236,7 @@ async def test_a_saved_key_can_be_checked_without_a_restart(config: Config) -> N
     unlock_key = await founded(config)
     async with lifecycle(config) as life:
         for _ in range(2):
-            assert (await steps(life, unlock_key))[-1].done
+            assert (await steps(life, unlock_key))[-1]["done"]
         with pytest.raises(PermissionDenied):
             await steps(life, life.new_unlock_key())
         assert life.state is State.SERVING
@@ -246,7 +247,7 @@ async def test_empty_manager_cannot_be_unlocked(config: Config) -> None:
         with pytest.raises(Conflict, match="strongroom init"):
             await steps(life, life.new_unlock_key())
         with pytest.raises(Unavailable):
-            await life.renew_operator(RenewRequest("ada", b""))
+            await life.renew_operator(RenewRequest(name="ada", csr=b""))
 
 
 async def test_store_that_was_replaced_is_not_served(config: Config) -> None:
@@ -281,7 +282,7 @@ async def test_manager_stays_up_to_report_a_corrupt_sqlite_file(config: Config) 
 async def test_local_root_renews_an_operator(config: Config) -> None:
     async with lifecycle(config) as life:
         await life.init(founding(life.new_unlock_key()))
-        reply = await life.renew_operator(RenewRequest("ada", make_csr(new_key())))
+        reply = await life.renew_operator(RenewRequest(name="ada", csr=make_csr(new_key())))
         assert reply["certificate_chain"]
 
 

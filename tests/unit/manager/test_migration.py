@@ -24,7 +24,7 @@ from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.migration import IMPORT_MARK, Tombstone, settle_import
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
-from strongroom.cluster.protocol.admin import InitRequest, MigrateRequest, UnlockRequest
+from strongroom.cluster.protocol.api.admin import InitRequest, MigrateRequest, UnlockRequest
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError, Unavailable, WrongEngine
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import Kind, SecretRecord
@@ -62,7 +62,15 @@ async def founded(config: Config) -> AsyncIterator[tuple[Lifecycle, str]]:
     async with lifecycle(config) as life:
         key = life.new_unlock_key()
         csr = make_csr(new_key())
-        await life.init(InitRequest(key, "sqlite", "test.strongroom", "ada", csr))
+        await life.init(
+            InitRequest(
+                unlock_key=key,
+                engine="sqlite",
+                trust_domain="test.strongroom",
+                operator="ada",
+                csr=csr,
+            )
+        )
         store = life.serving().store
         await store.commit(Write((Create(secret("s", 1)), Create(value("s", 1, b"kept")))))
         yield life, key
@@ -70,7 +78,7 @@ async def founded(config: Config) -> AsyncIterator[tuple[Lifecycle, str]]:
 
 async def migrate(life: Lifecycle) -> list[str]:
     async with asyncio.timeout(PATIENCE_S):
-        return [step.step async for step in life.migrate(MigrateRequest("etcd"))]
+        return [step.get("step", "") async for step in life.migrate(MigrateRequest(to="etcd"))]
 
 
 def held(life: Lifecycle) -> tuple[str, bytes]:
@@ -85,7 +93,7 @@ def held(life: Lifecycle) -> tuple[str, bytes]:
 
 async def unlocked(life: Lifecycle, key: str) -> None:
     async with asyncio.timeout(PATIENCE_S):
-        async for _ in life.unlock(UnlockRequest(key)):
+        async for _ in life.unlock(UnlockRequest(unlock_key=key)):
             pass
 
 
@@ -122,9 +130,9 @@ async def test_interruption_at_every_step_leaves_one_whole_store(config: Config)
             await unlocked(life, key)
             assert held(life)[1] == b"kept"
             said: list[str] = []
-            steps = life.migrate(MigrateRequest("etcd"))
+            steps = life.migrate(MigrateRequest(to="etcd"))
             async for one in steps:
-                said.append(one.step)
+                said.append(one.get("step", ""))
                 if len(said) > step:
                     break
             await _die(life)

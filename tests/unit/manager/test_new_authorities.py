@@ -30,7 +30,7 @@ from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.pki import audit_statement
 from strongroom.cluster.pki.audit_statement import AuditStatement
 from strongroom.cluster.protocol.addresses import Address
-from strongroom.cluster.protocol.admin import UnlockRequest
+from strongroom.cluster.protocol.api.admin import RestoreRequest, UnlockRequest
 from strongroom.cluster.protocol.errors import (
     AuditChainBroken,
     InvalidRequest,
@@ -216,8 +216,8 @@ async def test_old_keys_open_nothing(old: OldCluster, config: Config, tmp_path: 
         verified(later, UnlockKey.parse(SecretBytes(new.unlock_key.encode())))
     async with lifecycle(config) as life:
         with pytest.raises(PermissionDenied):
-            _ = [step async for step in life.unlock(UnlockRequest(old.unlock_key))]
-        assert [step async for step in life.unlock(UnlockRequest(new.unlock_key))]
+            _ = [step async for step in life.unlock(UnlockRequest(unlock_key=old.unlock_key))]
+        assert [step async for step in life.unlock(UnlockRequest(unlock_key=new.unlock_key))]
         assert (await summarize_chains(life.serving().store)).wrong == []
 
 
@@ -243,7 +243,7 @@ async def test_old_unlock_key_is_refused_as_the_new_one(config: Config) -> None:
     async with lifecycle(config) as life:
         await life.receive_backup(0, CONTENT)
         with pytest.raises(InvalidRequest, match="need a new unlock key"):
-            await restore(life, msgspec.structs.replace(request(), new_authorities=True))
+            await restore(life, RestoreRequest(**vars(request()) | {"new_authorities": True}))
     assert not config.seal_file.exists()
 
 

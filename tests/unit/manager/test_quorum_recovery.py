@@ -24,7 +24,7 @@ from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.quorum_recovery import Recovery, RecoveryDirectory
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
-from strongroom.cluster.protocol.admin import InitRequest, RecoverRequest, UnlockRequest
+from strongroom.cluster.protocol.api.admin import InitRequest, RecoverRequest, UnlockRequest
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -131,7 +131,15 @@ async def two(tmp_path: Path) -> Two:
     async with lifecycle(two.survivor) as life:
         two.key = life.new_unlock_key()
         csr = make_csr(new_key())
-        await life.init(InitRequest(two.key, "etcd", "test.strongroom", "ada", csr))
+        await life.init(
+            InitRequest(
+                unlock_key=two.key,
+                engine="etcd",
+                trust_domain="test.strongroom",
+                operator="ada",
+                csr=csr,
+            )
+        )
         serving = life.serving()
         two.contents, two.before = serving.contents, serving.store.incarnation
         creations = (secret("s", 1), value("s", 1, b"kept"), *_records(two.lost))
@@ -153,23 +161,23 @@ async def two(tmp_path: Path) -> Two:
 
 async def _unlock_alone(life: Lifecycle, two: Two) -> None:
     """Unlock a manager without a quorum, as with --detach, and check that it waits for one."""
-    steps = life.unlock(UnlockRequest(two.key))
+    steps = life.unlock(UnlockRequest(unlock_key=two.key))
     async with asyncio.timeout(PATIENCE_S):
         async for step in steps:
-            if step.step == "waiting for quorum, 1 of 2":
+            if step.get("step", "") == "waiting for quorum, 1 of 2":
                 return
     pytest.fail("there was a quorum")
 
 
 async def _unlock(life: Lifecycle, two: Two) -> None:
     async with asyncio.timeout(PATIENCE_S):
-        async for _ in life.unlock(UnlockRequest(two.key)):
+        async for _ in life.unlock(UnlockRequest(unlock_key=two.key)):
             pass
 
 
 async def _recover(life: Lifecycle) -> list[str]:
     async with asyncio.timeout(PATIENCE_S):
-        return [step.step async for step in life.recover_quorum(YES)]
+        return [step.get("step", "") async for step in life.recover_quorum(YES)]
 
 
 def _kept(life: Lifecycle) -> bytes:
@@ -286,7 +294,7 @@ async def test_interruption_at_every_step_leaves_the_old_or_the_new_state(two: T
         async with lifecycle(two.survivor) as life:
             await _unlock_alone(life, two)
             async for one in life.recover_quorum(YES):
-                said.append(one.step)
+                said.append(one.get("step", ""))
                 if len(said) > step:
                     break
             await life._changes.background.stop()
@@ -311,7 +319,15 @@ async def test_nothing_is_recovered_without_consent_or_cause(tmp_path: Path) -> 
             await life.lost_quorum()
         csr = make_csr(new_key())
         key = life.new_unlock_key()
-        await life.init(InitRequest(key, "sqlite", "test.strongroom", "ada", csr))
+        await life.init(
+            InitRequest(
+                unlock_key=key,
+                engine="sqlite",
+                trust_domain="test.strongroom",
+                operator="ada",
+                csr=csr,
+            )
+        )
         with pytest.raises(WrongEngine):
             await _recover(life)
         assert life.state is State.SERVING

@@ -149,7 +149,7 @@ async def test_disk_that_fills_during_the_restore_leaves_the_manager_empty(
         async def restore_until_full(life: Lifecycle, full_at: str) -> None:
             await life.receive_backup(0, path.read_bytes())
             async for line in life.restore(request(unlock_key=key)):
-                if line.step.startswith(full_at) and not other.exists():
+                if line.get("step", "").startswith(full_at) and not other.exists():
                     status = os.statvfs(disk)
                     other.write_bytes(bytes(status.f_bavail * status.f_frsize))
 

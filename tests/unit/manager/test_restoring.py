@@ -21,7 +21,7 @@ from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.migration import after_lost
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
-from strongroom.cluster.protocol.admin import Restored, RestoreRequest, Step, UnlockRequest
+from strongroom.cluster.protocol.api.admin import Restored, RestoreRequest, Step, UnlockRequest
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -75,14 +75,17 @@ async def send(life: Lifecycle, content: bytes = CONTENT) -> None:
 
 def request(engine: str = "sqlite", **more: str) -> RestoreRequest:
     return RestoreRequest(
-        more.get("unlock_key", KNOWN["unlock_key"]), engine, "root", make_csr(new_key()),
-        more.get("recovery_key", ""),
-    )  # fmt: skip
+        unlock_key=more.get("unlock_key", KNOWN["unlock_key"]),
+        engine=engine,
+        operator="root",
+        csr=make_csr(new_key()),
+        recovery_key=more.get("recovery_key", ""),
+    )
 
 
 async def restore(life: Lifecycle, asked: RestoreRequest) -> Restored:
     async with asyncio.timeout(PATIENCE_S):
-        (answer,) = [one async for one in life.restore(asked) if isinstance(one, Restored)]
+        (answer,) = [one async for one in life.restore(asked) if "reply" in one]
     return answer
 
 
@@ -101,8 +104,8 @@ async def test_restored_cluster_has_the_secrets_and_nobody_else(config: Config) 
     async with lifecycle(config) as life:
         await send(life)
         answer = await restore(life, request())
-        assert [node["name"] for node in answer.nodes] == ["n1"]
-        assert {one["name"] for one in answer.operators} == {"ada", "eve"}
+        assert [node["name"] for node in answer["nodes"]] == ["n1"]
+        assert {one["name"] for one in answer["operators"]} == {"ada", "eve"}
         assert values_in(life)["db"] == b"first"
         store = life.serving().store
         view = store.view
@@ -123,7 +126,9 @@ async def test_restored_cluster_has_the_secrets_and_nobody_else(config: Config) 
         assert not (config.data_dir / "restoring.backup").exists()
     async with lifecycle(config) as life:
         async with asyncio.timeout(PATIENCE_S):
-            assert [step async for step in life.unlock(UnlockRequest(KNOWN["unlock_key"]))]
+            assert [
+                step async for step in life.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))
+            ]
         assert values_in(life)["db"] == b"first"
         with pytest.raises(AlreadyExists):
             await life.receive_backup(0, CONTENT)
@@ -166,9 +171,9 @@ async def test_recovery_key_gives_the_cluster_a_new_unlock_key(config: Config) -
         assert (left.public_key, left.verifier) == (half.public_key, half.verifier)
     async with lifecycle(config) as life:
         with pytest.raises(PermissionDenied):
-            _ = [step async for step in life.unlock(UnlockRequest(KNOWN["unlock_key"]))]
+            _ = [step async for step in life.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))]
         async with asyncio.timeout(PATIENCE_S):
-            assert [step async for step in life.unlock(UnlockRequest(unlock_key))]
+            assert [step async for step in life.unlock(UnlockRequest(unlock_key=unlock_key))]
 
 
 async def test_restore_onto_etcd(config: Config) -> None:
@@ -202,7 +207,7 @@ async def test_interruption_at_every_step_leaves_an_empty_manager_or_a_whole_one
             steps = cast("AsyncGenerator[Step | Restored, None]", life.restore(request()))
             last, said = len(said), []
             async for one in steps:
-                said.append(one.step if isinstance(one, Step) else "Restored")
+                said.append("Restored" if "reply" in one else one.get("step", ""))
                 if len(said) > last:
                     break
             dying = True
@@ -212,7 +217,9 @@ async def test_interruption_at_every_step_leaves_an_empty_manager_or_a_whole_one
     assert left > 3
     async with lifecycle(config) as life:
         async with asyncio.timeout(PATIENCE_S):
-            assert [step async for step in life.unlock(UnlockRequest(KNOWN["unlock_key"]))]
+            assert [
+                step async for step in life.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))
+            ]
         assert values_in(life)["db"] == b"first"
 
 
@@ -234,7 +241,10 @@ async def state_after(config: Config) -> State:
         state = life.state
         if state is not State.EMPTY:
             async with asyncio.timeout(PATIENCE_S):
-                assert [step async for step in life.unlock(UnlockRequest(KNOWN["unlock_key"]))]
+                assert [
+                    step
+                    async for step in life.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))
+                ]
             assert values_in(life)["db"] == b"first"
             assert life.serving().store.view.faults == ()
         return state

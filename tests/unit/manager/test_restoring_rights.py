@@ -11,7 +11,7 @@ from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.rules.waiting_rights import Suspension
 from strongroom.cluster.manager import suspending
-from strongroom.cluster.protocol.admin import UnlockRequest
+from strongroom.cluster.protocol.api.admin import UnlockRequest
 from strongroom.cluster.protocol.errors import OpenFailed, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring
@@ -63,7 +63,7 @@ async def test_recovery_key_of_a_backup_opens_no_new_one(config, tmp_path, monke
     key = RecoveryKey.parse(SecretBytes(KNOWN["recovery_key"].encode()))
     async with lifecycle(config) as life:
         await send(life)
-        rights = (await restore(life, request())).rights
+        rights = (await restore(life, request()))["rights"]
         assert life.serving().store.view.format == 2
         assert [one["command"][:3] for one in rights] == [
             ["operator", "add", "ada"], ["operator", "add", "eve"], ["backup", "key", "create"],
@@ -84,7 +84,7 @@ async def test_root_key_of_a_backup_opens_no_restored_store_of_format_1(config, 
     key = UnlockKey.parse(SecretBytes(text.encode()))
     _unpack("data_dir_v0_1_0", tmp_path / "old")
     async with lifecycle(replace(config, data_dir=tmp_path / "old")) as life:
-        assert [step async for step in life.unlock(UnlockRequest(text))]
+        assert [step async for step in life.unlock(UnlockRequest(unlock_key=text))]
         backup = await create_backup(life, tmp_path / "backup")
     async with lifecycle(config) as life:
         await send(life, backup.read_bytes())
