@@ -361,6 +361,13 @@ class Verification:
 
         Raises IntegrityError, and the errors of `OpenBackup.entries`.
         """
+        try:
+            yield from self._verify()
+        except (IntegrityError, InvalidRequest):
+            check_files(self._backup.paths)  # if only this copy is damaged, another one will do
+            raise
+
+    def _verify(self) -> Iterator[int]:
         for number, sealed in enumerate(self._backup.entries()):
             if sealed.kind == AUDIT_KIND:
                 self._take_link(sealed)
