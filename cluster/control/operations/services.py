@@ -24,7 +24,7 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_format, require_service_format
 from strongroom.cluster.control.rules.held_containers import (
     describe_missing_service,
     held_containers_response,
@@ -258,6 +258,7 @@ class Services:
                 updated_at=now_s,
                 request_id=context.request_id,
             )
+            require_service_format(view, record)
             rollout = update_rollout(view, None, record, self._entropy.id(), context.principal.name)
             steps: list[Step] = [
                 Create(record),
@@ -448,6 +449,7 @@ class Services:
             updated_at=self._requests.clock.now_s(),
             request_id=context.request_id,
         )
+        require_service_format(view, after)
         by = context.principal.name
         rollout = update_rollout(view, before, after, self._entropy.id(), by, change)
         steps: list[Step] = [

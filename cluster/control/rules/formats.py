@@ -1,6 +1,8 @@
 """Refuses what needs a newer store format than the cluster has."""
 
 from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.store.records import ServiceRecord
+from strongroom.cluster.store.records.codec import encode, find_newer_field
 from strongroom.cluster.store.view import View
 
 
@@ -11,3 +13,13 @@ def require_format(view: View, needed: int, what: str) -> None:
             f"{what} needs the upgrade to be finished; once every manager runs this release, run "
             "`strongroom upgrade finish`"
         )
+
+
+def require_service_format(view: View, service: ServiceRecord) -> None:
+    """Raise Conflict if a service sets a field that the store's format does not have.
+
+    So a new field of the spec needs only its entry in `INTRODUCED`, and no check of its own.
+    """
+    if (found := find_newer_field(service.kind, encode(service), view.format)) is not None:
+        path, needed = found
+        require_format(view, needed, f"the field `{path.removeprefix('service.spec.')}`")

@@ -232,8 +232,19 @@ def check_writable(
 ) -> None:
     """Raise InvariantViolation for a record that managers of an older release would damage.
 
-    Operations call `cluster.control.operations.upgrade.require_format` before such a write.
+    Operations call `cluster.control.rules.formats.require_format` before such a write.
     """
+    if (found := find_newer_field(kind, plaintext, store_format, introduced)) is not None:
+        raise InvariantViolation(f"{found[0]} needs format {found[1]} of the store")
+
+
+def find_newer_field(
+    kind: Kind,
+    plaintext: bytes,
+    store_format: int,
+    introduced: Mapping[int, Iterable[str]] = INTRODUCED,
+) -> tuple[str, int] | None:
+    """Return a path in a record that `store_format` does not have, and the format that it needs."""
     for needed, paths in introduced.items():
         if store_format >= needed:
             continue
@@ -241,7 +252,8 @@ def check_writable(
         for path in paths:
             first, *fields = path.split(".")
             if first == kind.value and _holds(record, fields):
-                raise InvariantViolation(f"{path} needs format {needed} of the store")
+                return path, needed
+    return None
 
 
 def _holds(found: object, fields: list[str]) -> bool:

@@ -10,8 +10,9 @@ from strongroom.cluster.control.rules.rollout_steps import rollback_steps
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.service_ids import IdRange
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, NEWEST_FORMAT
 from strongroom.cluster.store.records import ServiceRecord, ServiceSpec
+from strongroom.cluster.store.records.codec import INTRODUCED
 from strongroom.cluster.store.steps import Replace
 from tests.support.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab
@@ -119,3 +120,16 @@ async def test_before_the_upgrade_is_finished_the_usual_range_holds(lab: Control
         await lab.services.update(lab.context(), "web", web(account="postgres"))
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
         await lab.services.ids.change(lab.context(), IdRange(70_000, 80_000))
+
+
+@as_first_release
+async def test_a_new_field_of_the_spec_waits_for_the_upgrade_without_a_check_of_its_own(
+    lab: ControlLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(INTRODUCED, FORMAT_2, {*INTRODUCED[FORMAT_2], "service.spec.logs"})
+    with pytest.raises(Conflict, match="the field `logs` needs the upgrade"):
+        await lab.services.create(lab.context(), web(logs=True))
+    await lab.services.create(lab.context(), web())
+    with pytest.raises(Conflict, match="the field `logs` needs the upgrade"):
+        await lab.services.update(lab.context(), "web", web(logs=True))
+    assert not spec(lab).logs
