@@ -237,7 +237,9 @@ def _store(args: Namespace, connection: Connection, step: _Step) -> int:
     request_id = marked(Entropy().id(), connection.context.key_pem, step.name, value)
     response: api.PrimarySet
     if step.plan is _Plan.CREATE:
-        labels = [f"{key}={item}" for key, item in args.label]
+        given = dict(args.label)
+        exported = (pair for pair in (step.entry.labels or {}).items() if pair[0] not in given)
+        labels = [f"{key}={item}" for key, item in (*exported, *args.label)]
         creation = api.create_secret(body=value, name=step.name, label=labels)
         response = connection.send(creation, request_id=request_id)
     else:
