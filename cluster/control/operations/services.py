@@ -39,7 +39,6 @@ from strongroom.cluster.control.rules.rollouts import (
     took_back_previous,
     update_rollout,
 )
-from strongroom.cluster.control.rules.service_draft import check_usable, spec_of
 from strongroom.cluster.control.rules.service_ids import (
     action_for,
     check_unclaimed,
@@ -48,6 +47,7 @@ from strongroom.cluster.control.rules.service_ids import (
     range_of,
     restored_spec,
 )
+from strongroom.cluster.control.rules.service_spec import check_usable, spec_of
 from strongroom.cluster.control.rules.signatures import signed_by_field
 from strongroom.cluster.control.rules.task_history import ended_tasks_response
 from strongroom.cluster.protocol.api import services as api

@@ -28,8 +28,8 @@ from strongroom.cluster.control.rules.rollouts import (
     describe_damaged_value,
     desired_version,
 )
-from strongroom.cluster.control.rules.service_draft import check_usable
 from strongroom.cluster.control.rules.service_ids import restored_spec
+from strongroom.cluster.control.rules.service_spec import check_usable
 from strongroom.cluster.control.rules.versions import made_primary, rollback_target
 from strongroom.cluster.protocol.errors import Conflict, InvariantViolation, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, TaskId, VersionNumber

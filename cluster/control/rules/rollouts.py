@@ -20,7 +20,7 @@ import msgspec
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.restored import is_awaited, is_inherited
 from strongroom.cluster.control.rules.revocations import with_primary_replaced
-from strongroom.cluster.control.rules.service_draft import checked_update
+from strongroom.cluster.control.rules.service_spec import checked_update
 from strongroom.cluster.control.rules.versions import follows_primary, passed_over
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, ServiceId, VersionNumber

@@ -6,7 +6,7 @@ from typing import cast
 
 import pytest
 
-from strongroom.cluster.control.rules.service_draft import MAX_REFERENCES
+from strongroom.cluster.control.rules.service_spec import MAX_REFERENCES
 from strongroom.cluster.engine.interface import Compare, Engine, Operation, Outcome
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.secrets import VersionTerms

@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from strongroom.cluster.control.rules.service_draft import MAX_LEASE_S, MIN_LEASE_S, checked_lease
+from strongroom.cluster.control.rules.service_spec import MAX_LEASE_S, MIN_LEASE_S, checked_lease
 from strongroom.cluster.protocol.errors import InvalidReference
 from strongroom.cluster.store.records import LeaseLoss
 
