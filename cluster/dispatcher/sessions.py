@@ -481,7 +481,7 @@ class AgentSession:
         if self._is_from_other_incarnation:
             new |= self.parts.certificates.certified_on(self.node_id)
             self._is_from_other_incarnation = False
-        step = self.parts.renewal.step_to_renew_in(self.node_id)
+        step = self.parts.renewal.step_to_renew_in(self.node_id, self._own_serials)
         node, self._renews_in = step not in {"", self._renews_in}, step
         if (new or node) and self._abilities.renews_early:
             await self.link.send(wire.RenewEarly(tuple(sorted(new)), node))

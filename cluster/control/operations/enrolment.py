@@ -255,11 +255,18 @@ class Enrolment:
             raise InvalidRequest("the certificate was not issued; try again")
         return Certificate(issued.chain, bundle.roots, bundle.control, bundle.workload)
 
-    def step_to_renew_in(self, node_id: NodeId) -> str:
-        """Return the step of a rotation in which the node has to renew its certificate, or ""."""
+    def step_to_renew_in(self, node_id: NodeId, own_serials: Collection[str] = ()) -> str:
+        """Return the step of a rotation in which the node has to renew its certificate, or "".
+
+        `own_serials`: those that its session has shown or received. Without the newest among them,
+        the response to the last renewal was lost.
+        """
         view = self._requests.store.view
         mark, stored = step_mark(view, CONTROL), view.nodes.get(node_id)
-        return "" if stored is None or stored.record.renewed_in == mark else mark
+        if stored is None:
+            return ""
+        has_newest = not own_serials or any(one in own_serials for one in stored.record.serials[:1])
+        return "" if stored.record.renewed_in == mark and has_newest else mark
 
     async def return_node(
         self, certificate: bytes, csr: bytes, signature: bytes, peer_ip: str

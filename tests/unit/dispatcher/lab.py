@@ -255,6 +255,7 @@ class DispatchLab(ControlLab):
         *held: wire.VersionKey,
         highest: wire.RevisionPair | None = None,
         hello: wire.FromAgent | None = None,
+        serial: str = "",
     ) -> AsyncIterator[Talk]:
         """Open a session of a node; every value it sends must have an open receipt by then."""
 
@@ -267,7 +268,7 @@ class DispatchLab(ControlLab):
 
         keys = NodeKeys.generate(node_id)
         link = FakeLink(before_send, keys)
-        session = AgentSession(self.parts, node_id, link, "127.0.0.1")
+        session = AgentSession(self.parts, node_id, link, "127.0.0.1", serial)
         link.say(hello or hello_of(*held, highest=highest, envelope_keys=keys.public_keys()))
         running = asyncio.create_task(session.run())
         talk = Talk(session, link, running)

@@ -100,6 +100,21 @@ async def test_agent_is_asked_once_to_renew_the_nodes_certificate(lab: DispatchL
         assert sum(isinstance(one, wire.RenewEarly) for one in talk.link.sent) == 1
 
 
+async def test_agent_is_asked_again_if_its_new_certificate_did_not_arrive(lab: DispatchLab) -> None:
+    """The rotation waits until the node uses it, and a restarted agent has forgotten to ask."""
+    node_id = await lab.join("n1")
+    keys = NodeKeys.generate(node_id).public_keys()
+    hello = msgspec.structs.replace(hello_of(envelope_keys=keys), renews_early=True)
+    await Authorities(lab.requests, lab.entropy).rotate(lab.context(), CONTROL)
+    await lab.enrolment.renew_node(node_id, make_csr(new_key()))
+    new, old = lab.view.nodes[node_id].record.serials
+    for serial, is_asked in ((old, True), (new, False)):
+        async with lab.talk(node_id, hello=hello, serial=serial) as talk:
+            await talk.link.next(wire.Snapshot)
+            await talk.heard()
+            assert (wire.RenewEarly((), node=True) in talk.link.sent) is is_asked
+
+
 async def test_agent_from_another_incarnation_renews_all_certificates(lab: DispatchLab) -> None:
     """They may be of an authority that was created after the backup."""
     node_id = await lab.join("node-of-red")
