@@ -136,6 +136,10 @@ class Router(APIRouter):
         """Register a handler that gets the authenticated caller."""
         return self._register(operation, self._principal, self._edge)
 
+    def read_file(self, operation: Operation[P, bytes]) -> Register[Principal, P, Response]:
+        """Register a handler that gets the authenticated caller and returns a file."""
+        return self._register(operation, self._principal, self._edge)
+
     def write(self, operation: Operation[P, R]) -> Register[RequestContext, P, R | Result[R]]:
         """Register a handler that gets the authenticated caller and the request's id."""
         return self._register(operation, self._context, self._edge)

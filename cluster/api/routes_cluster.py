@@ -6,13 +6,9 @@ No unlock key is ever sent here, only what the cluster needs to seal to it.
 
 from datetime import timedelta
 
-import msgspec
-from fastapi import Request
-from starlette.responses import Response
-
-from strongroom.cluster.api.application import Router
-from strongroom.cluster.api.edge import Edge, decoded, long_poll
+from strongroom.cluster.api.edge import Edge, long_poll
 from strongroom.cluster.api.manager_interfaces import ManagerRemover, StatusSource
+from strongroom.cluster.api.router import Router
 from strongroom.cluster.api.routes_join import Membership
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.exposure import Exposure, NodePage
@@ -28,6 +24,7 @@ from strongroom.cluster.protocol.api import authorities as authority_api
 from strongroom.cluster.protocol.api import exposure as exposure_api
 from strongroom.cluster.protocol.api import keys as key_api
 from strongroom.cluster.protocol.api import managers as manager_api
+from strongroom.cluster.protocol.api import nodes as node_api
 from strongroom.cluster.protocol.api import operators as operator_api
 from strongroom.cluster.protocol.api import status as status_api
 from strongroom.cluster.protocol.api import tokens as token_api
@@ -129,14 +126,6 @@ def manager_routes(edge: Edge, membership: Membership, removal: ManagerRemover) 
     return router
 
 
-class NodeChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Changes to a node."""
-
-    add_labels: dict[str, str] = {}
-    remove_labels: tuple[str, ...] = ()
-    availability: Availability | None = None
-
-
 def routes(
     edge: Edge,
     nodes: Nodes,
@@ -146,7 +135,7 @@ def routes(
     status: StatusSource,
 ) -> Router:
     """Return the routes for running the cluster."""
-    router = Router(edge, prefix="/v1")
+    router = Router(edge)
 
     @router.read(status_api.read_status)
     async def read_status(principal: Principal) -> status_api.Status:
@@ -160,37 +149,32 @@ def routes(
     async def finish_upgrade(context: RequestContext) -> manager_api.StoreFormat:
         return await upgrade.finish(context)
 
-    @router.get("/nodes", tags=["nodes"])
+    @router.read(node_api.list_nodes)
     async def list_nodes(
-        request: Request, limit: int | None = None, after: str = "", name: str = ""
-    ) -> Response:
-        """List the nodes whose names contain `name`; pages as in `GET /v1/secrets`."""
-        page = nodes.list(await edge.principal(request), Paging(limit, after), name)
-        return edge.answer(page.answer("nodes"))
+        principal: Principal, *, limit: int | None = None, after: str = "", name: str = ""
+    ) -> node_api.NodeList:
+        page = nodes.list(principal, Paging(limit, after), name)
+        return {"nodes": page.entries, **page.continuation()}
 
-    @router.get("/nodes/{name}", tags=["nodes"])
-    async def inspect_node(request: Request, name: str) -> Response:
-        """Show a node and its tasks."""
-        return edge.answer(nodes.inspect(await edge.principal(request), name))
+    @router.read(node_api.inspect_node)
+    async def inspect_node(principal: Principal, name: str) -> node_api.NodeDetails:
+        return nodes.inspect(principal, name)
 
-    @router.patch("/nodes/{name}", tags=["nodes"])
-    async def update_node(request: Request, name: str) -> Response:
-        """Change a node's labels or availability."""
-        context = await edge.context(request)
-        change = await decoded(request, NodeChange)
-        answer = await nodes.update(
+    @router.write(node_api.update_node)
+    async def update_node(
+        context: RequestContext, name: str, *, body: node_api.NodeChange
+    ) -> Result[node_api.NodeUpdated]:
+        return await nodes.update(
             context,
             name,
-            add_labels=change.add_labels,
-            remove_labels=change.remove_labels,
-            availability=change.availability,
+            add_labels=body.add_labels,
+            remove_labels=body.remove_labels,
+            availability=Availability(body.availability) if body.availability else None,
         )
-        return edge.answer(answer)
 
-    @router.delete("/nodes/{name}", tags=["nodes"])
-    async def remove_node(request: Request, name: str) -> Response:
-        """Evict a node. Its sessions end at once, and its agent wipes its secrets."""
-        return edge.answer(await nodes.remove(await edge.context(request), name))
+    @router.write(node_api.remove_node)
+    async def remove_node(context: RequestContext, name: str) -> Result[node_api.NodeRemoved]:
+        return await nodes.remove(context, name)
 
     @router.write(token_api.create_token)
     async def create_token(

@@ -12,7 +12,6 @@ from typing import Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.protocol.api import declaration
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
@@ -73,13 +72,6 @@ class Page(Generic[E]):
     def continuation(self) -> declaration.Page:
         """Return the field `next` of a response; only a page has it."""
         return {"next": self.next} if self.paged else {}
-
-    def answer(self, key: str) -> dict[str, object]:
-        """Return the answer; only a page has the field `next`."""
-        return {key: self.entries, **({"next": self.next} if self.paged else {})}
-
-
-Listed: TypeAlias = Page[dict[str, JSON]]
 
 
 def page_of(

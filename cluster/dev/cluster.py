@@ -27,9 +27,9 @@ from strongroom.cluster.dev.processes import (
     reserve_port,
 )
 from strongroom.cluster.protocol import dev_paths
-from strongroom.cluster.protocol.answers import rows
 from strongroom.cluster.protocol.api import admin, tokens
 from strongroom.cluster.protocol.api.checked import present
+from strongroom.cluster.protocol.api.nodes import list_nodes
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Clock
@@ -140,7 +140,7 @@ class DevCluster:
         return False
 
     def _is_node_ready(self) -> bool:
-        nodes = rows(admin_socket.call(self._admin_socket, "GET", "/v1/nodes"), "nodes")
+        nodes = admin_socket.send(self._admin_socket, list_nodes())["nodes"]
         return any(node.get("state") == "ready" for node in nodes)
 
     def _send(self, name: str, content: bytes) -> None:

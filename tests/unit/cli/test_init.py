@@ -414,5 +414,5 @@ def test_restore_prints_commands_that_reach_the_restored_cluster(
     commands = [line.strip() for line in done.out.splitlines() if line.startswith("  ")]
     switch = ["strongroom context use new"] if others else []
     assert commands == [*switch, "strongroom node admit n1"], done.err
-    assert "before you admit nodes, set newer signing policies again" in done.err
+    assert "before you admit nodes, run `strongroom backup lost`" in done.err
     assert "set newer signing policies again" in done.err

@@ -78,7 +78,7 @@ def test_a_lost_token_says_how_to_take_it_back(
     run: Run, manager: Canned, context: Context, words: tuple[str, ...]
 ) -> None:
     manager.on("POST /v1/tokens", (0, None), (201, {**MADE, "token": None}))
-    manager.on("POST /v1/operators", (0, None), (201, {**MADE, "token": None}))
+    manager.on("POST /v1/operators", (0, None), (201, {"name": "bob", "token": None}))
     done = run(*words)
     assert (done.code, done.out) == (5, "")
     assert f"run `strongroom {words[0]} rm " in done.err
@@ -86,7 +86,7 @@ def test_a_lost_token_says_how_to_take_it_back(
 
 def test_what_is_asked_for(run: Run, manager: Canned, context: Context) -> None:
     manager.on("POST /v1/tokens", (201, MADE))
-    manager.on("POST /v1/operators", (201, MADE))
+    manager.on("POST /v1/operators", (201, {"name": "bob", "token": TOKEN}))
     run(
         *CREATE,
         *("--ttl", "90m", "--uses", "3", "--name", "n1"),
@@ -152,7 +152,7 @@ def test_nodes_are_changed(
         (["node", "ls", "-q"], "GET /v1/nodes", {"nodes": [NODE]}, "n1\n"),
         (["manager", "ls", "-q"], "GET /v1/managers", {"managers": [{"name": "m1"}]}, "m1\n"),
         (["node", "inspect", "n1", "-q"], "GET /v1/nodes/n1", NODE, "n1\n"),
-        (["node", "rm", "n1", "-q"], "DELETE /v1/nodes/n1", NODE, "n1\n"),
+        (["node", "rm", "n1", "-q"], "DELETE /v1/nodes/n1", {"name": "n1"}, "n1\n"),
         (
             ["key", "rotate"],
             "POST /v1/keys/rotate",

@@ -62,7 +62,7 @@ def test_going_on_is_for_pages_and_takes_a_name() -> None:
 def test_a_whole_list_is_whole_or_refused() -> None:
     view = nodes(WHOLE_ENTRIES)
     whole = page_of(view.nodes, WHOLE, "", every, named)
-    assert (len(whole.entries), whole.answer("nodes")) == (WHOLE_ENTRIES, {"nodes": whole.entries})
+    assert (len(whole.entries), whole.continuation()) == (WHOLE_ENTRIES, {})
     view.put(Stored(NodeRecord(id="more", name="more", created_at=0.0), 1, 1))
     with pytest.raises(InvalidRequest, match="pages"):
         page_of(view.nodes, WHOLE, "", every, named)
