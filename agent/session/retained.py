@@ -60,14 +60,14 @@ def _with_present_inserts(files: Sequence[FileSpec]) -> Iterable[FileSpec]:
 
 
 def _find_present(insert: Inserted, files: Sequence[FileSpec]) -> Inserted:
-    same = [file for file in files if file.secret_id == insert.secret_id] or [
+    # The backup's version may be the one before the retained one.
+    targets = {f"{file.target}.previous": file.secret_id for file in files}
+    current = [file for file in files if targets.get(file.target) != file.secret_id]
+    same = [file for file in current if file.secret_id == insert.secret_id] or [
         file
-        for file in files
+        for file in current
         if file.config == insert.config and insert.name in {file.name, file.target}
     ]
-    if not same or any(
-        (f.secret_id, f.version) == (insert.secret_id, insert.version) for f in same
-    ):
+    if not same or (insert.secret_id, insert.version) in {(f.secret_id, f.version) for f in same}:
         return insert
-    current = min(same, key=lambda file: file.target.endswith(".previous"))
-    return msgspec.structs.replace(insert, secret_id=current.secret_id, version=current.version)
+    return msgspec.structs.replace(insert, secret_id=same[0].secret_id, version=same[0].version)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from strongroom.cluster.backup.lost import LostVersions
-from strongroom.cluster.control.policy import Action, Principal, Resource
+from strongroom.cluster.control.policy import Action, Principal, Resource, hook_of
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.restored import (
     has_awaited_nodes,
@@ -48,9 +48,11 @@ class LostCredentials:
     async def list(self, principal: Principal) -> api.LostCredentialList:
         """Return the roles of lost versions, each with what its revocation waits for."""
         self._requests.check(principal, Action.HOOK_USE, Resource("hook"))
-        servers = self._hooks.find_role_servers() if is_copy(self._requests.store.view) else {}
+        if not is_copy(self._requests.store.view):
+            return {"credentials": []}
+        servers = self._hooks.find_role_servers()
         found = await asyncio.gather(*(self._inspect(*one) for one in servers.items()))
-        return {"credentials": [row for rows in found for row in rows]}
+        return {"credentials": [*(row for rows in found for row in rows), *self._find_unusable()]}
 
     async def revoke(self, context: RequestContext, role: str) -> api.LostCredential:
         """Revoke one of the listed roles. Raises NotFound, Conflict and HookFailed."""
@@ -71,6 +73,17 @@ class LostCredentials:
         if all(one is row or one["secret"] != row["secret"] for one in rows):
             await self._settle(context.principal, row["secret"])
         return {**row, "detail": "revoked", "open_sessions": sessions}
+
+    def _find_unusable(self) -> Iterator[api.LostCredential]:
+        """Yield a row for each hook that a secret has and this manager cannot call."""
+        secrets = (stored.record for stored in self._requests.store.view.secrets.intact())
+        users = {hook_of(secret): secret.name for secret in secrets if hook_of(secret)}
+        for hook, secret in sorted(users.items()):
+            try:
+                self._hooks.check(hook)
+            except HookFailed as error:
+                detail = f"not checked: {error.message}"
+                yield {"secret": secret, "hook": hook, "credential": "", "detail": detail}
 
     async def _inspect(self, hook: str, server: Server) -> tuple[api.LostCredential, ...]:
         def row(role: str, detail: str) -> api.LostCredential:

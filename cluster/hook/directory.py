@@ -77,9 +77,9 @@ class HookDirectory:
 
     def find_role_servers(self) -> dict[str, Server]:
         """Return, by name, the usable hooks that create a PostgreSQL role for each version."""
-        names = (
-            name for name, kind, problem in self.listed() if kind == "postgresql" and not problem
-        )
+        names: list[str] = []
+        with suppress(HookFailed):  # the directory is not installed yet
+            names = [name for name, kind, bad in self.listed() if kind == "postgresql" and not bad]
         described = {name: read_description(self._find(name).path) for name in names}
         return {name: one for name, one in described.items() if isinstance(one, Server)}
 

@@ -7,9 +7,11 @@ import msgspec
 import pytest
 
 from strongroom.cluster.backup.lost import LostVersions, findings
+from strongroom.cluster.backup.lost_credentials import LostCredentials
 from strongroom.cluster.control.rules.restored import is_paused
 from strongroom.cluster.dispatcher import lost_reports
 from strongroom.cluster.dispatcher.lost_reports import LostReports
+from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.lost import Discard
@@ -190,3 +192,12 @@ async def test_schedule_waits_for_the_decision_and_a_request_does_not(lab: Dispa
     assert "secret rotate db --generate --overlap 0s" in row["detail"]
     await rotating.carry_out(step_s=40)
     assert rotating.secret.primary.number > 3
+
+
+async def test_hook_that_is_not_installed_yet_is_named_as_not_checked(lab: DispatchLab, tmp_path):
+    await RotationLab(lab).initialise()
+    await begin_incarnation(lab)
+    hooks = HookDirectory(tmp_path / "missing")
+    credentials = LostCredentials(lab.requests, hooks, lab.presence.lost, operations(lab))
+    (row,) = (await credentials.list(ADMIN))["credentials"]
+    assert (row["secret"], row["credential"], row["detail"][:12]) == ("db", "", "not checked:")

@@ -1,0 +1,30 @@
+"""The agent combines an assignment with the mounted files that it retains."""
+
+from strongroom.agent.session.retained import with_retained_files
+from strongroom.cluster.protocol.wire import RETAINED, FileSpec, Inserted, ServiceAssignment
+
+
+def file(name: str, version: int, target: str = "", **more) -> FileSpec:
+    return FileSpec(target or name, name, name, version, None, None, 0o400, False, **more)
+
+
+def template(version: int) -> FileSpec:
+    return file("conf", 1, config=True, template=(Inserted("db", "db", version, False, None),))
+
+
+def service(*files: FileSpec, spec_number: int = 1, **more) -> ServiceAssignment:
+    return ServiceAssignment("id", "web", 20_001, 20_001, spec_number, files, **more)
+
+
+MOUNTED = service(template(2), file("db", 2), file("db", 1, "db.previous"), file("other", 1))
+
+
+def test_template_inserts_the_retained_version_and_other_files_follow_the_store() -> None:
+    merged = with_retained_files(service(template(1), file("other", 9), retained=("db",)), MOUNTED)
+    assert merged == service(*MOUNTED.files[:3], file("other", 9))
+
+
+def test_unassigned_service_stays_with_its_retained_files_only() -> None:
+    stub = ServiceAssignment("id", "web", 0, 0, RETAINED, (), retained=("other",))
+    assert with_retained_files(stub, MOUNTED) == service(file("other", 1))
+    assert with_retained_files(stub, None) is None
