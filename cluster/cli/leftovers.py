@@ -62,8 +62,8 @@ def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]",
 def warn_of_unknown_origins(name: str, operators: "Sequence[str]") -> None:
     """Name the operators whom a removed admin may have added."""
     warn(
-        f"the store has no record of who added {', '.join(operators)}; `strongroom audit query "
-        f"--caller operator/{name} --action operator.add` shows whom {name} added"
+        f"it is not known who added {', '.join(operators)}: check that it was not {name}; the "
+        "audit archives may show it"
     )
 
 

@@ -33,7 +33,7 @@ def print_restore_report(args: Namespace, result: answers.Answer, as_of: str, co
     say(f"you are operator {args.operator} (admin), and the only one; context {context} is ready")
     if args.new_unlock_key_file is not None:
         say(f"the new unlock key is in {args.new_unlock_key_file}: move it off this machine")
-    say("the root key is new; only this unlock key is valid, until you admit other keys")
+    say("the root key is new, and no other unlock keys or recovery keys are valid now")
     warn(
         "the commands below may include nodes, operators and keys that were removed after the "
         "backup. Do not admit those, and evict compromised nodes again; see "

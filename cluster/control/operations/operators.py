@@ -14,6 +14,7 @@ from strongroom.cluster.control.callers import LOCAL_ROOT, anonymous
 from strongroom.cluster.control.issuing import Issued, Issuer, Request, enrolment_reply, newest_two
 from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import pending_join, same_join
+from strongroom.cluster.control.operations.operator_origins import recover_creators
 from strongroom.cluster.control.operations.signing_keys import key_removal, keys_of
 from strongroom.cluster.control.operations.teams import without_member
 from strongroom.cluster.control.operations.tokens import find_token, new_token, spend
@@ -29,6 +30,7 @@ from strongroom.cluster.control.rules.leftovers import (
     choose_creator,
     find_leftovers,
     find_unknown_origins,
+    get_departure,
     get_operator_name,
     retain_departure,
     write_departure,
@@ -166,7 +168,23 @@ class Operators:
             return Decision(operator_removal(view, stored, now_s), response)
 
         resource = Resource(Kind.OPERATOR.value, name[:64])
-        return await self._requests.run_once(context, Action.OPERATOR_REMOVE, resource, decide)
+        result = await self._requests.run_once(context, Action.OPERATOR_REMOVE, resource, decide)
+        if result.body.get("unknown_origin"):
+            # After the removal, which must not wait for a search.
+            await self._complete_from_audit(result.body, context.principal)
+        return result
+
+    async def _complete_from_audit(self, removed: api.RemovedOperator, caller: Principal) -> None:
+        """Add the leftovers that only the audit shows to the response of a removal."""
+        store, now_s = self._requests.store, self._requests.clock.now_s()
+        creators = await recover_creators(store)
+        if (departure := get_departure(store.view, removed["name"])) is None:
+            return
+        own_name = get_operator_name(caller.name)
+        leftovers = find_leftovers(store.view, departure, now_s, own_name, creators)
+        removed["leftovers"] = leftovers[:MAX_LISTED]
+        removed["more_leftovers"] = len(leftovers[MAX_LISTED:])
+        removed["unknown_origin"] = [n for n in removed["unknown_origin"] if n not in creators]
 
     def list(self, principal: Principal) -> list[api.Operator]:
         """Return every operator that is not removed, by name."""

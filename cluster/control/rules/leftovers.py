@@ -7,7 +7,7 @@ Source: docs/how-to/somebody-leaves.md.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from strongroom.cluster.protocol.api.rights import Leftover
@@ -98,19 +98,24 @@ def list_leftovers(view: View, now_s: float, caller: str = "") -> list[Leftover]
     departures = [one for name in sorted(names) if (one := get_departure(view, name))]
     if not departures:
         return []
-    made = _group_by_operator(view, now_s)
+    made = _group_by_operator(view, now_s, {})
     found = {one["id"]: one for d in departures for one in _collect(view, made, d, caller)}
     return _arrange(view, found)
 
 
 def find_leftovers(
-    view: View, departure: DepartureRecord, now_s: float, caller: str = ""
+    view: View,
+    departure: DepartureRecord,
+    now_s: float,
+    caller: str = "",
+    creators: Mapping[str, str] | None = None,
 ) -> list[Leftover]:
     """Return the leftovers of one operator. Damaged records are left out: they give no access.
 
     `caller`: who will run the commands. They are told to accept themselves, not to remove.
+    `creators`: who added the operators whose records do not say so.
     """
-    made = _group_by_operator(view, now_s)
+    made = _group_by_operator(view, now_s, creators or {})
     return _arrange(view, {one["id"]: one for one in _collect(view, made, departure, caller)})
 
 
@@ -179,9 +184,11 @@ def _is_from_before(view: View, made: _Made, departure: DepartureRecord) -> bool
     return made.created_at < stored.record.created_at
 
 
-def _group_by_operator(view: View, now_s: float) -> dict[str, list[_Made]]:
+def _group_by_operator(
+    view: View, now_s: float, creators: Mapping[str, str]
+) -> dict[str, list[_Made]]:
     grouped = defaultdict[str, list[_Made]](list)
-    sources = (_list_people(view), _list_machines(view, now_s), _list_keys(view))
+    sources = (_list_people(view, creators), _list_machines(view, now_s), _list_keys(view))
     for made in (one for source in sources for one in source):
         grouped[made.operator].append(made)
     return grouped
@@ -204,7 +211,7 @@ def _find_creator(view: View, operator: OperatorRecord) -> str:
     )
 
 
-def _list_people(view: View) -> Iterator[_Made]:
+def _list_people(view: View, creators: Mapping[str, str]) -> Iterator[_Made]:
     if (provider := view.sign_on.get_intact(SIGN_ON_ID)) is not None:
         what = f"sign-on at {provider.record.issuer}, set by"
         yield _created("sign-on", provider.record.created_by, 0.0, what, "sign-on", "rm")
@@ -212,7 +219,7 @@ def _list_people(view: View) -> Iterator[_Made]:
         how = "added by" if operator.person is None else "who signs on at a provider set by"
         yield _created(
             f"operator/{operator.id}",
-            _find_creator(view, operator),
+            _find_creator(view, operator) or creators.get(operator.id, ""),
             operator.created_at,
             f"operator {operator.id} ({operator.role.value}), {how}",
             *(("operator", "rm", operator.id) if operator.removed_at is None else ()),

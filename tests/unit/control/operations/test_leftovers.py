@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 
+import msgspec
 import pytest
 
 from strongroom.cluster.control.operations import operators
@@ -9,7 +10,7 @@ from strongroom.cluster.control.operations.leftovers import Leftovers
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import OperatorRole, TokenRole
+from strongroom.cluster.store.records import OperatorRecord, OperatorRole, TokenRole
 from tests.support.stores import sqlite_lab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
 
@@ -66,6 +67,17 @@ async def test_a_namesake_inherits_no_leftover_and_adds_none(lab):
     assert set(listed(lab)) == {"operator/old"}
 
 
+async def test_operators_of_an_earlier_release_are_found_in_the_audit(lab):
+    await add_admin(lab, "second", await add_admin(lab, "first", await add_admin(lab, "bob")))
+    await add_admin(lab, "unrelated")
+    for stored in lab.view.operators.values():
+        await lab.write(msgspec.structs.replace(stored.record, created_by=""))
+    for token in lab.view.join_tokens.values():
+        await lab.tokens.remove(lab.context(), token.record.id)
+    assert (await lab.operators.remove(lab.context(), "bob")).body["unknown_origin"] == []
+    assert set(listed(lab)) == {"operator/first", "operator/second"}
+
+
 async def test_a_store_of_format_2_lists_what_it_knows_and_names_the_rest(tmp_path, seed):
     async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
@@ -74,9 +86,12 @@ async def test_a_store_of_format_2_lists_what_it_knows_and_names_the_rest(tmp_pa
         for token in lab.view.join_tokens.values():
             await lab.tokens.remove(lab.context(), token.record.id)
         await add_admin(lab, "recent", BOB)
+        now_s = lab.clock.now_s()
+        await lab.write(OperatorRecord(id="unaudited", role=OperatorRole.ADMIN, created_at=now_s))
         token = await lab.tokens.create(lab.context(BOB), TokenRole.WORKER, timedelta(days=1))
         removed = await lab.operators.remove(lab.context(), "bob")
-        assert removed.body["unknown_origin"] == ["earlier"]
+        assert removed.body["unknown_origin"] == ["unaudited"]
+        assert "operator/earlier" in {one["id"] for one in removed.body["leftovers"]}
         assert set(listed(lab)) == {"operator/recent", f"token/{token.body['id']}"}
         with pytest.raises(ClusterError, match="upgrade finish"):
             await Leftovers(lab.requests).accept(lab.context(), "bob", [])
