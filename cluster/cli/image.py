@@ -185,7 +185,10 @@ def _list(args: Namespace) -> int:
         by_id |= {one["id"]: one for one in connection.send(request)["signatures"]}
     signatures = list(by_id.values())
     print_rows(args, signatures, (*_COLUMNS, *_WITHDRAWN_COLUMNS) if args.withdrawn else _COLUMNS)
-    left = (one for one in signatures if one.get("teams_left") and not one.get("withdrawn_at"))
+    counting = [one for one in signatures if not one.get("waits_for_admission")]
+    if len(counting) < len(signatures):
+        warn("some of these count only once they are admitted; see `strongroom backup rights ls`")
+    left = (one for one in counting if one.get("teams_left") and not one.get("withdrawn_at"))
     for signer in sorted({one["signer"] for one in left}):
         warn(
             f"{signer} has left a team that they signed for; their signatures count until you run "

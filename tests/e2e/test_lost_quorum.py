@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.command_line import CommandLine
+from tests.support.printed_commands import run_commands
 from tests.support.running import ManagerProcess, running_cluster
 
 pytestmark = pytest.mark.slow
@@ -24,6 +25,8 @@ def test_a_survivor_becomes_the_cluster() -> None:
         cluster.create_secret("db", b"one")
         cluster.create_service("app", 25_301, "db")
         (agent,) = cluster.agents
+        cluster.ok("POST", "/v1/teams", {"name": "red", "groups": {"dev": "use"}})
+        shell.ok("operator", "renew", "admin", *here)
 
         refused = shell.run(*RECOVER, "--yes", *here)
         assert refused.code == 1
@@ -46,6 +49,10 @@ def test_a_survivor_becomes_the_cluster() -> None:
         recovered = shell.ok(*RECOVER, "--yes", *here)
         assert "this manager is now the only one of the cluster" in recovered
         cluster.managers = [survivor]
+        assert "these operators still have access, as do all nodes: admin" in recovered
+        assert cluster.ok("GET", "/v1/teams/red")["groups"] == {}
+        run_commands(shell, recovered)
+        assert cluster.ok("GET", "/v1/teams/red")["groups"] == {"dev": "use"}
         names = [one["name"] for one in cluster.ok("GET", "/v1/managers")["managers"]]
         assert names == [survivor.name]
         assert agent.read("app", "db") == b"one"
