@@ -1,8 +1,7 @@
 """Routes for what nodes and databases have that a restored store lacks."""
 
-from strongroom.cluster.api.router import Router
-
 from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.api.router import Router
 from strongroom.cluster.backup.lost import LostVersions
 from strongroom.cluster.backup.lost_credentials import LostCredentials
 from strongroom.cluster.control.policy import Principal

@@ -11,7 +11,9 @@ from strongroom.cluster.store.steps import Write
 from tests.unit.control.lab import MANAGER, ControlLab
 
 
-async def begin_incarnation(lab: ControlLab, *, is_restore: bool = True, is_complete: bool = False) -> None:
+async def begin_incarnation(
+    lab: ControlLab, *, is_restore: bool = True, is_complete: bool = False
+) -> None:
     """Begin a new incarnation ten seconds from now; after a restore, nodes wait for admission."""
     cluster = lab.view.cluster[CLUSTER_ID].record
     await lab.write(msgspec.structs.replace(cluster, created_at=lab.clock.now_s()))
