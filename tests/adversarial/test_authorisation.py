@@ -22,12 +22,15 @@ from strongroom.cluster.api import (
     routes_backup_files,
     routes_cluster,
     routes_events,
+    routes_lost,
     routes_metrics,
+    routes_rights,
     routes_secrets,
     routes_services,
     routes_sign_on,
     routes_signing,
     routes_teams,
+    routes_trust,
 )
 from strongroom.cluster.api.docker import routes as docker
 from strongroom.cluster.backup.keys import RecoveryKey
@@ -312,7 +315,9 @@ ROUTERS: tuple[Callable[..., APIRouter], ...] = (
     routes_cluster.key_routes,
     routes_services.log_routes,
     routes_cluster.manager_routes,
+    routes_lost.routes,
     routes_metrics.routes,
+    routes_rights.routes,
     routes_services.rollout_routes,
     routes_secrets.rotation_routes,
     routes_secrets.routes,
@@ -324,6 +329,7 @@ ROUTERS: tuple[Callable[..., APIRouter], ...] = (
     routes_secrets.version_routes,
     routes_teams.project_routes,
     routes_teams.team_routes,
+    routes_trust.routes,
     routes_cluster.unlock_key_routes,
 )
 MEMBERS = ("red-member", "viewer", "newcomer")
