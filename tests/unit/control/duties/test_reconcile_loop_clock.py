@@ -8,6 +8,7 @@ import pytest
 from strongroom.cluster.control.duties.reconcile_loop import RecordClocks
 from strongroom.cluster.control.rules.rotation import attempted_at_s, with_attempt
 from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.store.records import RolloutState, RotationStep, TargetState
 from tests.support.clock import ManualClock
 from tests.unit.control.rollout_lab import CANARY, Fleet
@@ -15,9 +16,7 @@ from tests.unit.control.rotation_lab import RotationLab
 
 AHEAD = timedelta(hours=2)
 MONITOR_S, DELAY_S, PATIENCE_S = 10.0, 30.0, 60.0
-POLICY = msgspec.structs.replace(
-    CANARY, monitor_s=MONITOR_S, delay_s=DELAY_S, patience_s=PATIENCE_S
-)
+POLICY = UpdateDraft(monitor_s=MONITOR_S, delay_s=DELAY_S, patience_s=PATIENCE_S).over(CANARY)
 
 
 def come_back(clock: ManualClock, by: timedelta = AHEAD) -> None:

@@ -112,7 +112,7 @@ async def test_what_failed_may_still_be_taken_back_by_hand(fleet: Fleet) -> None
 
 
 async def test_patience_counts_from_the_release(fleet: Fleet) -> None:
-    await fleet.set_up(msgspec.structs.replace(CANARY, patience_s=20.0))
+    await fleet.set_up(UpdateDraft(patience_s=20.0).over(CANARY))
     rollout = await fleet.rotate()
     fleet.lab.clock.advance(19.0)
     await fleet.settle()
