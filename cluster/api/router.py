@@ -121,6 +121,9 @@ async def _encode_lines(lines: AsyncIterator[object], error_event: str) -> Async
 class Router(APIRouter):
     """The routes of some operations. Without an `edge`, it cannot authenticate callers."""
 
+    body_reference = ""
+    """Where people find the fields of bodies, if not in the API's reference."""
+
     def __init__(
         self,
         edge: Edge | None = None,
@@ -151,19 +154,19 @@ class Router(APIRouter):
 
         `head`: the route also takes HEAD, which some health checks send.
         """
-        return self._register(operation, _pass_request, None, head=head)
+        return self._register(operation, pass_request, None, head=head)
 
     def stream(
         self, operation: Operation[P, Iterator[Line_co]]
     ) -> Register[Request, P, Lines[Line_co]]:
         """Register a handler that returns JSON lines; it authenticates the caller itself."""
-        return self._register(operation, _pass_request, None)
+        return self._register(operation, pass_request, None)
 
     def file(
         self, operation: Operation[P, bytes], *, head: bool = False
     ) -> Register[Request, P, Response]:
         """Register a handler that returns a file; it authenticates the caller itself."""
-        return self._register(operation, _pass_request, None, head=head)
+        return self._register(operation, pass_request, None, head=head)
 
     def _principal(self, request: Request) -> Awaitable[Principal]:
         return self._require_edge().principal(request)
@@ -190,15 +193,13 @@ class Router(APIRouter):
             async def endpoint(request: Request, **arguments: object) -> Response:
                 caller = await identify(request)
                 if operation.body is not None:
-                    arguments["body"] = await _read_body(request, operation.body)
+                    arguments["body"] = await _read_body(
+                        request, operation.body, self.body_reference
+                    )
                 result = await handler(caller, **arguments)
                 if isinstance(result, Response):
                     return result
-                if not isinstance(result, Result):
-                    result = Result(operation.status, result)
-                if edge is None:
-                    return json_response(result.body, result.status)
-                return edge.answer(result.body, result.status)
+                return self._respond(operation, result, edge)
 
             endpoint.__name__, endpoint.__doc__ = operation.name, operation.function.__doc__
             vars(endpoint).update(__signature__=_fastapi_signature(operation), operation=operation)
@@ -211,13 +212,26 @@ class Router(APIRouter):
 
         return register
 
+    def _respond(
+        self,
+        operation: Operation[..., object],
+        result: Any,  # noqa: ANN401  # what the handler returned
+        edge: Edge | None,
+    ) -> Response:
+        if not isinstance(result, Result):
+            result = Result(operation.status, result)
+        if edge is None:
+            return json_response(result.body, result.status)
+        return edge.answer(result.body, result.status)
+
 
 def operation_of(route: object) -> Operation[..., object] | None:
     """Return the operation that a route serves, or None if it has no declaration."""
     return getattr(getattr(route, "endpoint", None), "operation", None)
 
 
-async def _pass_request(request: Request) -> Request:
+async def pass_request(request: Request) -> Request:
+    """Identify nobody: the handler gets the request itself."""
     return request
 
 
@@ -248,7 +262,7 @@ def _query_annotation(hint: Any) -> object:  # noqa: ANN401  # any annotation
     return hint if isinstance(hint, type) else Annotated[hint, Query()]
 
 
-async def _read_body(request: Request, declared: type) -> object:
+async def _read_body(request: Request, declared: type, reference: str) -> object:
     """Return the body as the declared type, or raise InvalidRequest."""
     if declared is SecretBytes:
         # The envelope of a form is no part of the value.
@@ -259,4 +273,4 @@ async def _read_body(request: Request, declared: type) -> object:
             )
         return SecretBytes(await request.body())
     content = await request.body()
-    return content if declared is bytes else decode_body(content, declared)
+    return content if declared is bytes else decode_body(content, declared, reference)

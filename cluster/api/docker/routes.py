@@ -7,7 +7,7 @@ into the path, as in `/v1.41/secrets`, or none. What has no meaning answers 501 
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
@@ -17,13 +17,19 @@ from fastapi import Request
 from starlette.responses import PlainTextResponse, Response
 
 from strongroom import __version__
-from strongroom.cluster.api.application import Router
 from strongroom.cluster.api.docker import shapes
+from strongroom.cluster.api.docker.router import (
+    API_VERSION,
+    HANDSHAKE,
+    MIN_API_VERSION,
+    DockerRouter,
+)
 from strongroom.cluster.api.docker.shapes import Filters
-from strongroom.cluster.api.edge import Edge, decoded
+from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.error_map import json_response
 from strongroom.cluster.api.manager_interfaces import StatusSource
 from strongroom.cluster.api.peer import caller_of
+from strongroom.cluster.api.router import Router
 from strongroom.cluster.api.routes_events import HeldStream
 from strongroom.cluster.control.callers import principal_of
 from strongroom.cluster.control.fair_slots import FairSlots
@@ -33,7 +39,10 @@ from strongroom.cluster.control.operations.nodes import Nodes
 from strongroom.cluster.control.operations.secrets import Secrets
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.protocol.api import docker as api
 from strongroom.cluster.protocol.api.events import EventLine
+from strongroom.cluster.protocol.api.services import Service
 from strongroom.cluster.protocol.errors import (
     ConfigInUse,
     Conflict,
@@ -52,23 +61,15 @@ from strongroom.cluster.store.records import (
     SecretRecord,
     ServiceRecord,
 )
-from strongroom.cluster.store.view import Table
+from strongroom.cluster.store.view import Stored, Table
 from strongroom.cluster.system import Clock
 
+_CONTENT_FILTERS = ("id", "name", "names", "label")
 _OBJECTS = ("secret", "config", "service", "node")
 Contents = Table[SecretRecord] | Table[ConfigRecord]
 
 
-API_VERSION: Final = "1.47"
-MIN_API_VERSION: Final = "1.24"
 PREFIXES: Final = ("", "/v1.{minor:int}")
-_HANDSHAKE: Final = {
-    "Api-Version": API_VERSION,
-    "Docker-Experimental": "false",
-    "Ostype": "linux",
-    "Swarm": "active/manager",
-}
-_REFERENCE: Final = f"the reference of Docker's API {API_VERSION}"
 _CONTAINERS: Final = "Strongroom runs no containers; ask the Docker engine of the node"
 _ELSEWHERE: Final[Mapping[str, str]] = {
     "services": "services get files and run nothing here; see `strongroom service --help`",
@@ -77,14 +78,15 @@ _ELSEWHERE: Final[Mapping[str, str]] = {
 """What to do instead of a call that has no meaning, by the first part of its path."""
 
 
-def add_events(router: Router, edge: Edge, events: Events, places: FairSlots, clock: Clock) -> None:
+def add_events(
+    router: DockerRouter, edge: Edge, events: Events, places: FairSlots, clock: Clock
+) -> None:
     """Add the route of events."""
 
-    @router.get("/events")
+    @router.events(api.docker_events)
     async def follow_events(
-        request: Request, since: str = "", until: str = "", filters: str = ""
-    ) -> Response:
-        """Show events: from now on, or between two times in seconds."""
+        request: Request, *, since: str = "", until: str = "", filters: str = ""
+    ) -> HeldStream:
         principal = await edge.principal(request)
         caller = caller_of(request.scope)
         wanted = Filters(filters, ("type", "event", "scope", *_OBJECTS))
@@ -98,13 +100,13 @@ def add_events(router: Router, edge: Edge, events: Events, places: FairSlots, cl
             clock,
         )
         busy = "too many event streams are open; close one first"
-        give_back = places.acquire(principal, busy)
+        release_slot = places.acquire(principal, busy)
         try:
             lines = reading.lines(await reading.open())
         except BaseException:
-            give_back()
+            release_slot()
             raise
-        return HeldStream(reading.encoded(lines), lines, give_back, "application/json")
+        return HeldStream(reading.encoded(lines), lines, release_slot, "application/json")
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +135,7 @@ class _Reading:
         reached = None
         async with contextlib.aclosing(first):
             async for line in first:
-                reached = str(line["revision"])
+                reached = line["revision"]
                 yield line
         if self._is_over():
             return
@@ -154,7 +156,7 @@ class _Reading:
             if "type" not in line:
                 continue
             if line["at"] is not None:  # else about the time of the one before
-                at_s = datetime.fromisoformat(str(line["at"])).timestamp()
+                at_s = datetime.fromisoformat(line["at"]).timestamp()
             if (self.first_s or 0.0) <= at_s <= (self.last_s or at_s):
                 yield msgspec.json.encode(shapes.event(line, at_s)) + b"\n"
 
@@ -187,44 +189,25 @@ class DockerCases:
     event_places: FairSlots
 
 
-class _ContentSpec(msgspec.Struct, frozen=True, rename="pascal"):
-    """A secret or config in a request. Other fields are ignored, as Docker's engine does."""
-
-    name: str = ""
-    labels: dict[str, str] | None = None
-    data: bytes | None = None
-    """msgspec decodes it from base64."""
-    driver: dict[str, object] | None = None
-    templating: dict[str, object] | None = None
-
-    @property
-    def is_template(self) -> bool:
-        """Whether nodes insert secrets into it. Raises InvalidRequest for another driver."""
-        name = _name_in(self.templating)
-        if name not in {"", "golang"}:
-            raise InvalidRequest("the template driver is `golang`; there is no other")
-        return bool(name)
+def _is_template(body: api.DockerContentDraft) -> bool:
+    """Return whether nodes insert secrets into it. Raises InvalidRequest for another driver."""
+    name = _name_in(body.Templating)
+    if name not in {"", "golang"}:
+        raise InvalidRequest("the template driver is `golang`; there is no other")
+    return bool(name)
 
 
-def _name_in(driver: dict[str, object] | None) -> object:
+def _name_in(driver: Mapping[str, object] | None) -> object:
     """Return the name of a driver. Docker's engine ignores the case of fields, and clients vary."""
     return next((one for key, one in (driver or {}).items() if key.lower() == "name"), "")
 
 
-class _NodeSpec(msgspec.Struct, frozen=True, rename="pascal"):
-    labels: dict[str, str] | None = None
-    role: str = "worker"
-    availability: str = "active"
-
-
 def routes(prefix: str, edge: Edge, cases: DockerCases) -> Router:
     """Return the routes below one of `PREFIXES`."""
-    router = Router(prefix=prefix, in_schema=False)
+    router = DockerRouter(edge, prefix)
     _add_engine(router, edge, cases)
     _add_secrets(router, edge, cases.secrets)
     _add_configs(router, edge, cases.configs)
-    _add_contents(router, edge, "secrets", cases.secrets)
-    _add_contents(router, edge, "configs", cases.configs)
     _add_nodes(router, edge, cases)
     _add_services(router, edge, cases.services)
     add_events(router, edge, cases.events, cases.event_places, cases.status.requests.clock)
@@ -235,29 +218,27 @@ def refusals(edge: Edge, cases: DockerCases) -> Router:
     """Return the route for all other calls with a version, to be tried last."""
     router = Router(in_schema=False)
 
-    @router.api_route(
-        "/v1.{minor:int}/{path:path}", methods=["GET", "HEAD", "POST", "PUT", "DELETE"]
-    )
     async def refuse(request: Request, path: str) -> Response:
         """Say why a call has no meaning here."""
         cases.status.check(await edge.principal(request))
         message = _ELSEWHERE.get(path.partition("/")[0], _CONTAINERS)
         return json_response({"message": message}, 501)
 
+    methods = ["GET", "HEAD", "POST", "PUT", "DELETE"]
+    router.add_api_route("/v1.{minor:int}/{path:path}", refuse, methods=methods)
     return router
 
 
-def _add_engine(router: Router, edge: Edge, cases: DockerCases) -> None:
-    @router.api_route("/_ping", methods=["GET", "HEAD"])
+def _add_engine(router: DockerRouter, edge: Edge, cases: DockerCases) -> None:
+    @router.file(api.docker_ping, head=True)
     async def ping(request: Request) -> Response:
-        """Let a client choose the version of the API."""
         cases.status.check(await edge.principal(request))
-        return PlainTextResponse("OK", headers=_HANDSHAKE)
+        return PlainTextResponse("OK", headers=HANDSHAKE)
 
-    @router.get("/version")
-    async def version(request: Request) -> Response:
-        cases.status.check(await edge.principal(request))
-        answer = {
+    @router.query(api.docker_version)
+    async def version(principal: Principal) -> api.DockerVersion:
+        cases.status.check(principal)
+        return {
             "Platform": {"Name": "Strongroom"},
             "Version": __version__,
             "ApiVersion": API_VERSION,
@@ -265,106 +246,131 @@ def _add_engine(router: Router, edge: Edge, cases: DockerCases) -> None:
             "Os": "linux",
             "Arch": "",
         }
-        return json_response(answer, headers=_HANDSHAKE)
 
-    @router.get("/info")
-    async def info(request: Request) -> Response:
-        found = await cases.status.read(await edge.principal(request))
+    @router.query(api.docker_info)
+    async def info(principal: Principal) -> api.DockerInfo:
+        found = await cases.status.read(principal)
         view = edge.store.view
         for table in (view.managers, view.nodes, view.node_statuses):
             table.check()  # the status omits what is damaged, and Docker's response cannot
-        return json_response(shapes.info(found, __version__))
+        return shapes.info(found, __version__)
 
 
-def _add_contents(router: Router, edge: Edge, plural: str, contents: Secrets | Configs) -> None:
-    """Add the routes that secrets and configs share."""
+def _add_secrets(router: DockerRouter, edge: Edge, secrets: Secrets) -> None:
     view = edge.store.view
-    table = view.secrets if plural == "secrets" else view.configs
-    find = view.secret_by_name if plural == "secrets" else view.config_by_name
 
-    @router.get(f"/{plural}")
-    async def list_contents(request: Request, filters: str = "") -> Response:
-        wanted = Filters(filters, ("id", "name", "names", "label"))
-        page = contents.list(await edge.principal(request), labels=wanted.of("label"))
-        found = [
-            shapes.content(one)
-            for one in page.entries
-            if wanted.begins("id", one["id"])
-            and wanted.begins("name", one["name"])
-            and wanted.matches("names", one["name"])
-        ]
-        return json_response(found)
-
-    @router.post(f"/{plural}/{{name}}/update")
-    async def update_labels(request: Request, name: str, version: int = 0) -> Response:
-        context = await edge.context(request)
-        spec = await decoded(request, _ContentSpec, _REFERENCE)
-        name = _name_of(table, name)
-        if spec.data or spec.name not in {"", name}:
-            raise InvalidRequest(
-                "only updates to Labels are allowed; `strongroom secret rotate` changes a value"
-            )
-        labels = spec.labels or {}
-        stored = find(name)
-        gone = sorted(stored.record.labels.keys() - labels.keys()) if stored is not None else ()
-
-        def is_same(present: Mapping[str, str]) -> None:
-            _check_version(version, shapes.index(present))
-
-        await contents.set_labels(context, name, labels, gone, only_if=is_same)
-        return Response(status_code=200)
-
-    @router.delete(f"/{plural}/{{name}}")
-    async def remove_content(request: Request, name: str) -> Response:
-        context = await edge.context(request)
-        try:
-            await contents.remove(context, _name_of(table, name))
-        except (SecretInUse, ConfigInUse) as error:
-            raise InvalidRequest(error.message) from None  # 400, as Docker's engine answers
-        return Response(status_code=204)
-
-
-def _add_secrets(router: Router, edge: Edge, secrets: Secrets) -> None:
-    @router.post("/secrets/create")
-    async def create_secret(request: Request) -> Response:
-        context = await edge.context(request)
-        spec = await decoded(request, _ContentSpec, _REFERENCE)
-        if _name_in(spec.driver):
+    @router.change(api.docker_create_secret)
+    async def create_secret(
+        context: RequestContext, *, body: api.DockerContentDraft
+    ) -> api.DockerId:
+        if _name_in(body.Driver):
             raise InvalidRequest("values are stored here; there are no secret drivers")
-        if spec.is_template:
+        if _is_template(body):
             raise InvalidRequest("a secret is no template; a config is, and can insert secrets")
-        value = SecretBytes(spec.data or b"")
-        answer = await secrets.create(context, spec.name, spec.labels or {}, value)
-        return json_response({"ID": answer.body["id"]}, 201)
+        value = SecretBytes(body.Data or b"")
+        created = await secrets.create(context, body.Name, body.Labels or {}, value)
+        return {"ID": created.body["id"]}
 
-    @router.get("/secrets/{name}")
-    async def inspect_secret(request: Request, name: str) -> Response:
-        principal = await edge.principal(request)
-        found = secrets.inspect(principal, _name_of(edge.store.view.secrets, name))
-        return json_response(shapes.content(found))
+    @router.query(api.docker_list_secrets)
+    async def list_secrets(principal: Principal, *, filters: str = "") -> list[api.DockerContent]:
+        wanted = Filters(filters, _CONTENT_FILTERS)
+        page = secrets.list(principal, labels=wanted.of("label"))
+        return _filter_contents(map(shapes.content, page.entries), wanted)
+
+    @router.query(api.docker_inspect_secret)
+    async def inspect_secret(principal: Principal, name: str) -> api.DockerContent:
+        return shapes.content(secrets.inspect(principal, _name_of(view.secrets, name)))
+
+    @router.change(api.docker_update_secret)
+    async def update_secret(
+        context: RequestContext, name: str, *, body: api.DockerContentDraft, version: int = 0
+    ) -> None:
+        name = _name_of(view.secrets, name)
+        await _replace_labels(context, secrets, name, view.secret_by_name, body, version)
+
+    @router.change(api.docker_remove_secret)
+    async def remove_secret(context: RequestContext, name: str) -> None:
+        await _remove_content(context, secrets, _name_of(view.secrets, name))
 
 
-def _add_configs(router: Router, edge: Edge, configs: Configs) -> None:
-    @router.post("/configs/create")
-    async def create_config(request: Request) -> Response:
-        context = await edge.context(request)
-        spec = await decoded(request, _ContentSpec, _REFERENCE)
-        content = SecretBytes(spec.data or b"")
-        answer = await configs.create(
-            context, spec.name, spec.labels or {}, content, is_template=spec.is_template
+def _add_configs(router: DockerRouter, edge: Edge, configs: Configs) -> None:
+    view = edge.store.view
+
+    @router.change(api.docker_create_config)
+    async def create_config(
+        context: RequestContext, *, body: api.DockerContentDraft
+    ) -> api.DockerId:
+        content = SecretBytes(body.Data or b"")
+        created = await configs.create(
+            context, body.Name, body.Labels or {}, content, is_template=_is_template(body)
         )
-        return json_response({"ID": answer.body["id"]}, 201)
+        return {"ID": created.body["id"]}
 
-    @router.get("/configs/{name}")
-    async def inspect_config(request: Request, name: str) -> Response:
-        """Show a config with its content."""
-        principal = await edge.principal(request)
-        found = await configs.read(principal, _name_of(edge.store.view.configs, name))
-        return json_response(shapes.content(found, str(found["data"])))
+    @router.query(api.docker_list_configs)
+    async def list_configs(principal: Principal, *, filters: str = "") -> list[api.DockerContent]:
+        wanted = Filters(filters, _CONTENT_FILTERS)
+        page = configs.list(principal, labels=wanted.of("label"))
+        return _filter_contents(map(shapes.config, page.entries), wanted)
+
+    @router.query(api.docker_inspect_config)
+    async def inspect_config(principal: Principal, name: str) -> api.DockerContent:
+        found = await configs.read(principal, _name_of(view.configs, name))
+        return shapes.config(found, found["data"])
+
+    @router.change(api.docker_update_config)
+    async def update_config(
+        context: RequestContext, name: str, *, body: api.DockerContentDraft, version: int = 0
+    ) -> None:
+        name = _name_of(view.configs, name)
+        await _replace_labels(context, configs, name, view.config_by_name, body, version)
+
+    @router.change(api.docker_remove_config)
+    async def remove_config(context: RequestContext, name: str) -> None:
+        await _remove_content(context, configs, _name_of(view.configs, name))
 
 
-def _add_nodes(router: Router, edge: Edge, cases: DockerCases) -> None:
-    async def managers(principal: Principal) -> list[shapes.Shown]:
+def _filter_contents(
+    found: Iterable[api.DockerContent], wanted: Filters
+) -> list[api.DockerContent]:
+    return [
+        one
+        for one in found
+        if wanted.begins("id", one["ID"])
+        and wanted.begins("name", one["Spec"]["Name"])
+        and wanted.matches("names", one["Spec"]["Name"])
+    ]
+
+
+async def _replace_labels(
+    context: RequestContext,
+    contents: Secrets | Configs,
+    name: str,
+    find: Callable[[str], Stored[SecretRecord] | Stored[ConfigRecord] | None],
+    body: api.DockerContentDraft,
+    version: int,
+) -> None:
+    if body.Data or body.Name not in {"", name}:
+        raise InvalidRequest(
+            "only updates to Labels are allowed; `strongroom secret rotate` changes a value"
+        )
+    labels, stored = body.Labels or {}, find(name)
+    gone = sorted(stored.record.labels.keys() - labels.keys()) if stored is not None else ()
+
+    def is_same(present: Mapping[str, str]) -> None:
+        _check_version(version, shapes.index(present))
+
+    await contents.set_labels(context, name, labels, gone, only_if=is_same)
+
+
+async def _remove_content(context: RequestContext, contents: Secrets | Configs, name: str) -> None:
+    try:
+        await contents.remove(context, name)
+    except (SecretInUse, ConfigInUse) as error:
+        raise InvalidRequest(error.message) from None  # 400, as from Docker's engine
+
+
+def _add_nodes(router: DockerRouter, edge: Edge, cases: DockerCases) -> None:
+    async def managers(principal: Principal) -> list[api.DockerNode]:
         return [shapes.manager(one, __version__) for one in await cases.status.managers(principal)]
 
     @contextlib.asynccontextmanager
@@ -379,14 +385,12 @@ def _add_nodes(router: Router, edge: Edge, cases: DockerCases) -> None:
                 ) from None
             raise
 
-    @router.get("/nodes")
-    async def list_nodes(request: Request, filters: str = "") -> Response:
-        """List managers and nodes."""
-        principal = await edge.principal(request)
+    @router.query(api.docker_list_nodes)
+    async def list_nodes(principal: Principal, *, filters: str = "") -> list[api.DockerNode]:
         wanted = Filters(filters, ("id", "name", "label", "node.label", "role", "membership"))
         nodes = [shapes.node(one) for one in cases.nodes.list(principal).entries]
         labels = (*wanted.of("label"), *wanted.of("node.label"))
-        found = [
+        return [
             one
             for one in (*await managers(principal), *nodes)
             if wanted.begins("id", one["ID"])
@@ -395,28 +399,26 @@ def _add_nodes(router: Router, edge: Edge, cases: DockerCases) -> None:
             and wanted.matches("membership", "accepted")
             and carries(one["Spec"]["Labels"], labels)
         ]
-        return json_response(found)
 
-    @router.get("/nodes/{name}")
-    async def inspect_node(request: Request, name: str) -> Response:
-        principal = await edge.principal(request)
+    @router.query(api.docker_inspect_node)
+    async def inspect_node(principal: Principal, name: str) -> api.DockerNode:
         try:
-            return json_response(shapes.node(cases.nodes.inspect(principal, name)))
+            return shapes.node(cases.nodes.inspect(principal, name))
         except NodeNotFound:
             for one in await managers(principal):
                 if _is(one, name):
-                    return json_response(one)
+                    return one
             raise
 
-    @router.post("/nodes/{name}/update")
-    async def update_node(request: Request, name: str, version: int = 0) -> Response:
-        context = await edge.context(request)
-        spec = await decoded(request, _NodeSpec, _REFERENCE)
-        if spec.role != "worker":
+    @router.change(api.docker_update_node)
+    async def update_node(
+        context: RequestContext, name: str, *, body: api.DockerNodeUpdate, version: int = 0
+    ) -> None:
+        if body.Role != "worker":
             raise InvalidRequest("a node cannot become a manager; join one: `strongroom join`")
-        if spec.availability not in set(Availability):
+        if body.Availability not in set(Availability):
             raise InvalidRequest("the availability of a node is active or drain")
-        labels = spec.labels or {}
+        labels = body.Labels or {}
         stored = edge.store.view.node_by_name(name) or edge.store.view.nodes.get(name)
         gone = sorted(stored.record.labels.keys() - labels.keys()) if stored is not None else ()
 
@@ -429,15 +431,12 @@ def _add_nodes(router: Router, edge: Edge, cases: DockerCases) -> None:
                 name,
                 add_labels=labels,
                 remove_labels=gone,
-                availability=Availability(spec.availability),
+                availability=Availability(body.Availability),
                 only_if=is_same,
             )
-        return Response(status_code=200)
 
-    @router.delete("/nodes/{name}")
-    async def remove_node(request: Request, name: str, force: bool = False) -> Response:
-        context = await edge.context(request)
-
+    @router.change(api.docker_remove_node)
+    async def remove_node(context: RequestContext, name: str, *, force: bool = False) -> None:
         def is_down(node: NodeRecord) -> None:
             status = edge.store.view.node_statuses.get(node.id)
             if not force and status is not None and status.record.state is NodeState.READY:
@@ -445,42 +444,36 @@ def _add_nodes(router: Router, edge: Edge, cases: DockerCases) -> None:
 
         async with change_of(context.principal, name):
             await cases.nodes.remove(context, name, is_down)
-        return Response(status_code=200)
 
 
-def _add_services(router: Router, edge: Edge, services: Services) -> None:
-    def tasks(principal: Principal, shown: shapes.Object) -> list[shapes.Shown]:
-        found = services.tasks(principal, shown["name"])
-        return [shapes.task(one, shown, slot) for slot, one in enumerate(found, 1)]
+def _add_services(router: DockerRouter, edge: Edge, services: Services) -> None:
+    def tasks(principal: Principal, service: Service) -> list[api.DockerTask]:
+        found = services.tasks(principal, service["name"])
+        return [shapes.task(one, service, slot) for slot, one in enumerate(found, 1)]
 
-    @router.get("/services")
-    async def list_services(request: Request, filters: str = "") -> Response:
-        principal = await edge.principal(request)
+    @router.query(api.docker_list_services)
+    async def list_services(principal: Principal, *, filters: str = "") -> list[api.DockerService]:
         wanted = Filters(filters, ("id", "name", "label", "mode", "runtime"))
         found = [shapes.service(one) for one in services.list(principal).entries]
-        return json_response(
-            [
-                one
-                for one in found
-                if wanted.begins("id", one["ID"])
-                and wanted.begins("name", one["Spec"]["Name"])
-                and wanted.matches("mode", *(mode.lower() for mode in one["Spec"]["Mode"]))
-                and carries(one["Spec"]["Labels"], wanted.of("label"))
-            ]
-        )
+        return [
+            one
+            for one in found
+            if wanted.begins("id", one["ID"])
+            and wanted.begins("name", one["Spec"]["Name"])
+            and wanted.matches("mode", *(mode.lower() for mode in one["Spec"]["Mode"]))
+            and carries(one["Spec"]["Labels"], wanted.of("label"))
+        ]
 
-    @router.get("/services/{name}")
-    async def inspect_service(request: Request, name: str) -> Response:
-        principal = await edge.principal(request)
+    @router.query(api.docker_inspect_service)
+    async def inspect_service(principal: Principal, name: str) -> api.DockerService:
         found = services.inspect(principal, _name_of(edge.store.view.services, name))
-        return json_response(shapes.service(found))
+        return shapes.service(found)
 
-    @router.get("/tasks")
-    async def list_tasks(request: Request, filters: str = "") -> Response:
-        principal = await edge.principal(request)
+    @router.query(api.docker_list_tasks)
+    async def list_tasks(principal: Principal, *, filters: str = "") -> list[api.DockerTask]:
         known = ("id", "name", "label", "node", "service", "desired-state", "_up-to-date")
         wanted = Filters(filters, known)
-        found = [
+        return [
             task
             for one in services.list(principal).entries
             if wanted.matches("service", one["id"], one["name"])
@@ -489,7 +482,6 @@ def _add_services(router: Router, edge: Edge, services: Services) -> None:
             and wanted.begins("id", task["ID"])
             and wanted.matches("desired-state", task["DesiredState"])
         ]
-        return json_response(found)
 
 
 def _name_of(table: Contents | Table[ServiceRecord], text: str) -> str:
@@ -498,7 +490,7 @@ def _name_of(table: Contents | Table[ServiceRecord], text: str) -> str:
     return stored.record.name if stored is not None else text
 
 
-def _is(node: shapes.Shown, name: str) -> bool:
+def _is(node: api.DockerNode, name: str) -> bool:
     return name in {node["ID"], node["Description"]["Hostname"]}
 
 

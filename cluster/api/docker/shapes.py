@@ -5,17 +5,23 @@ Source: the Docker Engine API, version 1.47.
 """
 
 import hashlib
-from collections.abc import Collection, Mapping
-from typing import Any, Final
+from collections.abc import Collection
+from typing import Final
 
 import msgspec
 
+from strongroom.cluster.protocol.api import docker as api
+from strongroom.cluster.protocol.api.checked import present
+from strongroom.cluster.protocol.api.configs import Config
+from strongroom.cluster.protocol.api.events import EventLine
+from strongroom.cluster.protocol.api.managers import Manager
+from strongroom.cluster.protocol.api.nodes import Node
+from strongroom.cluster.protocol.api.secrets import Secret
+from strongroom.cluster.protocol.api.service_specs import Reference, ServiceSpec
+from strongroom.cluster.protocol.api.services import Service, Task
+from strongroom.cluster.protocol.api.status import Status
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
-
-Shown = dict[str, Any]
-Object = Mapping[str, Any]
-"""An object as `cluster.control` shows it to operators."""
 
 _ENGINE: Final = "strongroom"
 
@@ -26,88 +32,93 @@ def index(*parts: object) -> int:
     return int.from_bytes(digest[:6], "big")
 
 
-def content(shown: Object, data: str | None = None) -> Shown:
-    """Return a secret or config. `data`: a config's content in base64; a secret has none."""
-    spec: Shown = {"Name": shown["name"], "Labels": shown["labels"]}
+def content(metadata: Secret | Config) -> api.DockerContent:
+    """Return a secret, or the part of a config that is the same."""
+    return {
+        "ID": metadata["id"],
+        "Version": {"Index": index(metadata["labels"])},
+        "CreatedAt": metadata["created_at"],
+        "UpdatedAt": metadata["updated_at"],
+        "Spec": {"Name": metadata["name"], "Labels": metadata["labels"]},
+    }
+
+
+def config(metadata: Config, data: str | None = None) -> api.DockerContent:
+    """Return a config. `data`: its content in base64."""
+    found = content(metadata)
     if data is not None:
-        spec["Data"] = data
-    if shown.get("template"):
-        spec["Templating"] = {"Name": "golang"}
-    return {
-        "ID": shown["id"],
-        "Version": {"Index": index(shown["labels"])},
-        "CreatedAt": shown["created_at"],
-        "UpdatedAt": shown["updated_at"],
-        "Spec": spec,
-    }
+        found["Spec"]["Data"] = data
+    if metadata.get("template"):
+        found["Spec"]["Templating"] = {"Name": "golang"}
+    return found
 
 
-def node(shown: Object) -> Shown:
+def node(response: Node) -> api.DockerNode:
     """Return an agent's node, as a worker."""
-    spec: Shown = {
-        "Labels": shown["labels"],
+    spec: api.DockerNodeSpec = {
+        "Labels": response["labels"],
         "Role": "worker",
-        "Availability": shown["availability"],
+        "Availability": response["availability"],
     }
     return {
-        "ID": shown["id"],
-        "Version": {"Index": index(shown["labels"], shown["availability"])},
-        "CreatedAt": shown["created_at"],
-        "UpdatedAt": shown["state_since"] or shown["created_at"],
+        "ID": response["id"],
+        "Version": {"Index": index(response["labels"], response["availability"])},
+        "CreatedAt": response["created_at"],
+        "UpdatedAt": response["state_since"] or response["created_at"],
         "Spec": spec,
-        "Description": _description(shown["name"], shown["agent_version"]),
-        "Status": {"State": shown["state"], "Addr": _host(shown["address"])},
+        "Description": _description(response["name"], response["agent_version"]),
+        "Status": {"State": response["state"], "Addr": _host(response["address"])},
     }
 
 
-def manager(shown: Object, version: str) -> Shown:
+def manager(response: Manager, version: str) -> api.DockerNode:
     """Return a manager, which runs no tasks."""
-    is_ready = shown["state"] == "ready"
+    is_ready = response["state"] == "ready"
     return {
-        "ID": shown["id"],
+        "ID": response["id"],
         "Version": {"Index": 0},
-        "CreatedAt": shown["joined_at"],
-        "UpdatedAt": shown["joined_at"],
+        "CreatedAt": response["joined_at"],
+        "UpdatedAt": response["joined_at"],
         "Spec": {"Labels": {}, "Role": "manager", "Availability": "drain"},
-        "Description": _description(shown["name"], version if is_ready else ""),
+        "Description": _description(response["name"], version if is_ready else ""),
         "Status": {
             "State": "ready" if is_ready else "down",
-            "Addr": _host(shown["api_address"]),
+            "Addr": _host(response["api_address"]),
         },
         "ManagerStatus": {
-            "Leader": shown["leader"],
+            "Leader": response["leader"],
             "Reachability": "reachable" if is_ready else "unreachable",
-            "Addr": shown["api_address"],
+            "Addr": response["api_address"],
         },
     }
 
 
-def service(shown: Object) -> Shown:
+def service(response: Service) -> api.DockerService:
     """Return a service with its secrets and configs. It runs no image."""
-    spec = shown["spec"]
-    container: Shown = {"Image": "", "User": f"{spec['uid']}:{spec['gid']}"}
-    for kind, is_config in (("Secret", False), ("Config", True)):
-        container[f"{kind}s"] = [
-            {
-                "File": {
-                    "Name": one["target"],
-                    "UID": str(one["uid"] if one["uid"] is not None else spec["uid"]),
-                    "GID": str(one["gid"] if one["gid"] is not None else spec["gid"]),
-                    "Mode": int(one["mode"], 8),
-                },
-                f"{kind}Name": one["source"],
-            }
-            for one in spec["references"]
-            if one["config"] is is_config
-        ]
-    replicated: Shown = {"Replicated": {"Replicas": spec["replicas"]}}
+    spec = response["spec"]
+    references = spec["references"]
+    container: api.DockerContainerSpec = {
+        "Image": "",
+        "User": f"{spec['uid']}:{spec['gid']}",
+        "Secrets": [
+            {"File": _file(one, spec), "SecretName": one["source"]}
+            for one in references
+            if not one["config"]
+        ],
+        "Configs": [
+            {"File": _file(one, spec), "ConfigName": one["source"]}
+            for one in references
+            if one["config"]
+        ],
+    }
+    replicated: api.DockerMode = {"Replicated": {"Replicas": spec["replicas"]}}
     return {
-        "ID": shown["id"],
-        "Version": {"Index": shown["spec_number"]},
-        "CreatedAt": shown["created_at"],
-        "UpdatedAt": shown["updated_at"],
+        "ID": response["id"],
+        "Version": {"Index": response["spec_number"]},
+        "CreatedAt": response["created_at"],
+        "UpdatedAt": response["updated_at"],
         "Spec": {
-            "Name": shown["name"],
+            "Name": response["name"],
             "Labels": spec["labels"],
             "TaskTemplate": {
                 "ContainerSpec": container,
@@ -117,39 +128,48 @@ def service(shown: Object) -> Shown:
         },
         "Endpoint": {"Spec": {}},
         "ServiceStatus": {
-            "RunningTasks": shown["tasks_running"],
-            "DesiredTasks": shown["tasks_desired"],
+            "RunningTasks": response["tasks_running"],
+            "DesiredTasks": response["tasks_desired"],
             "CompletedTasks": 0,
         },
     }
 
 
-def task(shown: Object, of_service: Object, slot: int) -> Shown:
+def _file(reference: Reference, spec: ServiceSpec) -> api.DockerFile:
+    return {
+        "Name": reference["target"],
+        "UID": str(reference["uid"] if reference["uid"] is not None else spec["uid"]),
+        "GID": str(reference["gid"] if reference["gid"] is not None else spec["gid"]),
+        "Mode": int(reference["mode"], 8),
+    }
+
+
+def task(response: Task, of_service: Service, slot: int) -> api.DockerTask:
     """Return the task of a service on a node; its files are its container."""
-    desired, error = shown["desired_state"], shown["error"]
-    is_there = shown["spec_number"] is not None and shown["node_state"] == "ready"
+    desired, error = response["desired_state"], response["error"]
+    is_there = response["spec_number"] is not None and response["node_state"] == "ready"
     state = "failed" if error else desired if is_there else "pending"
     return {
-        "ID": f"{of_service['id']}{shown['node_id']}",
-        "Version": {"Index": shown["spec_number"] or 0},
-        "CreatedAt": shown["since"],
-        "UpdatedAt": shown["since"],
+        "ID": f"{of_service['id']}{response['node_id']}",
+        "Version": {"Index": response["spec_number"] or 0},
+        "CreatedAt": response["since"],
+        "UpdatedAt": response["since"],
         "Labels": {},
         "Spec": {"ContainerSpec": {"Image": ""}},
         "ServiceID": of_service["id"],
         "Slot": slot,
-        "NodeID": shown["node_id"],
+        "NodeID": response["node_id"],
         "Status": {
-            "Timestamp": shown["since"],
+            "Timestamp": response["since"],
             "State": state,
-            "Message": shown["reason"],
+            "Message": response["reason"],
             "Err": error,
         },
         "DesiredState": desired,
     }
 
 
-def event(line: Object, at_s: float) -> Shown:
+def event(line: EventLine, at_s: float) -> api.DockerEvent:
     """Return an event."""
     more = {key: str(value) for key, value in line["attributes"].items()}
     return {
@@ -162,12 +182,12 @@ def event(line: Object, at_s: float) -> Shown:
     }
 
 
-def info(status: Object, version: str) -> Shown:
+def info(status: Status, version: str) -> api.DockerInfo:
     """Return what clients ask before they act on a cluster: `status` as `/v1/status` has it."""
-    managers = status["managers"]
+    managers, cluster_id = status["managers"], present(status["cluster_id"], "cluster_id")
     (own,) = [one for one in managers if one["name"] == status["manager"]]
     return {
-        "ID": status["cluster_id"],
+        "ID": cluster_id,
         "Name": status["manager"],
         "ServerVersion": version,
         "OSType": "linux",
@@ -180,14 +200,14 @@ def info(status: Object, version: str) -> Shown:
             "RemoteManagers": [
                 {"NodeID": one["id"], "Addr": one["api_address"]} for one in managers
             ],
-            "Nodes": len(managers) + sum(status["nodes"].values()),
+            "Nodes": len(managers) + sum(present(status["nodes"], "nodes").values()),
             "Managers": len(managers),
-            "Cluster": {"ID": status["cluster_id"]},
+            "Cluster": {"ID": cluster_id},
         },
     }
 
 
-def _description(name: str, version: str) -> Shown:
+def _description(name: str, version: str) -> api.DockerNodeDescription:
     return {
         "Hostname": name,
         "Platform": {"Architecture": "", "OS": "linux"},

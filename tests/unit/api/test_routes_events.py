@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from strongroom.cluster.api.application import Router, application
+from strongroom.cluster.api.application import application
 from strongroom.cluster.api.docker import routes as docker
+from strongroom.cluster.api.docker.router import DockerRouter
 from strongroom.cluster.api.routes_events import (
     RESERVED_STREAMS,
     STREAMS,
@@ -96,7 +97,7 @@ async def test_dockers_client_is_let_go_at_the_time_it_named(
 ) -> None:
     """Not with the next sign of life, which here never comes."""
     monkeypatch.setattr(events, "KEEPALIVE_S", 3600.0)
-    router, cases = Router(), lab.cases
+    router, cases = DockerRouter(lab.cases.edge, ""), lab.cases
     clock = lab.control.clock
     docker.add_events(router, cases.edge, cases.events, event_places(), clock)
     now_s, ada = clock.now_s(), caller_of(Kind.OPERATOR, "ada")
