@@ -9,8 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from typing import Any, Final, TypeVar
 
-from strongroom.cluster.client.connection import Query, connect
-from strongroom.cluster.protocol.answers import Answer
+from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import InvariantViolation, PermissionDenied
 
@@ -44,18 +43,6 @@ class PageClient:
             raise InvariantViolation("the web page only reads")
         return self._connection.send(request)
 
-    def get(self, path: str, query: Query = ()) -> Answer:
-        """Return a manager's answer."""
-        return self._connection.get(path, query)
-
-    def get_if_permitted(self, what: str, path: str, query: Query = ()) -> Answer | None:
-        """Return a manager's answer; None if the role may not see it, which the page then says."""
-        try:
-            return self.get(path, query)
-        except PermissionDenied:
-            self.hidden.append(what)
-            return None
-
     def send_if_permitted(self, what: str, request: ApiRequest[R]) -> R | None:
         """Return the response; None if the role may not see it, which the page then says."""
         try:
@@ -64,10 +51,10 @@ class PageClient:
             self.hidden.append(what)
             return None
 
-    def each(self, ask: Callable[[T], R], wanted: Iterable[T]) -> Sequence[R]:
-        """Return `ask` of each, in order, asked at the same time."""
+    def each(self, fetch: Callable[[T], R], wanted: Iterable[T]) -> Sequence[R]:
+        """Return `fetch` of each, in order, asked at the same time."""
         with ThreadPoolExecutor(AT_ONCE) as threads:
-            return list(threads.map(ask, wanted))
+            return list(threads.map(fetch, wanted))
 
     def now(self) -> datetime:
         """Return the time."""

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from math import ceil, sqrt
 from typing import Final, NamedTuple
 
-from strongroom.cluster.protocol.answers import Answer, text
+from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.api.topology import (
     NodeGroup,
     PlacedService,
@@ -114,7 +114,7 @@ class Manager(NamedTuple):
 
     box: Box
     title: Words
-    manager: Answer
+    manager: api.Manager
 
 
 class Group(NamedTuple):
@@ -138,7 +138,7 @@ class Picture(NamedTuple):
     groups: Sequence[Group] = ()
 
 
-def picture(managers: Sequence[Answer], topology: Topology) -> Picture:
+def picture(managers: Sequence[api.Manager], topology: Topology) -> Picture:
     """Return the picture of a cluster."""
     if topology.get("groups") is not None:
         return _of_groups(managers, topology)
@@ -159,7 +159,7 @@ def away(node: TopologyNode) -> str:
 # --- up to a dozen nodes --------------------------------------------------------------------------
 
 
-def _of_nodes(managers: Sequence[Answer], nodes: Sequence[TopologyNode]) -> Picture:
+def _of_nodes(managers: Sequence[api.Manager], nodes: Sequence[TopologyNode]) -> Picture:
     above = nodes[: ceil(len(nodes) / 2)] if len(nodes) > ONE_ROW else []
     below = nodes[len(above) :]
     columns = max(len(above), len(below), 1)
@@ -171,9 +171,7 @@ def _of_nodes(managers: Sequence[Answer], nodes: Sequence[TopologyNode]) -> Pict
     width = _columns(columns, 0, 0, NODE_WIDTH)[0].width
     widest = max(columns * (width + GAP), len(managers) * (MANAGER_WIDTH + GAP))
     placed = _managers(managers, _spread(len(managers), level, min(widest, WIDTH - 2 * EDGE + GAP)))
-    boxes = {
-        text(one.manager, "name"): one.box for one in placed if one.manager["state"] == "ready"
-    }
+    boxes = {one.manager["name"]: one.box for one in placed if one.manager["state"] == "ready"}
     drawn = [
         _node(node, place, scale, boxes)
         for row, y, height in ((above, EDGE, top), (below, under, bottom))
@@ -182,9 +180,9 @@ def _of_nodes(managers: Sequence[Answer], nodes: Sequence[TopologyNode]) -> Pict
     return Picture(under + bottom + EDGE, placed, drawn)
 
 
-def _managers(managers: Sequence[Answer], boxes: Sequence[Box]) -> list[Manager]:
+def _managers(managers: Sequence[api.Manager], boxes: Sequence[Box]) -> list[Manager]:
     return [
-        Manager(box, Words(box.y + 52, 40, shortened(text(one, "name"), box.width - 100, 40)), one)
+        Manager(box, Words(box.y + 52, 40, shortened(one["name"], box.width - 100, 40)), one)
         for one, box in zip(managers, boxes, strict=True)
     ]
 
@@ -280,7 +278,7 @@ def shortened(name: str, width: int, size: int, letter: float = BOLD_LETTER) -> 
 # --- more nodes -----------------------------------------------------------------------------------
 
 
-def _of_groups(managers: Sequence[Answer], topology: Topology) -> Picture:
+def _of_groups(managers: Sequence[api.Manager], topology: Topology) -> Picture:
     groups = {str(one.get("manager")): one for one in topology["groups"]}
     lost = topology.get("away_found", 0)
     height = HEADING_HEIGHT + MOSAIC_HEIGHT
@@ -290,7 +288,7 @@ def _of_groups(managers: Sequence[Answer], topology: Topology) -> Picture:
     placed = _managers(managers, over)
     drawn = []
     for manager, box in zip(placed, columns, strict=False):
-        group = groups.get(text(manager.manager, "name"), _idle_group(0))
+        group = groups.get(manager.manager["name"], _idle_group(0))
         reached, wanted = group.get("reached", 0), group.get("wanted", 0)
         counts = {
             "reached": reached,

@@ -101,6 +101,12 @@ class _Templates(Environment):
         except MalformedMessage:
             return dict.get(obj, attribute, self.undefined(obj=obj, name=attribute))
 
+    def getitem(self, obj: object, argument: object) -> object:
+        """Return a field in the same way for filters such as `selectattr`."""
+        if isinstance(obj, dict) and isinstance(argument, str) and not hasattr(dict, argument):
+            return self.getattr(obj, argument)
+        return super().getitem(obj, argument)
+
 
 class Pages:
     """Draws the views for one operator."""

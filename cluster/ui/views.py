@@ -6,15 +6,17 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from strongroom.cluster.client.summaries import manager_addresses, with_names
-from strongroom.cluster.protocol import answers
-from strongroom.cluster.protocol.answers import Answer, rows, text
+from strongroom.cluster.client.summaries import list_api_addresses, with_delivery_names
 from strongroom.cluster.protocol.api import exposure as exposure_api
+from strongroom.cluster.protocol.api.audit import AuditLogEntry, read_audit
+from strongroom.cluster.protocol.api.managers import Manager, list_managers
 from strongroom.cluster.protocol.api.nodes import inspect_node, list_nodes
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyState, list_recovery_keys
 from strongroom.cluster.protocol.api.rollouts import inspect_rollout, list_rollouts
 from strongroom.cluster.protocol.api.secrets import Version, inspect_secret
+from strongroom.cluster.protocol.api.status import read_status
 from strongroom.cluster.protocol.api.topology import Topology, show_topology
-from strongroom.cluster.protocol.errors import NotFound, Unavailable
+from strongroom.cluster.protocol.errors import InvalidRequest, NotFound, Unavailable
 from strongroom.cluster.ui import deliveries, drawing
 from strongroom.cluster.ui.client import PageClient, first_row
 from strongroom.cluster.ui.commands import Commands
@@ -39,14 +41,14 @@ def attention(
     client: PageClient, _commands: Commands, _query: Mapping[str, str]
 ) -> dict[str, object]:
     """Return the findings, those that are unhealthy first, and the cluster's numbers."""
-    status = client.get("/v1/status")
-    client.remember_managers(manager_addresses(status))
-    findings = answers.rows(status, "findings")
+    status = client.send(read_status())
+    client.remember_managers(list_api_addresses(status))
+    findings = status["findings"]
     return {
         "unhealthy": [one for one in findings if one.get("level") == "unhealthy"],
         "weak": [one for one in findings if one.get("level") != "unhealthy"],
-        "managers": answers.rows(status, "managers"),
-        "nodes": status.get("nodes") if isinstance(status.get("nodes"), dict) else {},
+        "managers": status["managers"],
+        "nodes": status.get("nodes") or {},
         "status": status,
     }
 
@@ -60,7 +62,7 @@ def picture(
     """
     is_old = False
     try:
-        managers, topology = rows(client.get("/v1/managers"), "managers"), _topology(client)
+        managers, topology = client.send(list_managers())["managers"], _topology(client)
         client.kept[KEPT] = (managers, topology, client.now())
     except Unavailable:
         if KEPT not in client.kept:
@@ -88,12 +90,12 @@ def _topology(client: PageClient) -> Topology:
         ) from None
 
 
-def _alone(manager: Answer) -> Answer:
+def _alone(manager: Manager) -> Manager:
     """Return the state of a manager while none can answer for the cluster.
 
     A locked manager does not listen, so it looks like one that is down.
     """
-    host, _, port = text(manager, "api_address").rpartition(":")
+    host, _, port = manager["api_address"].rpartition(":")
     try:
         socket.create_connection((host.strip("[]"), int(port)), CONNECT_S).close()
     except (OSError, ValueError):
@@ -287,21 +289,21 @@ def cluster(
     client: PageClient, _commands: Commands, _query: Mapping[str, str]
 ) -> dict[str, object]:
     """Return the managers, their engine, and the keys that open the store and its backups."""
-    status = client.get("/v1/status")
+    status = client.send(read_status())
     return {
         "status": status,
-        "managers": rows(status, "managers"),
+        "managers": status["managers"],
         "recovery_keys": _recovery_keys(client),
     }
 
 
-def _recovery_keys(client: PageClient) -> list[Answer] | None:
+def _recovery_keys(client: PageClient) -> list[RecoveryKeyState] | None:
     """Return the recovery keys; None if the role may not see them, or the managers have none."""
     try:
-        answer = client.get_if_permitted("recovery keys", "/v1/recovery-keys")
+        response = client.send_if_permitted("recovery keys", list_recovery_keys())
     except NotFound:
         return None  # managers of 0.1.0
-    return None if answer is None else rows(answer, "recovery_keys")
+    return None if response is None else response["recovery_keys"]
 
 
 def audit(client: PageClient, commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
@@ -312,19 +314,25 @@ def audit(client: PageClient, commands: Commands, query: Mapping[str, str]) -> d
     wanted = [(name, query[name]) for name in FILTERS if query.get(name)]
     if query.get("refused"):
         wanted.append(("refused", "true"))
-    entries: list[Answer] = []
-    cursor: object = query.get("cursor")
+    entries: list[AuditLogEntry] = []
+    cursor = _parse_cursor(query.get("cursor", ""))
     for _ in range(READINGS):
-        behind = [("cursor", str(cursor))] if cursor else []
-        limit = ("limit", str(ROWS))
-        answer = client.get_if_permitted(
-            "the audit", "/v1/audit", [("order", "newest"), limit, *wanted, *behind]
+        request = read_audit(
+            order="newest",
+            limit=ROWS,
+            request_id=query.get("request_id", ""),
+            caller=query.get("caller", ""),
+            action=query.get("action", ""),
+            resource=query.get("resource", ""),
+            refused=bool(query.get("refused")),
+            cursor=cursor,
         )
-        if answer is None:
+        response = client.send_if_permitted("the audit", request)
+        if response is None:
             cursor = None
             break
-        entries += map(with_names, rows(answer, "entries"))
-        cursor = answer.get("next")
+        entries += map(with_delivery_names, response["entries"])
+        cursor = response.get("next")
         if entries or cursor is None:
             break
     flags = [word for name, value in wanted for word in _flag(name, value)]
@@ -334,6 +342,13 @@ def audit(client: PageClient, commands: Commands, query: Mapping[str, str]) -> d
         "next": cursor,
         "line": commands.command("audit", "query", *flags),
     }
+
+
+def _parse_cursor(text: str) -> int | None:
+    try:
+        return int(text) if text else None
+    except ValueError:
+        raise InvalidRequest("the cursor in the address is no number; start again") from None
 
 
 def _flag(name: str, value: str) -> tuple[str, ...]:

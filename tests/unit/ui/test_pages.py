@@ -50,7 +50,8 @@ def test_texts_of_others_are_text(
         {"level": HOSTILE, "why": HOSTILE},
         {"level": "weak", "why": f"`strongroom {HOSTILE}`"},
     ]
-    nodes = {HOSTILE: HOSTILE}
+    nodes = {HOSTILE: 1}
+    manager.follows_declarations = False
     manager.on("GET /v1/status", (200, {**STATUS, "findings": findings, "nodes": nodes}))
     text = page.get("/").text
     assert "&lt;script&gt;" in text
@@ -95,6 +96,7 @@ def test_a_manager_of_another_release_may_lack_fields(page: Browser, manager: Ca
 
 def test_a_fault_of_ours_is_a_page_too(page: Browser, manager: Canned) -> None:
     """Without the text of the exception, which may quote what was asked."""
+    manager.follows_declarations = False
     manager.on("GET /v1/status", (200, {**STATUS, "engine": {"size_bytes": "hunter2"}}))
     seen = page.get("/cluster")
     assert seen.status == 503

@@ -44,7 +44,7 @@ MANAGER = {
 STATUS = {
     "managers": [MANAGER],
     "key_epoch": 4,
-    "engine": {"kind": "etcd", "version": "3.5", "size_bytes": 2048, "quota_bytes": None},
+    "engine": {"kind": "etcd", "version": "3.5", "size_bytes": 2048, "quota_bytes": 0},
 }
 ENTRY: dict[str, Any] = {
     "position": 9,
@@ -174,7 +174,7 @@ def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
     bad = hostile(ROLLOUT, "id")
     manager.on("GET /v1/rollouts", (200, {"rollouts": [bad]}))
     manager.on("GET /v1/rollouts/r", (200, {**bad, "targets": [hostile(TARGET)]}))
-    manager.on("GET /v1/audit", (200, {"entries": [hostile(ENTRY)], "next": HOSTILE}))
+    manager.on("GET /v1/audit", (200, {"entries": [hostile(ENTRY)], "next": 7}))
     engine = {"kind": HOSTILE, "version": HOSTILE, "size_bytes": 1, "quota_bytes": 1}
     status = {"managers": [hostile(MANAGER)], "key_epoch": HOSTILE, "engine": engine}
     manager.on("GET /v1/status", (200, status))
