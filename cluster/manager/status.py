@@ -6,7 +6,7 @@ Read-only.
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, TypeVar, cast
+from typing import Final, TypeVar
 
 from strongroom.cluster.backup import due, lost
 from strongroom.cluster.config import Config
@@ -232,10 +232,7 @@ class ClusterStatus:
             self._continued_elsewhere(),
             map(_unhealthy, object_findings.exposed_secrets(view, principal)),
             self._rotating(),
-            cast(
-                "Iterable[Finding]",
-                rotation_report.findings(view, principal, self.requests.clock.now_s()),
-            ),
+            rotation_report.findings(view, principal, self.requests.clock.now_s()),
             self._replacing_authority(),
             self._replacing_root_key(live_managers(holders)),
             map(_unhealthy, object_findings.nodes_down(view, principal)),
@@ -249,7 +246,7 @@ class ClusterStatus:
             map(_unhealthy, object_findings.paused_rollouts(view, principal)),
             self._upgrading(holders),
             self._short(principal),
-            cast("Iterable[Finding]", service_ids.findings(view, principal)),
+            service_ids.findings(view, principal),
             map(_unhealthy, lost.findings(view, principal, self.presence.lost)),
             map(_weak, lost.pause_findings(view)),
             map(_weak, signing_findings.signers_who_left(view, principal)),

@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import Final, assert_never
 
 from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
-from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.revocations import (
     RevocationState,
     has_room_to_fail,
@@ -18,6 +17,7 @@ from strongroom.cluster.control.rules.revocations import (
 from strongroom.cluster.control.rules.rotation import open_rotation
 from strongroom.cluster.control.rules.versions import find_version
 from strongroom.cluster.protocol.api import rotations as api
+from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.store.records import HookCheck, OwedRevocation, RotationStep, SecretRecord
@@ -106,7 +106,7 @@ def describe_revocation(secret: SecretRecord, owed: OwedRevocation, state: Revoc
     return reason
 
 
-def findings(view: View, principal: Principal, now_s: float) -> Iterator[dict[str, JSON]]:
+def findings(view: View, principal: Principal, now_s: float) -> Iterator[Finding]:
     """Yield the findings of `status` about the secrets that the caller may see, worst first.
 
     Local root sees no names, and gets their number.
@@ -116,7 +116,7 @@ def findings(view: View, principal: Principal, now_s: float) -> Iterator[dict[st
         for stored in (*view.secrets_scheduled(), *view.secrets_owing())
         if principal.role is Role.LOCAL_ROOT or in_reach(principal, stored.record.labels)
     }
-    found: list[dict[str, JSON]] = []
+    found: list[Finding] = []
     for name in sorted(secrets):
         with suppress(IntegrityError):  # a finding of its own
             found += _findings_of(view, secrets[name], now_s)
@@ -132,7 +132,7 @@ def findings(view: View, principal: Principal, now_s: float) -> Iterator[dict[st
         }
 
 
-def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[dict[str, JSON]]:
+def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[Finding]:
     name = secret.name
     see = f"see `strongroom secret rotation {name}`"
     if (since := _overdue_since(secret, now_s)) is not None:
@@ -156,9 +156,7 @@ def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[dic
         yield _finding(why, is_unhealthy=True)
 
 
-def _revocation_findings(
-    view: View, secret: SecretRecord, now_s: float
-) -> Iterator[dict[str, JSON]]:
+def _revocation_findings(view: View, secret: SecretRecord, now_s: float) -> Iterator[Finding]:
     running = open_rotation(view, SecretId(secret.id))
     for owed in owed_revocations(view, secret):
         state = revocation_state(view, secret, owed, now_s)
@@ -171,7 +169,7 @@ def _revocation_findings(
             yield _finding(why, is_unhealthy=bool(owed.error))
 
 
-def _finding(why: str, *, is_unhealthy: bool) -> dict[str, JSON]:
+def _finding(why: str, *, is_unhealthy: bool) -> Finding:
     return {"level": "unhealthy" if is_unhealthy else "weak", "why": why}
 
 

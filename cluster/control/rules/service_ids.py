@@ -17,10 +17,10 @@ from zlib import crc32
 import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, in_reach
-from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.constraints import check_constraints
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
+from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.protocol.service_ids import NOBODY, IdRange, check_id
@@ -252,7 +252,7 @@ def _ids_of_name(view: View, name: str) -> tuple[int, int] | None:
     return (kept.uid, kept.gid) if kept.uid in allowed and kept.gid in allowed else None
 
 
-def findings(view: View, principal: Principal) -> Iterator[dict[str, JSON]]:
+def findings(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield the findings of `status` about services whose commands may not run on some nodes."""
     if all(stored.record.mounts == GIVEN for stored in view.node_statuses.values()):
         return
