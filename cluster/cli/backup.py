@@ -462,7 +462,7 @@ def _restore(args: Namespace) -> int:
         raise
     clear_progress()
     restored = present(restored, "reply")
-    print_restore_report(args, dict(restored), _time(restored.get("as_of") or 0.0), name)
+    print_restore_report(args, restored, _time(restored.get("as_of") or 0.0), name)
     return ExitCode.DONE
 
 

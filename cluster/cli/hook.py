@@ -16,8 +16,8 @@ from strongroom.cluster.client.output import (
     say,
     warn,
 )
-from strongroom.cluster.protocol import answers
 from strongroom.cluster.protocol.api import hooks as api
+from strongroom.cluster.protocol.api.status import read_status
 from strongroom.cluster.protocol.errors import NotFound, Unavailable
 
 _COLUMNS: Columns[api.Hook] = (
@@ -67,12 +67,11 @@ def _list(args: Namespace) -> int:
 def _test(args: Namespace) -> int:
     connection = connect(args)
     # Every role may read the status, so a refusal names the right that the test itself needs.
-    listed = answers.rows(connection.get("/v1/status"), "managers")
+    listed = connection.send(read_status())["managers"]
     managers = [one for one in listed if one.get("state") != "joining"]
     # The only manager may have another address from here than for other managers.
     places = [
-        (cell(one.get("name")), (answers.text(one, "api_address"),) if managers[1:] else ())
-        for one in managers
+        (cell(one.get("name")), (one["api_address"],) if managers[1:] else ()) for one in managers
     ]
     found = [
         {"manager": name, **_test_on_manager(args, connection, at or connection.endpoints)}

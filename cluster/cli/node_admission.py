@@ -6,10 +6,11 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import Verbs, add_connection, duration
 from strongroom.cluster.cli.bulk import for_each
-from strongroom.cluster.client.connection import Connection, connect, path_of
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import print_result, warn
 from strongroom.cluster.protocol.api import enrolment as api
 from strongroom.cluster.protocol.api import tokens
+from strongroom.cluster.protocol.api.nodes import inspect_node
 
 CALL_WAIT_S: Final = 15.0
 """For all named nodes together: how long their agents have to call, and then to connect."""
@@ -95,7 +96,7 @@ def _admit(args: Namespace) -> int:
 
 def _session_of(connection: Connection, name: str) -> object:
     """Return what tells a ready node's session from that in the backup; None if it is not ready."""
-    node = connection.get(path_of("nodes", name))
+    node = connection.send(inspect_node(name))
     return (node.get("manager"), node.get("state_since")) if node.get("state") == "ready" else None
 
 

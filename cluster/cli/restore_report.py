@@ -5,16 +5,12 @@ Each line that begins with `strongroom` works as it is printed, in the order of 
 
 import shlex
 from argparse import Namespace
-from typing import TYPE_CHECKING, cast
 
 from strongroom.cluster.cli.printed_commands import PrintedCommands, choose_free_name
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, new_name
 from strongroom.cluster.client.output import cell, say, warn
-from strongroom.cluster.protocol import answers
-
-if TYPE_CHECKING:
-    from strongroom.cluster.protocol.api.rights import Right
+from strongroom.cluster.protocol.api import admin as api
 
 
 def choose_context_name(files: ContextFiles, wanted: str | None) -> str:
@@ -27,7 +23,7 @@ def choose_context_name(files: ContextFiles, wanted: str | None) -> str:
     return new_name(files, wanted)
 
 
-def print_restore_report(args: Namespace, result: answers.Answer, as_of: str, context: str) -> None:
+def print_restore_report(args: Namespace, result: api.Restored, as_of: str, context: str) -> None:
     """Print what was restored, and the commands that admit what the backup had admitted."""
     say(f"the cluster of {as_of} is restored")
     say(f"you are operator {args.operator} (admin), and the only one; context {context} is ready")
@@ -40,29 +36,25 @@ def print_restore_report(args: Namespace, result: answers.Answer, as_of: str, co
         "docs/how-to/backup.md#restore"
     )
     commands = _select_context(context)
-    commands.show_rights(_get_rights(result))
+    commands.show_rights(result.get("rights", []))
     if args.new_authorities:
         _print_trust_steps(commands, result)
     else:
         _print_node_steps(commands, result)
 
 
-def print_recovery_report(review: answers.Answer) -> None:
+def print_recovery_report(review: api.Review) -> None:
     """Print what a quorum recovery left in force, and the commands that admit what it suspended."""
-    operators = ", ".join(answers.texts(review, "operators"))
+    operators = ", ".join(review["operators"])
     say(f"these operators still have access, as do all nodes: {operators}")
-    if unlock_keys := ", ".join(answers.texts(review, "unlock_keys")):
+    if unlock_keys := ", ".join(review["unlock_keys"]):
         say(f"only these unlock keys are valid: {unlock_keys}")
     say("all join tokens are removed")
-    if rights := _get_rights(review):
+    if rights := review.get("rights"):
         say("as an admin, admit the rights that were not removed on the lost managers:")
         PrintedCommands().show_rights(rights)
     if unlock_keys:
         warn("the lost managers' disks have the root key; run `strongroom key rotate --root`")
-
-
-def _get_rights(result: answers.Answer) -> "list[Right]":
-    return cast("list[Right]", answers.rows(result, "rights") if "rights" in result else [])
 
 
 def _select_context(context: str) -> PrintedCommands:
@@ -76,8 +68,8 @@ def _select_context(context: str) -> PrintedCommands:
     return commands
 
 
-def _print_node_steps(commands: PrintedCommands, result: answers.Answer) -> None:
-    nodes = [cell(node.get("name")) for node in answers.rows(result, "nodes")]
+def _print_node_steps(commands: PrintedCommands, result: api.Restored) -> None:
+    nodes = [cell(node.get("name")) for node in result["nodes"]]
     if not nodes:
         return
     warn(
@@ -88,11 +80,11 @@ def _print_node_steps(commands: PrintedCommands, result: answers.Answer) -> None
     commands.show(["node", "admit", *nodes])
 
 
-def _print_trust_steps(commands: PrintedCommands, result: answers.Answer) -> None:
+def _print_trust_steps(commands: PrintedCommands, result: api.Restored) -> None:
     """Print how the nodes come over to new authorities, and what else remains to be done."""
-    addresses = answers.nested(result, "reply").get("join_addresses")
-    address = cell(addresses[0]) if isinstance(addresses, list) and addresses else "HOST:7444"
-    for name in (cell(node.get("name")) for node in answers.rows(result, "nodes")):
+    addresses = result["reply"].get("join_addresses")
+    address = cell(addresses[0]) if addresses else "HOST:7444"
+    for name in (cell(node.get("name")) for node in result["nodes"]):
         file = commands.reserve_file(f"{name}.trust.token")
         on_node = shlex.join(("strongroom-agent", "trust", "--token-file", file))
         comment = f"then, as root on node {name}: {on_node} --manager {address}"

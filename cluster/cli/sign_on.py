@@ -136,7 +136,7 @@ def _show(args: Namespace) -> int:
         "certificates": f"{response['ttl_s'] / 3600:g} hours",
         "provider's authority": "from --ca-file" if response.get("authorities") else "public",
     }
-    print_object(args, {**shown, **own})
+    print_object(args, {**shown, **own}, name=None)
     say("people sign on with:")
     say(_command(response))
     return ExitCode.DONE

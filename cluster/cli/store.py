@@ -33,7 +33,7 @@ def recover(args: Namespace) -> int:
     if review:
         from strongroom.cluster.cli.restore_report import print_recovery_report
 
-        print_recovery_report(dict(review))
+        print_recovery_report(review)
     return ExitCode.DONE
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from strongroom.cluster.protocol.answers import Answer, error_of, parse
+from strongroom.cluster.protocol.answers import error_of, parse
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import LineStream, stream_lines
@@ -38,8 +38,8 @@ def call(
     body: SecretBytes | None = None,
     headers: Mapping[str, str] = _JSON,
     timeout_s: float = CALL_TIMEOUT_S,
-) -> Answer:
-    """Return the local manager's answer."""
+) -> dict[str, object]:
+    """Return the local manager's response."""
     with _socket_advice(socket_path):
         response = send_request(
             [f"unix:{socket_path}"],

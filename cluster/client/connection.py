@@ -1,9 +1,9 @@
 """An operator's requests to the managers: mutual TLS, retries, and renewal of the certificate.
 
 A write carries a request id. If its outcome is unknown, the same request goes to the next manager
-under the same id, so that it takes effect once and returns the first answer. Every request carries
-the newest revision that this context has seen, so that no manager answers from an older state.
-Source: docs/reference/api.md.
+under the same id, so that it takes effect once and returns the first response. Every request
+carries the newest revision that this context has seen, so that no manager answers from an older
+state. Source: docs/reference/api.md.
 """
 
 import ssl
@@ -14,16 +14,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Final, TypeVar
-from urllib.parse import quote
 
 from strongroom.cluster.client.context_files import Context, ContextFiles, Seen, read_settings
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.pki.tls import client_context
-from strongroom.cluster.protocol.answers import Answer, error_of, parse, rows, text
+from strongroom.cluster.protocol.answers import error_of, parse
 from strongroom.cluster.protocol.api.declaration import ApiRequest, Page, query_text
 from strongroom.cluster.protocol.errors import (
     ClusterError,
-    InvalidName,
     InvalidRequest,
     MalformedMessage,
     OutcomeUnknown,
@@ -63,7 +61,7 @@ class Connection:
     """Sends requests as the operator of a context."""
 
     _must_renew = False
-    """Whether the last answer asked for an early renewal."""
+    """Whether the last response asked for an early renewal."""
 
     def __init__(
         self, files: ContextFiles, context: Context, clock: Clock, entropy: Entropy
@@ -129,42 +127,6 @@ class Connection:
                 raise MalformedMessage("the manager's list repeats a page; try another manager")
             after = following
 
-    def get(self, path: str, query: Query = (), *, timeout_s: float = ANSWER_TIMEOUT_S) -> Answer:
-        """Return the answer of the first manager that can answer."""
-        return self._call("GET", path, query, None, {}, timeout_s)
-
-    def rows(self, path: str, key: str, query: Query = ()) -> list[Answer]:
-        """Return a whole list, fetched page by page.
-
-        Each page starts after the last name of the page before. So an object that exists all the
-        time is listed once, even if others are added or removed meanwhile.
-        """
-        found: list[Answer] = []
-        after = ""
-        while True:
-            part = [*query, ("limit", PAGE), *([("after", after)] if after else ())]
-            answer = self.get(path, part)
-            found += rows(answer, key)
-            if answer.get("next") is None:  # the last page, or a manager of 0.1.0, without pages
-                return found
-            if text(answer, "next") <= after:
-                raise MalformedMessage("the manager's list repeats a page; try another manager")
-            after = text(answer, "next")
-
-    def get_of(self, endpoint: str, path: str, query: Query = ()) -> Answer:
-        """Return the answer of the manager at `endpoint`, without retries."""
-        target = path + query_text(query)
-        headers = {REQUEST_ID_HEADER: self._entropy.id()}
-        return self._exchange((endpoint,), "GET", target, None, headers, ANSWER_TIMEOUT_S)
-
-    def test_at(
-        self, endpoints: Sequence[str], path: str, query: Query, timeout_s: float
-    ) -> Answer:
-        """Return the result of a test that the first manager of `endpoints` makes."""
-        target = path + query_text(query)
-        headers = {REQUEST_ID_HEADER: self._entropy.id()}
-        return self._exchange(endpoints, "POST", target, None, headers, timeout_s)
-
     def verify_file(self, request: ApiRequest[R], *, timeout_s: float) -> R:
         """Return a manager's findings on the JSON file in `request`. Changes nothing.
 
@@ -177,44 +139,18 @@ class Connection:
         )
         return request.typed_response(content)
 
-    def write(
-        self,
-        method: str,
-        path: str,
-        content: object = None,
-        *,
-        query: Query = (),
-        value: SecretBytes | None = None,
-        request_id: str | None = None,
-    ) -> Answer:
-        """Send a change, which takes effect at most once; return the answer.
-
-        `content` is sent as JSON, `value` (a secret's value) as raw bytes. `request_id`: None for a
-        random one. Raises OutcomeUnknown if no manager could tell whether the change took effect.
-        """
-        headers: dict[str, str] = {}
-        if request_id is not None:
-            headers[REQUEST_ID_HEADER] = request_id
-        body = value
-        if value is not None:
-            headers["content-type"] = "application/octet-stream"
-        elif content is not None:
-            body = _encoded(content)
-            headers["content-type"] = "application/json"
-        return self._call(method, path, query, body, headers, ANSWER_TIMEOUT_S)
-
     def lines(
         self, path: str, query: Query = (), *, turn: int = 0, timeout_s: float = ANSWER_TIMEOUT_S
     ) -> Iterator[bytes]:
-        """Yield the lines of a streamed answer; arguments and errors are those of `stream`."""
-        with self.stream(path, query, turn=turn, timeout_s=timeout_s) as answer:
-            yield from answer.lines()
+        """Yield the lines of a streamed response; arguments and errors are those of `stream`."""
+        with self.stream(path, query, turn=turn, timeout_s=timeout_s) as stream:
+            yield from stream.lines()
 
     @contextmanager
     def stream(
         self, path: str, query: Query = (), *, turn: int = 0, timeout_s: float = ANSWER_TIMEOUT_S
     ) -> Iterator[LineStream]:
-        """Give a successful answer as it arrives; `turn` selects the manager that is asked first.
+        """Give a successful response as it arrives; `turn` selects the manager that is asked first.
 
         Does not update the revision last seen: the caller keeps track of it. Does not retry: raises
         Unavailable or MalformedMessage if the stream breaks off.
@@ -230,11 +166,11 @@ class Connection:
             context=self._tls(),
             trust_domain=self.context.trust_domain,
             timeout_s=timeout_s,
-        ) as answer:
-            error = error_of(answer.status, b"" if answer.status < REDIRECTS else answer.read())
+        ) as stream:
+            error = error_of(stream.status, b"" if stream.status < REDIRECTS else stream.read())
             if error is not None:
                 raise error
-            yield answer
+            yield stream
 
     def remember_managers(self, endpoints: Sequence[str]) -> None:
         """Store the addresses of all managers, so that commands work when some are down."""
@@ -254,7 +190,7 @@ class Connection:
         body: SecretBytes | None,
         headers: dict[str, str],
         timeout_s: float,
-    ) -> Answer:
+    ) -> dict[str, object]:
         target = path + query_text(query)
         headers = {REQUEST_ID_HEADER: self._entropy.id(), **headers}
         started = self.clock.monotonic_s()
@@ -263,7 +199,7 @@ class Connection:
             at = turn % len(endpoints)
             order = (*endpoints[at:], *endpoints[:at])
             try:
-                answer = self._exchange(order, method, target, body, headers, timeout_s)
+                content = self._exchange(order, method, target, body, headers, timeout_s)
             except (Unavailable, TimeoutError) as error:
                 self._take_renewed()
                 failure = error
@@ -276,7 +212,7 @@ class Connection:
                 self._print_request_id(method, path, headers)
                 if self._must_renew and self.context.sign_on is None:
                     self._renew()
-                return answer
+                return content
             turn += 1
             # Once a write may have taken effect, a later failure to answer does not undo it.
             unsettled = unsettled or _may_be_done(method, failure)
@@ -301,7 +237,7 @@ class Connection:
         body: SecretBytes | None,
         headers: dict[str, str],
         timeout_s: float,
-    ) -> Answer:
+    ) -> dict[str, object]:
         if self._seen.revision:
             headers = {REVISION_HEADER: self._seen.revision, **headers}
         response = send_request(
@@ -392,32 +328,6 @@ def request_note(headers: Mapping[str, str]) -> str:
     return f"request {headers[REQUEST_ID_HEADER]}"
 
 
-def path_of(*parts: str) -> str:
-    """Return an API path. Names are quoted, so that no name can select another route.
-
-    Raises InvalidName for a part that cannot be a name.
-    """
-    for part in parts:
-        if not part or "/" in part or not _is_text(part):
-            raise InvalidName
-    return "/v1/" + "/".join(quote(part, safe="") for part in parts)
-
-
-def _is_text(word: str) -> bool:
-    """Return whether a word of the command line is valid text: its bytes may not be UTF-8."""
-    return not any("\ud800" <= char <= "\udfff" for char in word)
-
-
-def _encoded(content: object) -> SecretBytes:
-    import json
-
-    try:
-        # With ensure_ascii, a byte that is not UTF-8 would become text that no manager accepts.
-        return SecretBytes(json.dumps(content, ensure_ascii=False).encode())
-    except UnicodeEncodeError:
-        raise InvalidRequest("an argument is not UTF-8; check the terminal's encoding") from None
-
-
 def _may_be_done(method: str, failure: ClusterError | TimeoutError) -> bool:
     return method != "GET" and isinstance(failure, OutcomeUnknown)
 
@@ -479,12 +389,12 @@ class LocalConnection(Connection):
         turn: int = 0,
         timeout_s: float = ANSWER_TIMEOUT_S,
     ) -> Iterator[LineStream]:
-        """Give a successful answer of the local manager as it arrives."""
+        """Give a successful response of the local manager as it arrives."""
         from strongroom.cluster.client import admin_socket
 
         del query, turn
-        with admin_socket.stream(self._path, "GET", path, timeout_s=timeout_s) as answer:
-            yield answer
+        with admin_socket.stream(self._path, "GET", path, timeout_s=timeout_s) as stream:
+            yield stream
 
     def _exchange(
         self,
@@ -494,7 +404,7 @@ class LocalConnection(Connection):
         body: SecretBytes | None,
         headers: dict[str, str],
         timeout_s: float,
-    ) -> Answer:
+    ) -> dict[str, object]:
         from strongroom.cluster.client import admin_socket
 
         path = endpoints[0].removeprefix("unix:")

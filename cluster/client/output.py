@@ -1,7 +1,8 @@
 """Output for operators: tables, JSON, names only, progress, errors and exit codes.
 
 Text from a manager passes through `printable` before it reaches a terminal, so that a compromised
-node cannot send control sequences to the operator's terminal. No answer contains a secret's value.
+node cannot send control sequences to the operator's terminal. No response contains a secret's
+value.
 """
 
 import io
@@ -29,8 +30,6 @@ class ExitCode(IntEnum):
     INTERRUPTED = 130
 
 
-Column = tuple[str, str]
-"""A heading, and the key of the field below it."""
 Row = TypeVar("Row", bound=Mapping[str, object])
 Columns: TypeAlias = Sequence[tuple[str, Callable[[Row], object]]]
 """For each column its heading, and the function that reads its field from a row."""
@@ -108,33 +107,27 @@ def print_json(content: object) -> None:
 def print_rows(
     args: Namespace,
     rows: Sequence[Row],
-    columns: Sequence[tuple[str, Callable[[Row], object] | str]],
-    key: Callable[[Row], object] | str | None = None,
+    columns: Columns[Row],
+    key: Callable[[Row], object] | None = None,
 ) -> None:
     """Print a list in the requested format; `-q` prints `key` of each row, or its first column."""
     if args.quiet:
-        key = key or ("name" if isinstance(columns[0][1], str) else columns[0][1])
+        key = key or columns[0][1]
         for row in rows:
-            say(cell(_read(row, key)))
+            say(cell(key(row)))
     elif args.format == "json":
         print_json(rows)
     else:
         print_table(
             [heading for heading, _ in columns],
-            [[cell(_read(row, field)) for _, field in columns] for row in rows],
+            [[cell(read(row)) for _, read in columns] for row in rows],
         )
 
 
-def _read(row: Row, field: Callable[[Row], object] | str) -> object:
-    return row.get(field) if isinstance(field, str) else field(row)
-
-
-def print_object(
-    args: Namespace, content: Mapping[str, object], key: str = "name", *, name: object = ...
-) -> None:
+def print_object(args: Namespace, content: Mapping[str, object], *, name: object) -> None:
     """Print one object: as JSON, `name` with `-q`, or each field on a line and lists as tables."""
     if args.quiet:
-        say(cell(content.get(key) if name is ... else name))
+        say(cell(name))
     elif args.format == "json":
         print_json(content)
     else:
@@ -142,13 +135,13 @@ def print_object(
 
 
 def print_result(
-    args: Namespace, content: Mapping[str, object], line: str, key: str = "", *, name: object = None
+    args: Namespace, content: Mapping[str, object], line: str, *, name: object
 ) -> None:
     """Print the result of a change: `line`, `name` with `-q`, or the response as JSON."""
     if args.format == "json":
         print_json(content)
     else:
-        say(cell(content.get(key) if key else name) if args.quiet else line)
+        say(cell(name) if args.quiet else line)
 
 
 def print_table(headings: Sequence[str], rows: Sequence[Sequence[str]], indent: str = "") -> None:

@@ -1,4 +1,4 @@
-"""Reads a manager's JSON responses: errors, and fields of the expected type."""
+"""Reads a manager's JSON responses: errors, objects and the lines of streams."""
 
 import json
 from typing import Final
@@ -18,8 +18,6 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.https_client import Response
-
-Answer = dict[str, object]
 
 _BY_STATUS: Final[dict[int, type[ClusterError]]] = {
     400: InvalidRequest,
@@ -66,7 +64,7 @@ def stated_error(content: dict[str, object], status: int = 500) -> ClusterError:
     return error or InternalFailure()
 
 
-def parse(body: bytes) -> Answer:
+def parse(body: bytes) -> dict[str, object]:
     """Return the object in `body`, or raise MalformedMessage."""
     try:
         content = json.loads(body) if body else {}
@@ -79,7 +77,7 @@ def parse(body: bytes) -> Answer:
     return content
 
 
-def parse_line(line: bytes, what: str) -> Answer:
+def parse_line(line: bytes, what: str) -> dict[str, object]:
     """Return the object in a line of a stream, or raise the error in it. `what`: the lines' name in
     an error message."""
     try:
@@ -94,58 +92,3 @@ def parse_line(line: bytes, what: str) -> Answer:
     if isinstance(error, dict):
         raise stated_error(error)
     return content
-
-
-def text(answer: Answer, key: str) -> str:
-    """Return a text field."""
-    value = answer.get(key)
-    if not isinstance(value, str):
-        raise _missing(key)
-    return value
-
-
-def number(answer: Answer, key: str, default: int | None = None) -> int:
-    """Return a whole number."""
-    value = answer.get(key, default)
-    if not isinstance(value, int):
-        raise _missing(key)
-    return value
-
-
-def nested(answer: Answer, key: str) -> Answer:
-    """Return a nested object."""
-    value = answer.get(key)
-    if not isinstance(value, dict):
-        raise _missing(key)
-    return value
-
-
-def counted(answer: Answer, key: str) -> Answer:
-    """Return a field of names for a table, with the number of names hidden from the caller."""
-    others = number(answer, f"{key}_others", 0)
-    if not others:
-        return {}
-    names = ",".join(texts(answer, key))
-    return {key: f"{names} and {others} more" if names else f"{others} of others"}
-
-
-def rows(answer: Answer, key: str) -> list[Answer]:
-    """Return a list of objects."""
-    value = answer.get(key)
-    if not isinstance(value, list) or not all(isinstance(row, dict) for row in value):
-        raise _missing(key)
-    return value
-
-
-def texts(answer: Answer, key: str) -> tuple[str, ...]:
-    """Return a list of texts."""
-    value = answer.get(key)
-    if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
-        raise _missing(key)
-    return tuple(value)
-
-
-def _missing(key: str) -> MalformedMessage:
-    return MalformedMessage(
-        f"the manager's answer has no valid field {key}; check that the versions match"
-    )

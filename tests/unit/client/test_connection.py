@@ -11,6 +11,7 @@ from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.context_files import Context, ContextFiles
 from strongroom.cluster.client.failures import explain
 from strongroom.cluster.pki.tls import server_context
+from strongroom.cluster.protocol.api.secrets import create_secret
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
@@ -337,7 +338,7 @@ def test_an_outcome_that_stays_unknown_is_said_to_be(
     manager.on("POST /v1/secrets", (0, None), LOCKED)
     connection = Connection(files, context, HastyClock(), Entropy())
     with pytest.raises(OutcomeUnknown, match="check the object before"):
-        connection.write("POST", "/v1/secrets", value=SecretBytes(b"v"))
+        connection.send(create_secret(body=SecretBytes(b"v"), name="db"))
     assert len(manager.asked) > 1
     assert len({asked.headers["strongroom-request-id"] for asked in manager.asked}) == 1
 
