@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.control.callers import LOCAL_ROOT
@@ -17,7 +16,6 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records import Kind
-from strongroom.cluster.system import Entropy
 from tests.unit.manager.test_restoring import (
     KNOWN,
     VECTORS,
@@ -50,8 +48,7 @@ def test_every_kind_of_record_was_considered():
 
 
 async def create_backup(life, path):
-    serving = life.serving()
-    backups = Backups(serving.cases.requests, serving.seal_file.seal_key, Entropy())
+    backups = life.serving().applications.backups
     path.write_bytes(b"".join([part async for part in await backups.create(LOCAL_ROOT)]))
     return path
 
