@@ -152,6 +152,7 @@ def test_nodes_return_by_token_to_a_backup_from_before_a_rotation(site: Site) ->
     assert "operator enrol --manager HOST:7444 --context" in old_admin.refused(5, "node", "ls")
 
 
+@pytest.mark.extended
 def test_expired_nodes_and_authorities_return_at_another_address(site: Site) -> None:
     """After ten years the intermediates have expired too, and the root has not."""
     later = {"FAKETIME": "+3655d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}

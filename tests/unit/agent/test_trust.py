@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
 import msgspec
@@ -20,6 +21,7 @@ from tests.simulation.naive_manager import History, service
 from tests.simulation.running_agent import enrol, running, until
 from tests.simulation.served_manager import ServedManager, served
 from tests.support.authority import ClusterAuthority
+from tests.support.clock import ManualClock
 from tests.support.mounts import mounts_taken_away, reachable_directory
 
 
@@ -108,3 +110,18 @@ def test_expired_node_returns_at_the_manager_that_it_was_given() -> None:
     assert return_addresses(identity, ("old:8443",)) == ("old:8450",)
     moved = ("[::1]:9450", "[::1]:8450", "[::1]:7444", "old:8450")
     assert return_addresses(identity, ("[::1]:9443",)) == moved
+
+
+@pytest.mark.needs_root
+async def test_agent_with_an_expired_certificate_returns_at_its_override(config) -> None:
+    async with served(manager_of(History())) as manager:
+        # The old manager had the same ports on another host.
+        identity, data = manager.identity(), DataDirectory(config.data_dir)
+        old = [one.replace("127.0.0.1", "127.0.0.2") for one in identity.managers]
+        old_join = [one.replace("127.0.0.1", "127.0.0.2") for one in identity.join_addresses]
+        data.prepare()
+        data.save_identity(replace(identity, managers=(*old,), join_addresses=(*old_join,)))
+        clock = ManualClock(identity.validity[1] + timedelta(seconds=1))
+        async with running(replace(config, managers=(manager.address,)), clock):
+            await until(lambda: data.fetch_identity().chain != identity.chain)
+    assert data.fetch_identity().join_addresses == (manager.join_address,)
