@@ -20,10 +20,10 @@ from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import TIMEOUT_S, ProvenCluster, TrustBundle
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import API_PORT, JOIN_PORT, Address
-from strongroom.cluster.protocol.answers import checked
 from strongroom.cluster.protocol.api import enrolment as api
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.protocol.responses import checked
 from strongroom.cluster.system import Clock
 
 TRUST_ADVICE: Final = (

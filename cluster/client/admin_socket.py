@@ -4,11 +4,11 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from strongroom.cluster.protocol.answers import error_of, parse
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import LineStream, stream_lines
 from strongroom.cluster.protocol.https_client import request as send_request
+from strongroom.cluster.protocol.responses import error_of, parse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 if TYPE_CHECKING:

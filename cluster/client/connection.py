@@ -18,7 +18,6 @@ from typing import Final, TypeVar
 from strongroom.cluster.client.context_files import Context, ContextFiles, Seen, read_settings
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.pki.tls import client_context
-from strongroom.cluster.protocol.answers import error_of, parse
 from strongroom.cluster.protocol.api.declaration import ApiRequest, Page, query_text
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -31,6 +30,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.https_client import LineStream, Response, stream_lines
 from strongroom.cluster.protocol.https_client import request as send_request
 from strongroom.cluster.protocol.ids import Revision
+from strongroom.cluster.protocol.responses import error_of, parse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Clock, Entropy
 

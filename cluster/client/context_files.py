@@ -18,7 +18,6 @@ from typing import Final, NamedTuple, NotRequired, TypedDict, cast
 
 from strongroom.cluster import durable
 from strongroom.cluster.protocol import dev_paths
-from strongroom.cluster.protocol.answers import parse
 from strongroom.cluster.protocol.api.checked import checked_response
 from strongroom.cluster.protocol.errors import (
     InvalidName,
@@ -28,6 +27,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
 )
 from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.protocol.responses import parse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 DIRECTORY = "strongroom"

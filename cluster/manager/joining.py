@@ -27,7 +27,6 @@ from strongroom.cluster.pki.csr import UNREADABLE, key_from_pem, key_to_pem, mak
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import TIMEOUT_S, ProvenCluster, TrustBundle
-from strongroom.cluster.protocol.answers import checked, parse
 from strongroom.cluster.protocol.api import enrolment as api
 from strongroom.cluster.protocol.api import managers as manager_api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
@@ -42,6 +41,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.https_client import request as send_request
+from strongroom.cluster.protocol.responses import checked, parse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT

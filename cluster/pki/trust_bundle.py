@@ -20,7 +20,6 @@ from cryptography.x509.oid import NameOID
 
 from strongroom.cluster.pki.csr import UNREADABLE
 from strongroom.cluster.pki.tls import client_context, unverified_context
-from strongroom.cluster.protocol.answers import checked, parse
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.enrolment import read_trust_bundle
 from strongroom.cluster.protocol.errors import (
@@ -30,6 +29,7 @@ from strongroom.cluster.protocol.errors import (
     Unauthenticated,
 )
 from strongroom.cluster.protocol.https_client import request as send_request
+from strongroom.cluster.protocol.responses import checked, parse
 from strongroom.cluster.protocol.system_calls import require_memory_files
 
 FORMAT = 1

@@ -26,7 +26,7 @@ from strongroom.cluster.engine.etcd_membership import voters_in
 from strongroom.cluster.manager import migration
 from strongroom.cluster.pki import audit_statement
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead
-from strongroom.cluster.protocol import answers, templates
+from strongroom.cluster.protocol import responses, templates
 from strongroom.cluster.protocol.addresses import parse_loopback_url
 from strongroom.cluster.protocol.api.checked import checked_response
 from strongroom.cluster.protocol.api.declaration import Body
@@ -92,12 +92,12 @@ def _reader(data: bytes) -> asyncio.StreamReader:
 def _join_answer(data: bytes) -> None:
     """Read what somebody who poses as a manager answers to who joins."""
     with contextlib.suppress(ClusterError):
-        answers.checked(Response(500, {}, data))
-    node_joining.read_reply(checked_response(answers.parse(data), NodeEnrolment))
+        responses.checked(Response(500, {}, data))
+    node_joining.read_reply(checked_response(responses.parse(data), NodeEnrolment))
 
 
 def _failure(data: bytes) -> None:
-    answers.error_of(500, data)
+    responses.error_of(500, data)
 
 
 def _loopback_answer(data: bytes) -> None:
@@ -189,7 +189,7 @@ TARGETS: Final = (
     Target("failure", _failure, (_PROBLEM, b"[" * 3000)),
     # A manager's own words follow, which are shown.
     Target(
-        "answer-line", lambda line: answers.parse_line(line, "answer"),
+        "answer-line", lambda line: responses.parse_line(line, "answer"),
         (b'{"step":"x"}', b'{"type":"x"}', _LINE), may_echo=True, words=_JSON_WORDS,
     ),
     Target("loopback-answer", _loopback_answer, (_OK, b"HTTP/1.1 100 c4n4ry77\r\n\r\n" + _OK)),

@@ -27,7 +27,7 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.node_envelope import EnvelopeSuite, NodeKeys, Recipient, staged
 from strongroom.cluster.pki.tls import caller_from_der
 from strongroom.cluster.pki.trust_bundle import TrustBundle
-from strongroom.cluster.protocol import answers, https_client, ids, wire
+from strongroom.cluster.protocol import https_client, ids, responses, wire
 from strongroom.cluster.protocol.addresses import parse_loopback_url
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
 from strongroom.cluster.protocol.https_client import Deadline
@@ -164,7 +164,7 @@ def _answer(data: bytes) -> None:
             exchange = https_client._Exchange(ours, Deadline(10, None), safe=True)
             exchange.send("GET", "/v1/ca", [("host", "x")], None)
             status, headers = exchange.read_head()
-            answers.parse(https_client.LineStream(status, headers, exchange.chunks()).read())
+            responses.parse(https_client.LineStream(status, headers, exchange.chunks()).read())
         finally:
             ours.close()
             sender.join()

@@ -38,9 +38,9 @@ from typing import (
 )
 from urllib.parse import quote
 
-from strongroom.cluster.protocol.answers import parse_line
 from strongroom.cluster.protocol.api.checked import checked_response
 from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
+from strongroom.cluster.protocol.responses import parse_line
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 P = ParamSpec("P")
