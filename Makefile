@@ -107,6 +107,11 @@ fuzz-api: venv tools ## Fuzz the API of a real manager from its own description 
 	@tools/keep_ownership.sh tools/setup_fuzz.sh
 	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.fuzz.api $(ARGS)
 
+.PHONY: test-client
+test-client: venv tools ## Generate a client from the OpenAPI file, and use it at a real manager
+	@tools/keep_ownership.sh tools/setup_fuzz.sh
+	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.release.generated_client
+
 .PHONY: coverage
 coverage: venv tools ## Run the tests of `make test` and show which branches they miss
 	@tools/keep_ownership.sh $(PY) -m coverage run -m pytest -m "not slow and not release" $(ARGS)

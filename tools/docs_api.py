@@ -1,148 +1,125 @@
-"""The reference of the HTTP API: its routes, its bodies, who may do what, and its errors."""
+"""The reference of the HTTP API and its OpenAPI file, from the declarations in `protocol/api`."""
 
-import inspect
+import json
 import re
 import textwrap
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
-from enum import Enum
 from functools import partial
-from types import ModuleType, UnionType
-from typing import TYPE_CHECKING, Annotated, Literal, Union, get_args, get_origin
 
-import msgspec
-from fastapi.routing import APIRoute, APIWebSocketRoute
-
-from strongroom.cluster.api import (
-    routes_agent,
-    routes_audit,
-    routes_backup,
-    routes_backup_files,
-    routes_cluster,
-    routes_events,
-    routes_join,
-    routes_metrics,
-    routes_secrets,
-    routes_services,
-    routes_sign_on,
-    routes_signing,
-    routes_teams,
-)
-from strongroom.cluster.api.bodies import validated_type
-from strongroom.cluster.api.router import operation_of
+from strongroom.cluster.api.openapi import Schema, declared_operations, openapi_document
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
-from strongroom.cluster.manager import routes_admin
-from strongroom.cluster.protocol.api.declaration import Body, Unset
+from strongroom.cluster.protocol.api.declaration import Operation
 from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.store.records import Level
-from tests.adversarial.test_authorisation import TABLE
-
-if TYPE_CHECKING:
-    from fastapi import APIRouter
-
-_MODULES = (
-    routes_secrets,
-    routes_services,
-    routes_cluster,
-    routes_teams,
-    routes_signing,
-    routes_sign_on,
-    routes_audit,
-    routes_events,
-    routes_backup,
-    routes_backup_files,
-    routes_metrics,
-    routes_agent,
-    routes_join,
-    routes_admin,
-)
-_OPERATORS, _JOINING = "7443: a certificate is required", "7444: no certificate"
-_LOOPBACK, _ADMIN_SOCKET = "The metrics listener: loopback only", "The admin socket: root only"
+from tests.adversarial.test_authorisation import DOCKER_TABLE, TABLE
 
 _SUMMARY = re.compile(r"[^;]+?(?=;|\.( |$))")
-_BODY = re.compile(r"decoded\(request, (\w+)\)")
 _ROLES = {"blue-deployer": "deployer", "red-deployer": "deployer", "other-node": "node",
     "red-member": "member", "viewer": "member", "newcomer": "member"}  # fmt: skip
 """The role of those callers in the tests' table that are not called by it."""
 
-_TYPES: dict[object, str] = {
-    str: "",
-    bytes: "base64",
-    int: "integer",
-    float: "number",
-    bool: "boolean",
-}
-
 _INTRODUCTION = """\
 # HTTP API
 
-The routes of a manager, who may call them, and their bodies. Each listener serves their parameters
-as OpenAPI at `/openapi.json`. Written by `make docs` from the routes; do not edit.
+The operations of a manager, who may call them, and the fields of their requests and responses.
+[openapi.json](openapi.json) describes the same in full, with query parameters, as OpenAPI 3.1 for
+client generators. Each listener also serves its part at `/openapi.json`. `make docs` writes both
+files from `cluster/protocol/api`; do not edit them.
 
-- Bodies are JSON; unknown fields are refused. A secret's value and a config's content are sent as
-  the raw body (`application/octet-stream`), with `name` and `label=KEY=VALUE` in the query.
-  Certificates and signing requests are base64 of DER.
-- Answers may not be cached. None has a secret's value but that to the node which mounts it, sealed.
-- Whatever fails is answered with an [error](#errors).
-- `Strongroom-Revision` in an answer is the revision at which it is true. In a request, it makes a
-  manager answer only once it has reached that revision.
+- Request bodies are JSON; unknown fields are refused. A secret's value and a config's content are
+  sent as the raw body (`application/octet-stream`), with `name` and `label=KEY=VALUE` in the query.
+  Certificates and signing requests are DER in base64.
+- Responses may gain fields in later releases, and must not be cached. No response has a secret's
+  value, except the sealed one for a node that mounts it.
+- A failed request gets an [error](#errors). In a stream of JSON lines, the last line can be
+  `{"error": {"code", "message"}}`.
+- `Strongroom-Revision` in a response is the revision at which the response is true. In a request,
+  it makes the manager wait until it has reached that revision.
 - `Strongroom-Request-Id` makes a write safe to repeat: 26 characters of base32, new for each write.
-  For 10 minutes the same caller, id and body get the first answer again, without a token's text.
-  The id is in every answer, the manager's log and the audit of writes, except where a limit refused
-  the request before any work.
-- Lists are ordered by name. `limit=1..1000` asks for a page, which may be shorter; `next` in the
-  answer is the `after` of the following page, or null. Filters apply first, and an object that
+  For 10 minutes the same caller, id and body get the first response again, without a token's text.
+  The id is in every response, in the manager's log and in the audit entry of a write, unless a
+  limit refused the request before any work.
+- Lists are ordered by name. `limit=1..1000` requests a page, which may be shorter; `next` in the
+  response is the `after` of the following page, or null. Filters apply first, and an object that
   exists throughout is listed once. Without `limit`, a [long list](limits.md#lists) is refused.
-- `wait=SECONDS`, at most 30, delays an answer until what is asked about is over.
+- `wait=SECONDS`, at most 30, delays the response until the change in question is complete.
 - Health checks may send HEAD to `/healthz` and `/readyz`, and to the metrics listener's `/metrics`.
 
-Deployers reach and see only objects that carry all of their labels. A route's body is in
-brackets. In bodies, a field with `?` or a default may be left out, and one without a type is a
-string."""
+Deployers can see and change only objects that have all of their labels. Each operation is followed
+by the names of its [body](#bodies) and its [response](#responses), as `(Body -> Response)`.
+`...` marks a stream of JSON lines."""
+
+_SESSION_NOTE = """\
+Nodes also open their sessions here, on the WebSocket `/v1/session`."""
+
+_DOCKER_NOTE = """\
+Port 7443 also serves these paths, and the same below a version, as in `/v1.41/secrets`. Other paths
+below a version respond with 501. Their fields are Docker's, and are listed in openapi.json."""
+
+_METRICS_NOTE = """\
+The metrics listener, on loopback only, serves `/healthz`, `/readyz` and `/metrics` without a
+certificate."""
+
+_ADMIN_NOTE = """\
+The socket also serves the `/v1` operations whose actions `local-root` [may do](#rights), for when
+no operator can connect. [Admin socket](formats.md#admin-socket) shows a response with steps."""
+
+_FIELDS_NOTE = """\
+A field with `?` or a default may be left out, and one without a type is a string. A `mode` is octal
+as a string, such as `"0440"`, and decimal as a number: `288`, not `440`. Only `POST` needs the
+`name` of a service. With `global`, `replicas` may be null."""
+
+_RESPONSES_NOTE = """\
+A field with `?` may be absent, and one without a type is a string. The response to a write also has
+the `revision` of its transaction."""
+
+
+def openapi_file() -> str:
+    """Return the OpenAPI description of all listeners."""
+    return json.dumps(openapi_document(), indent=1) + "\n"
 
 
 def api_page() -> str:
     """Return the API reference."""
-    served = list(routes())
+    docker = [one for one in declared_operations() if one.name.startswith("docker_")]
+    own = [one for one in declared_operations() if one not in docker]
     lines = [_INTRODUCTION]
-    for listener in (_OPERATORS, _JOINING, _LOOPBACK, _ADMIN_SOCKET):
-        found = [route for served_by, route in served if served_by == listener]
-        lines += ["", f"## {listener}", "", *_listed(found, with_callers=listener == _OPERATORS)]
-        if listener == _ADMIN_SOCKET:
-            lines += ["", _ADMIN_NOTE]
-        used = dict.fromkeys(part for route in found for part in _with_parts(_body(route)))
-        if used:
-            lines += ["", "Bodies:", "", "```text"]
-            lines += [line for one in used for line in _described(one)]
-            lines.append("```")
-        if listener == _OPERATORS:
-            lines += ["", _BODIES_NOTE]
+    for heading, operations, note in (
+        ("7443: a certificate is required", _served_by("api", own), _SESSION_NOTE),
+        ("Docker's API", docker, _DOCKER_NOTE),
+        ("7444: no certificate", _served_by("join", own), _METRICS_NOTE),
+        ("The admin socket: root only", _served_by("admin", own), _ADMIN_NOTE),
+    ):
+        lines += ["", f"## {heading}", "", *_list_operations(operations), "", note]
+    for heading, schemas, note in (
+        ("Bodies", map(_body_schema, own), _FIELDS_NOTE),
+        ("Responses", map(_response_schema, own), _RESPONSES_NOTE),
+    ):
+        lines += ["", f"## {heading}", "", note, "", *_list_objects(schemas)]
     return "\n".join([*lines, "", *_rights(), "", *_errors(), ""])
 
 
-_BODIES_NOTE = """\
-A `mode` is octal as a text, such as `"0440"`, and decimal as a number: `288`, not `440`. Only
-`POST` needs the `name` of a service. With `global`, `replicas` may be null."""
-
-_ADMIN_NOTE = """\
-The socket also serves the `/v1` routes whose actions `local-root` [may do](#rights), for when no
-operator can connect. [Admin socket](formats.md#admin-socket) shows an answer by steps."""
+def _served_by(
+    listener: str, operations: Iterable[Operation[..., object]]
+) -> list[Operation[..., object]]:
+    return [one for one in operations if one.listener == listener]
 
 
-def _listed(routes: list[APIRoute | APIWebSocketRoute], *, with_callers: bool) -> Iterator[str]:
-    """Yield a listener's routes, each group under those who may call it."""
+def _list_operations(operations: Sequence[Operation[..., object]]) -> Iterator[str]:
+    """Yield the operations, each group under those who may call it."""
     groups: defaultdict[str, list[str]] = defaultdict(list)
-    for route in routes:
-        summary = _SUMMARY.match(" ".join((inspect.getdoc(route.endpoint) or "").split()))
+    for operation in operations:
+        summary = _SUMMARY.match(_described(operation)["description"])
         text = summary[0] if summary else ""
-        if body := _body(route):
-            text += f" ({body.__name__})"
-        # The introduction names the routes that take HEAD, too.
-        for method in sorted(set(getattr(route, "methods", None) or ["WebSocket"]) - {"HEAD"}):
-            who = _callers(method, route.path) if with_callers else ""
-            groups[who] += _wrapped(f"{f'{method:<6} {route.path}':<45}", text)
+        if not operation.name.startswith("docker_"):
+            types = _type(_body_schema(operation)), _type(_response_schema(operation))
+            text += f" ({' -> '.join(types).strip()})".replace("-> ", "->\0")
+        who = _callers(operation) if operation.listener == "api" else ""
+        lines = _wrapped(f"{f'{operation.method:<6} {operation.path}':<45}", text)
+        groups[who] += [line.replace("\0", " ") for line in lines]
     yield "```text"
     for number, (who, lines) in enumerate(groups.items()):
         yield from [""] * (number > 0)
@@ -151,10 +128,90 @@ def _listed(routes: list[APIRoute | APIWebSocketRoute], *, with_callers: bool) -
     yield "```"
 
 
+def _callers(operation: Operation[..., object]) -> str:
+    """Return who may call an operation, as the authorisation test proves it."""
+    for row in (*TABLE, *DOCKER_TABLE):
+        if (row.method, row.route) == (operation.method, operation.path):
+            callers = reversed(row.allowed.split())
+            return ", ".join(dict.fromkeys(_ROLES.get(one, one) for one in callers))
+    raise LookupError(f"no row in tests/adversarial/test_authorisation.py: {operation.name}")
+
+
+def _described(operation: Operation[..., object]) -> Schema:
+    described: Schema = openapi_document()["paths"][operation.path][operation.method.lower()]
+    return described
+
+
+def _body_schema(operation: Operation[..., object]) -> Schema:
+    return _content_schema(_described(operation).get("requestBody", {}))
+
+
+def _response_schema(operation: Operation[..., object]) -> Schema:
+    return _content_schema(_described(operation)["responses"][str(operation.status)])
+
+
+def _content_schema(part: Schema) -> Schema:
+    """Return the schema of a body; that of a plain string if there is no body."""
+    schemas = (media["schema"] for media in part.get("content", {}).values())
+    return next(schemas, {"type": "string"})
+
+
+def _list_objects(schemas: Iterable[Schema]) -> Iterator[str]:
+    """Yield the objects in some schemas with their fields, by name."""
+    components = openapi_document()["components"]["schemas"]
+    names: set[str] = set()
+    found = list(schemas)
+    while new := set(re.findall(r'schemas/(\w+)"', json.dumps(found))) - names:
+        names |= new
+        found = [components[name] for name in new]
+    yield "```text"
+    for name in sorted(names - {"ErrorLine", "StreamError"}):
+        yield from _wrapped(f"{name:<20}", ", ".join(_fields(components[name])))
+    yield "```"
+
+
+def _fields(schema: Schema) -> Iterator[str]:
+    """Yield each field with its type or default, if these say more than its name."""
+    for name, field in schema["properties"].items():
+        is_required, kind = name in schema["required"], _type(field)
+        default = (
+            f"{field['default']:g}"
+            if isinstance(field.get("default"), float)
+            else str(field.get("default", ""))
+        )
+        default = "" if default in {"0", "False"} else default.replace("True", "true")
+        if default and kind in {"", "integer", "number"}:
+            yield f"{name}={default}"
+        elif name != "revision" or is_required:
+            mark = "" if is_required or default else "?"
+            yield f"{name}{mark}{':' * bool(kind)}{kind}{'=' * bool(default)}{default}"
+
+
+def _type(schema: Schema) -> str:
+    """Return a type without spaces; a string is the empty text."""
+    if "$ref" in schema:
+        return str(schema["$ref"]).rpartition("/")[2]
+    if "anyOf" in schema:
+        kinds = [kind or "string" for kind in map(_type, schema["anyOf"]) if kind != "ErrorLine"]
+        return "|".join(kinds) + "..." * ("description" in schema)
+    if "enum" in schema:
+        return "|".join(map(str, schema["enum"]))
+    if "prefixItems" in schema:
+        return f"[{','.join(_type(one) or 'string' for one in schema['prefixItems'])}]"
+    if "items" in schema:
+        item = _type(schema["items"])
+        return f"({item})[]" if "|" in item else f"{item}[]"
+    if schema.get("type") == "object":
+        return f"{{{_type(schema['additionalProperties'])}}}"
+    if schema.get("type") == "string":
+        return "bytes" if "format" in schema else str(schema.get("contentEncoding", ""))
+    return str(schema.get("type", "any"))
+
+
 def _wrapped(start: str, text: str) -> list[str]:
     """Return a text that continues below its own start."""
     indent = " " * (len(start) + 2)
-    lines = textwrap.wrap(text, 116 - len(indent), break_on_hyphens=False)
+    lines = textwrap.wrap(text, 116 - len(indent), break_on_hyphens=False, break_long_words=False)
     return [f"{start}  {lines[0]}", *(f"{indent}{line}" for line in lines[1:])]
 
 
@@ -162,119 +219,8 @@ def _row(cells: list[str]) -> str:
     return f"| {' | '.join(cells)} |"
 
 
-def routes() -> Iterator[tuple[str, APIRoute | APIWebSocketRoute]]:
-    """Yield every route with the listener that serves it."""
-    for module in _MODULES:
-        for name, make in vars(module).items():
-            if not name.endswith("routes") or getattr(make, "__module__", "") != module.__name__:
-                continue
-            # Routers only keep their parts for later; to be described they need none.
-            router: APIRouter = make(*[None] * len(inspect.signature(make).parameters))
-            for route in router.routes:
-                if isinstance(route, APIRoute | APIWebSocketRoute):
-                    yield _listener(module, name, route.path), route
-
-
-def bodies() -> set[type[msgspec.Struct]]:
-    """Return what routes decode their requests' bodies to, with the objects in them."""
-    return {part for _, route in routes() for part in _with_parts(_body(route))}
-
-
-def _listener(module: ModuleType, make: str, path: str) -> str:
-    if path.startswith("/admin/"):
-        return _ADMIN_SOCKET
-    if make == "local_routes":
-        return _LOOPBACK
-    return _JOINING if module is routes_join or make == "login_routes" else _OPERATORS
-
-
-def _callers(method: str, path: str) -> str:
-    """Return who may call a route, as tried by the test of the table."""
-    rows = [one for one in TABLE if (one.method, one.route) == (method.upper(), path)]
-    if not rows:
-        raise LookupError(f"no row in tests/adversarial/test_authorisation.py: {method} {path}")
-    callers = reversed(rows[0].allowed.split())
-    return ", ".join(dict.fromkeys(_ROLES.get(one, one) for one in callers))
-
-
-def _body(route: APIRoute | APIWebSocketRoute) -> type[msgspec.Struct] | None:
-    """Return what a route decodes its request's body to."""
-    if operation := operation_of(route):
-        body: type[msgspec.Struct] = validated_type(operation.body)
-        return body if inspect.isclass(body) and issubclass(body, msgspec.Struct) else None
-    found = _BODY.search(inspect.getsource(route.endpoint))
-    return route.endpoint.__globals__[found[1]] if found else None
-
-
-def _with_parts(hint: object) -> Iterator[type[msgspec.Struct]]:
-    """Yield a body and the objects in it."""
-    if inspect.isclass(hint) and issubclass(hint, msgspec.Struct):
-        yield hint
-        for field in msgspec.structs.fields(hint):
-            yield from _with_parts(field.type)
-    for argument in get_args(hint):
-        yield from _with_parts(argument)
-
-
-def _described(body: type[msgspec.Struct]) -> list[str]:
-    declared = getattr(body, "body_class", None)
-    found = msgspec.structs.fields(body)
-    for field in found if declared else ():
-        field.default = getattr(declared, field.name, msgspec.NODEFAULT)
-    fields = ", ".join(map(_field, found))
-    return _wrapped(f"{body.__name__:<18}", fields)
-
-
-def _field(field: msgspec.structs.FieldInfo) -> str:
-    """Return a field with its type or default, if these say more than its name."""
-    default = _default(field)
-    kind = _type(field.type)
-    name = f"{field.encode_name}{'' if field.required or default else '?'}"
-    if default and kind in {"", "integer", "number"}:
-        return f"{name}={default}"
-    return f"{name}{':' * bool(kind)}{kind}{'=' * bool(default)}{default}"
-
-
-def _type(hint: object) -> str:
-    """Return a type without spaces; a string is the empty text."""
-    origin, arguments = get_origin(hint), get_args(hint)
-    if origin is Annotated:
-        return _type(arguments[0])
-    if origin in {Union, UnionType}:
-        kinds = [_type(one) for one in arguments if one not in {type(None), msgspec.UnsetType}]
-        return "|".join(kind or "string" for kind in kinds) if len(kinds) > 1 else kinds[0]
-    if origin in {tuple, Sequence}:
-        return f"{_type(arguments[0])}[]"
-    if origin in {dict, Mapping, Literal}:
-        return "|".join(arguments) if origin is Literal else "{}"
-    if inspect.isclass(hint) and issubclass(hint, Enum):
-        return "|".join(member.value for member in hint)
-    return _TYPES.get(hint, getattr(hint, "__name__", str(hint)))
-
-
-def _default(field: msgspec.structs.FieldInfo) -> str:
-    match field.default:
-        case (
-            msgspec.NODEFAULT
-            | msgspec.UNSET
-            | None
-            | ""
-            | ()
-            | 0
-            | msgspec.Struct()
-            | Body()
-            | Unset()
-            | dict()
-        ):
-            return ""
-        case Enum() as member:
-            return str(member.value)
-        case other:
-            return f"{other:g}" if isinstance(other, float) else str(other)
-
-
 def _rights() -> list[str]:
-    """Return the policy's table, asked entry by entry."""
+    """Return the policy's table, evaluated entry by entry."""
     actions = defaultdict(list)
     for action in Action:
         reaches = ((role, _reach(role, action)) for role in Role)

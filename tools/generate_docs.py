@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.architecture.controls import controls
 from tests.architecture.threat_rows import marks
 from tools import docs_completion, docs_man
-from tools.docs_api import api_page
+from tools.docs_api import api_page, openapi_file
 from tools.docs_commands import commands_page
 from tools.docs_settings import settings_page
 from tools.docs_tasks import lab_page
@@ -55,6 +55,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "docs/reference/api.md": api_page,
     "docs/reference/cli.md": commands_page,
     "docs/reference/config.md": settings_page,
+    "docs/reference/openapi.json": openapi_file,
     "docs/threat-model.md": threat_model_page,
     "docs/tutorial/lab.md": lab_page,
     docs_completion.BASH: docs_completion.bash,

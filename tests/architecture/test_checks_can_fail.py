@@ -22,6 +22,7 @@ GENERATED = (
     "docs/reference/api.md",
     "docs/reference/cli.md",
     "docs/reference/config.md",
+    "docs/reference/openapi.json",
     "docs/threat-model.md",
     "docs/tutorial/lab.md",
     "packaging/completion/strongroom.bash",

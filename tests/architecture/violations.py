@@ -48,6 +48,7 @@ APPENDED: Final = {
     "docs/reference/api.md": "planted\n",
     "docs/reference/cli.md": "planted\n",
     "docs/reference/config.md": "planted\n",
+    "docs/reference/openapi.json": "planted\n",
     "docs/reference/metrics.md": "strongroom_planted\n",
     "docs/threat-model.md": "| T-998 | a | `cluster/gone.py` | b |\n" * 2,
     "packaging/completion/_strongroom": "print -u2 planted\n",

@@ -1,16 +1,13 @@
 """The API of a real manager under schemathesis: `python -m tests.fuzz.api --examples 40`.
 
-Cases are made from the manager's own description, completed by the bodies its routes decode and by
-names that exist. Whatever is asked, by an admin: no answer says that something failed inside, every
-refusal has a code, and none repeats a text of the query or the body. Ends with 1 if any did.
+Cases are made from the OpenAPI description of port 7443, completed by names that exist. Whatever an
+admin requests: no response says that something failed inside, every response follows its
+declaration, and no error repeats a text of the query or the body. Exits with 1 if any did.
 """
 
 import argparse
-import ast
 import importlib
-import inspect
 import json
-import pkgutil
 import sys
 from collections import Counter
 from collections.abc import Iterator
@@ -18,16 +15,15 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 import hypothesis
-import msgspec
 
-import strongroom.cluster.api
+from strongroom.cluster.api.openapi import declared_operations, describe
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, MalformedMessage
 from strongroom.cluster.protocol.https_client import request
+from tests.support.api_schema import validate_response
 from tests.support.running import TRUST_DOMAIN, RunningCluster, running_cluster
 
-WRITES: Final = ("post", "put", "patch")
 SHORTEST: Final = 8
-"""Letters of a text that cannot stand in an answer by chance."""
+"""Letters of a text that cannot stand in a response by chance."""
 FAILED: Final = 500
 REFUSED: Final = 400
 NAMES: Final = ("held", "idle", "red", "n1")
@@ -35,46 +31,17 @@ NAMES: Final = ("held", "idle", "red", "n1")
 SHOWN: Final = 20
 
 
-def bodies() -> dict[str, type[msgspec.Struct]]:
-    """Return what each route decodes, by the name of its function."""
-    found: dict[str, type[msgspec.Struct]] = {}
-    for module_info in pkgutil.iter_modules(
-        strongroom.cluster.api.__path__, "strongroom.cluster.api."
-    ):
-        if ".routes_" not in module_info.name:
-            continue
-        module = importlib.import_module(module_info.name)
-        for function in ast.walk(ast.parse(inspect.getsource(module))):
-            if isinstance(function, ast.AsyncFunctionDef):
-                for name in _decoded(function):
-                    found[function.name] = getattr(module, name)
-    return found
-
-
-def _decoded(function: ast.AsyncFunctionDef) -> Iterator[str]:
-    for call in ast.walk(function):
-        if isinstance(call, ast.Call) and ast.unparse(call.func) == "decoded":
-            yield ast.unparse(call.args[1])
-
-
-def complete(description: dict[str, Any]) -> dict[str, Any]:
-    """Return the description with every body, and with names that exist."""
-    shapes = bodies()
-    for path, methods in description["paths"].items():
-        for method, operation in methods.items():
-            function = operation["summary"].lower().replace(" ", "_")
-            if method in WRITES and function in shapes and "requestBody" not in operation:
-                (schema,), parts = msgspec.json.schema_components(
-                    [shapes[function]], ref_template="#/components/schemas/{name}"
-                )
-                description.setdefault("components", {}).setdefault("schemas", {}).update(parts)
-                content = {"application/json": {"schema": schema}}
-                operation["requestBody"] = {"required": True, "content": content}
+def describe_api() -> dict[str, Any]:
+    """Return the description of the operations of port 7443, with names that exist."""
+    description = describe("API", (one for one in declared_operations() if one.listener == "api"))
+    for methods in description["paths"].values():
+        for operation in methods.values():
             for parameter in operation.get("parameters", ()):
-                if parameter["in"] == "path":
+                if parameter["in"] == "path" and parameter["schema"] == {"type": "string"}:
                     known = {"enum": list(NAMES)}
                     parameter["schema"] = {"anyOf": [known, {"type": "string", "minLength": 1}]}
-        del path
+    # Without `until`, Docker's stream of events never ends.
+    description["paths"].pop("/events", None)
     return description
 
 
@@ -97,20 +64,20 @@ class Judge:
     def __init__(self, running: RunningCluster, described: dict[str, Any]) -> None:
         self._running = running
         self._described = json.dumps(described)
-        """Words of the API itself: an answer may use them."""
+        """Words of the API itself: a response may use them."""
         assert running.operator is not None
         self._context = running.operator.context()
         self.statuses: Counter[str] = Counter()
         self.wrong: list[str] = []
 
     def send(self, case: Any) -> None:
-        """Send one case and look at its answer."""
+        """Send one case and look at its response."""
         what = f"{case.method} {case.operation.path}"
-        query = urlencode(case.query or {}, doseq=True, errors="replace")
+        query = urlencode({**(case.query or {}), "follow": "false"}, doseq=True, errors="replace")
         body = case.body if isinstance(case.body, bytes | dict | list | str) else b""
         content = body if isinstance(body, bytes) else json.dumps(body).encode()
         try:
-            answer = request(
+            response = request(
                 [self._running.managers[0].api], case.method,
                 case.formatted_path + (f"?{query}" if query else ""),
                 body=content, context=self._context, trust_domain=TRUST_DOMAIN, timeout_s=60,
@@ -121,11 +88,15 @@ class Judge:
         except ClusterError as error:
             self.wrong.append(f"{what}: {type(error).__name__} {body!r:.300}")
             return
-        self.statuses[f"{answer.status // 100}xx"] += 1
-        if answer.status >= FAILED:
-            self.wrong.append(f"{what}: {answer.status} {answer.body!r:.200} for {body!r:.300}")
-        elif answer.status >= REFUSED:
-            self._check_refusal(what, case, answer.body)
+        self.statuses[f"{response.status // 100}xx"] += 1
+        try:
+            validate_response(case.method, case.formatted_path, response.status, response.body)
+        except AssertionError as error:
+            self.wrong.append(f"{what}: {error}")
+        if response.status >= FAILED:
+            self.wrong.append(f"{what}: {response.status} {response.body!r:.200} for {body!r:.300}")
+        elif response.status >= REFUSED:
+            self._check_refusal(what, case, response.body)
 
     def _check_refusal(self, what: str, case: Any, body: bytes) -> None:
         said = json.loads(body)
@@ -147,7 +118,7 @@ def main() -> int:
         for name in ("held", "idle"):
             running.create_secret(name, b"value")
         running.create_service("red", 20_003, "held")
-        described = complete(running.call("GET", "/openapi.json").body)
+        described = describe_api()
         judge = Judge(running, described)
         schema = schemathesis.openapi.from_dict(described)
         for result in schema.get_all_operations():

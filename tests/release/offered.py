@@ -8,13 +8,11 @@ import dataclasses
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-import msgspec
-
 from strongroom.agent.config import AgentConfig
+from strongroom.cluster.api.openapi import openapi_document
 from strongroom.cluster.config import Config
-from strongroom.cluster.protocol.api.admin import Step
 from strongroom.cluster.protocol.errors import ClusterError
-from tools.docs_api import bodies, routes
+from tests.support.applications import unconnected_applications
 from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
 
 _EARLIER_NAMES: Final = {"NodeJoinRequest": "JoinRequest"}
@@ -48,18 +46,15 @@ def _of_flag(place: str, action: argparse.Action) -> Found:
 
 
 def interface() -> Found:
-    """Yield each route, and each field of a body or of an answer's line on the admin socket."""
-    for _, route in routes():
-        for method in getattr(route, "methods", None) or ["WebSocket"]:
-            yield Offered("", f"{method} {route.path}"), False
-    for body in bodies():
-        for field in msgspec.structs.fields(body):
-            yield (
-                Offered(_EARLIER_NAMES.get(body.__name__, body.__name__), field.encode_name),
-                field.required,
-            )
-    for name in Step.__annotations__:
-        yield Offered(Step.__name__, name), False
+    """Yield each route, and each field of a body or of a line of progress on the admin socket."""
+    for application in unconnected_applications().values():
+        for route in application.routes:
+            for method in getattr(route, "methods", None) or ["WebSocket"]:
+                yield Offered("", f"{method} {route.path}"), False
+    for name, schema in openapi_document()["components"]["schemas"].items():
+        if "additionalProperties" in schema or name == "Step":
+            for field in schema["properties"]:
+                yield Offered(_EARLIER_NAMES.get(name, name), field), field in schema["required"]
 
 
 def settings() -> Found:
