@@ -4,6 +4,7 @@ It is stricter than a client may be: a field that is not declared is an error to
 """
 
 import json
+import os
 import re
 from collections.abc import Iterator
 from functools import cache
@@ -58,6 +59,12 @@ def canned_errors(method: str, target: str, content: object) -> list[str]:
         for media in declared.values()
         for error in schema_errors(content, media["schema"], "", partial=True)
     ]
+
+
+def validate_in_tests(method: str, target: str, status: int, content: bytes) -> None:
+    """Validate a response under pytest; benchmarks, which share the helpers, do without."""
+    if "PYTEST_CURRENT_TEST" in os.environ:
+        validate_response(method, target, status, content)
 
 
 def schema_errors(

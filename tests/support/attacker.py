@@ -44,6 +44,7 @@ from strongroom.cluster.store.records import (
 )
 from strongroom.cluster.store.records import codec as records
 from strongroom.cluster.system import Clock, Entropy
+from tests.support.api_schema import validate_in_tests
 from tests.support.running import (
     TRUST_DOMAIN,
     Answer,
@@ -74,6 +75,7 @@ def stranger_call(
         [manager.join], method, path, body=content, context=bare(cluster).context(),
         headers={FORMAT_HEADER: str(NEWEST_FORMAT)}, timeout_s=PATIENCE_S,
     )  # fmt: skip
+    validate_in_tests(method, path, reply.status, reply.body)
     return Answer(reply.status, json.loads(reply.body), reply.headers)
 
 

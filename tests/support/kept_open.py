@@ -8,6 +8,7 @@ import http.client
 import ssl
 from typing import Self
 
+from tests.support.api_schema import validate_in_tests
 from tests.support.running import Answer, Body, Credential, as_answer, as_content
 
 ENDED = (ConnectionError, ssl.SSLEOFError, http.client.RemoteDisconnected)
@@ -44,7 +45,9 @@ class KeptOpen(contextlib.ExitStack):
             connection.request(method, path, as_content(body))
             reply = connection.getresponse()
             headers = {name.lower(): value for name, value in reply.getheaders()}
-            return as_answer(reply.status, reply.read(), headers)
+            content = reply.read()
+            validate_in_tests(method, path, reply.status, content)
+            return as_answer(reply.status, content, headers)
         except ENDED:
             connection.close()
             raise

@@ -33,7 +33,7 @@ from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import request, stream_lines
 from strongroom.cluster.protocol.ids import format_id
-from tests.support.api_schema import validate_response
+from tests.support.api_schema import validate_in_tests
 from tests.support.etcd_cluster import need_etcd
 from tests.support.frozen import freeze_process
 from tests.support.ports import free_ports
@@ -244,6 +244,7 @@ class ManagerProcess(Process):
         """Call the admin socket."""
         content = json.dumps(body).encode() if body is not None else b""
         reply = request([f"unix:{self.admin_socket}"], method, path, body=content, timeout_s=60)
+        validate_in_tests(method, path, reply.status, reply.body)
         return Answer(reply.status, json.loads(reply.body), reply.headers)
 
     def admin_steps(self, path: str, body: Mapping[str, Any]) -> list[dict[str, Any]]:
@@ -252,7 +253,9 @@ class ManagerProcess(Process):
         with stream_lines(
             [f"unix:{self.admin_socket}"], "POST", path, body=content, timeout_s=90
         ) as reply:
-            return [json.loads(line) for line in reply.lines()]
+            lines = list(reply.lines())
+        validate_in_tests("POST", path, reply.status, b"\n".join(line.strip() for line in lines))
+        return [json.loads(line) for line in lines]
 
     def state(self) -> str:
         """Return where it stands."""
@@ -408,8 +411,7 @@ class RunningCluster:
         )  # fmt: skip
         if credential is None:
             self.revision = reply.headers.get("strongroom-revision", self.revision)
-        if "PYTEST_CURRENT_TEST" in os.environ:  # benchmarks do without
-            validate_response(method, path, reply.status, reply.body)
+        validate_in_tests(method, path, reply.status, reply.body)
         return as_answer(reply.status, reply.body, reply.headers)
 
     def ok(self, method: str, path: str, body: Body = None) -> dict[str, Any]:

@@ -1,8 +1,15 @@
 """`/v1/audit` at the edge: what it takes, and that a request id leads to its entry."""
 
+import json
+from pathlib import Path
+
 import pytest
 
-from tests.unit.api.lab import ApiLab
+from strongroom.cluster.api import routes_audit
+from strongroom.cluster.api.application import application
+from tests.support.stores import StoreLab
+from tests.unit.api.lab import ApiLab, ask
+from tests.unit.control.operations.test_audit_archives import Archive
 
 REQUEST_ID = "a" * 26
 
@@ -44,3 +51,17 @@ async def test_verdict_is_answered(lab: ApiLab) -> None:
     answer = await lab.ask("GET", "/v1/audit/verification", as_="aud")
     assert answer.status == 200
     assert answer.body["whole"] is True
+
+
+async def test_export_file_is_streamed_with_its_end(
+    stores: StoreLab, lab: ApiLab, tmp_path: Path
+) -> None:
+    archive = Archive(lab.control, stores, tmp_path)
+    file = await archive.export("db")
+    app = application("admin", routes_audit.archive_routes(lambda: archive.archives))
+    (listed,) = (await ask(app, "GET", "/admin/audit/archives")).body["archives"]
+    assert (listed["name"], listed["verdict"]) == (file.name, "whole")
+    response = await ask(app, "GET", f"/admin/audit/archives/{file.name}")
+    *entries, end = map(json.loads, response.content.splitlines())
+    assert "secret/db" in {entry["resource"] for entry in entries}
+    assert end == {"done": True}
