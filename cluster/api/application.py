@@ -5,13 +5,14 @@ costs more than a short request itself. Routes are tried in order, so the busies
 request passes FastAPI's middleware and its route's dependencies.
 """
 
-from typing import Final
+from typing import Any, Final
 
 from fastapi import APIRouter, FastAPI
 from starlette.types import Receive, Scope, Send
 
 from strongroom.cluster.api import error_map
-from strongroom.cluster.api.router import Router as Router  # noqa: PLC0414
+from strongroom.cluster.api.openapi import describe
+from strongroom.cluster.api.router import operation_of
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 QUERY_PARAMETERS: Final = 256
@@ -34,6 +35,13 @@ class Application(FastAPI):
             telemetry={"tracing": False, "metrics": False, "logs": False, "auto_configure": False},
         )
         error_map.install(self)
+
+    def openapi(self) -> dict[str, Any]:
+        """Return the description of this application's routes, for `/openapi.json`."""
+        if self.openapi_schema is None:
+            listed = (route for route in self.routes if getattr(route, "include_in_schema", False))
+            self.openapi_schema = describe(self.title, filter(None, map(operation_of, listed)))
+        return self.openapi_schema
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Respond to one request, or run one WebSocket."""

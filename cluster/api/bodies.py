@@ -39,7 +39,7 @@ _UNKNOWN: Final = "Object contains unknown field "
 
 
 def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
-    """Return a JSON body as `declared`, a `Body` or a msgspec struct, or raise InvalidRequest.
+    """Return a JSON body as `declared`, or raise InvalidRequest.
 
     `reference`: where people find the body's fields, if not in the API's reference.
     """

@@ -1,6 +1,6 @@
 """Translates between HTTP requests and the operations of `control`.
 
-It gives every route the principal, the request's context and the decoded body, waits for the
+It gives every route the principal and the request's context, waits for the
 revision that the client has seen, and turns results into responses.
 
 `LocalEdge` does so on the admin socket, for root of a manager's machine, when no operator can log
@@ -19,7 +19,6 @@ from fastapi import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from strongroom.cluster.api.bodies import decode_body
 from strongroom.cluster.api.error_map import (
     REVISION_HEADER,
     add_revision_header,
@@ -119,20 +118,20 @@ class Edge:
             )
         body = await request.body()
         scope = request.scope
-        asked = b"\0".join(
+        content = b"\0".join(
             (scope["method"].encode(), scope["path"].encode(), scope["query_string"], body)
         )
         return RequestContext(
             principal=principal,
             request_id=sent or request.scope.get(REQUEST_ID) or self.entropy.id(),
-            digest=self._digest(asked),
+            digest=self._digest(content),
         )
 
-    def _digest(self, asked: bytes) -> str:
+    def _digest(self, content: bytes) -> str:
         """Return a keyed digest: from a plain one, a reader of the store could guess short
         values."""
         return self.store.keyring.engine_key(
-            "request-digest", hashlib.sha256(asked).hexdigest()
+            "request-digest", hashlib.sha256(content).hexdigest()
         ).hex()
 
     def waiting(self, principal: Principal, wait_s: float) -> AbstractContextManager[None]:
@@ -147,24 +146,11 @@ class Edge:
         if text is not None:
             await self.store.catch_up(Revision.parse(text))
 
-    def answer(
-        self, content: Result[Mapping[str, object]] | Mapping[str, object], status: int = 200
-    ) -> Response:
-        """Return a result with the revision at which it is true; a `Result` has its own status."""
-        if isinstance(content, Result):
-            return self.answer(content.body, content.status)
-        revision = content.get("revision")
-        shown = revision if isinstance(revision, str) else self.revision()
-        return json_response(content, status, {REVISION_HEADER: shown})
-
-
-async def decoded(request: Request, shape: type[T], described: str = "") -> T:
-    """Return the JSON body as `shape`, or raise InvalidRequest, which names the field and never
-    quotes its value.
-
-    `described`: where people find the body's fields, if not in the API's reference.
-    """
-    return decode_body(await request.body(), shape, described)
+    def respond(self, result: Result[Mapping[str, object]]) -> Response:
+        """Return a result with the revision at which it is true."""
+        revision = result.body.get("revision")
+        header = revision if isinstance(revision, str) else self.revision()
+        return json_response(result.body, result.status, {REVISION_HEADER: header})
 
 
 def labels_of(pairs: Sequence[str]) -> dict[str, str]:

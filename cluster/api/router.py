@@ -9,7 +9,6 @@ body is decoded, the handler runs, and its result is encoded.
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from enum import Enum
 from typing import (
     Annotated,
     Any,
@@ -125,14 +124,9 @@ class Router(APIRouter):
     """Where people find the fields of bodies, if not in the API's reference."""
 
     def __init__(
-        self,
-        edge: Edge | None = None,
-        *,
-        prefix: str = "",
-        tags: list[str | Enum] | None = None,
-        in_schema: bool = True,
+        self, edge: Edge | None = None, *, prefix: str = "", in_schema: bool = True
     ) -> None:
-        super().__init__(prefix=prefix, tags=tags, include_in_schema=in_schema, route_class=Route)
+        super().__init__(prefix=prefix, include_in_schema=in_schema, route_class=Route)
         self._edge = edge
 
     def read(self, operation: Operation[P, R]) -> Register[Principal, P, R | Result[R]]:
@@ -201,14 +195,13 @@ class Router(APIRouter):
                     return result
                 return self._respond(operation, result, edge)
 
-            endpoint.__name__, endpoint.__doc__ = operation.name, operation.function.__doc__
+            endpoint.__name__ = operation.name
             vars(endpoint).update(__signature__=_fastapi_signature(operation), operation=operation)
-            path = operation.path.removeprefix(self.prefix)
-            self.add_api_route(
-                path, endpoint, methods=[operation.method], status_code=operation.status
-            )
+            self.add_api_route(operation.path, endpoint, methods=[operation.method])
             if head:
-                self.add_api_route(path, endpoint, methods=["HEAD"], include_in_schema=False)
+                self.add_api_route(
+                    operation.path, endpoint, methods=["HEAD"], include_in_schema=False
+                )
 
         return register
 
@@ -222,7 +215,7 @@ class Router(APIRouter):
             result = Result(operation.status, result)
         if edge is None:
             return json_response(result.body, result.status)
-        return edge.answer(result.body, result.status)
+        return edge.respond(result)
 
 
 def operation_of(route: object) -> Operation[..., object] | None:

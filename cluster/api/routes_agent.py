@@ -2,14 +2,13 @@
 
 from typing import Final
 
-import msgspec
 import structlog
-from fastapi import Request, WebSocket, WebSocketDisconnect
+from fastapi import WebSocket, WebSocketDisconnect
 from starlette.responses import Response
 
-from strongroom.cluster.api.application import Router
-from strongroom.cluster.api.edge import Edge, decoded
+from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.peer import caller_of
+from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.callers import principal_of, serial_text
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role
 from strongroom.cluster.control.requests import Requests
@@ -18,6 +17,7 @@ from strongroom.cluster.dispatcher.issue import Issue
 from strongroom.cluster.dispatcher.sessions import AgentSession, SessionParts
 from strongroom.cluster.pki.node_envelope import ISSUE, Recipient
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api import agents as api
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     PermissionDenied,
@@ -33,17 +33,6 @@ _NOT_ACCEPTED: Final = (
     "this node's certificate is not accepted; after a restore, run `strongroom node admit NAME`; "
     f"otherwise {trust_advice('NAME')}"
 )
-
-
-class IssueRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A node's request for one secret of a service."""
-
-    service: str
-    secret: str
-    """The secret's name or the target it has in the service."""
-    envelope_keys: tuple[wire.EnvelopeKey, ...]
-    """Pairs of suite and public key (base64), made for this request; the value is sealed to one of
-    them."""
 
 
 class SocketLink:
@@ -74,9 +63,9 @@ class SocketLink:
 
 def routes(edge: Edge, requests: Requests, parts: SessionParts, issue: Issue) -> Router:
     """Return the routes for agents."""
-    router = Router(prefix="/v1", tags=["agents"])
+    router = Router(edge)
 
-    @router.websocket("/session")
+    @router.websocket("/v1/session")
     async def session(socket: WebSocket) -> None:
         """One agent's session."""
         await socket.accept()
@@ -101,15 +90,13 @@ def routes(edge: Edge, requests: Requests, parts: SessionParts, issue: Issue) ->
         except* ClusterError as group:
             await _refuse(socket, link, first_error(group))
 
-    @router.post("/issue")
-    async def issue_secret(request: Request) -> Response:
-        """Return one secret that is assigned to the calling node, sealed to a key that it sent."""
-        principal = await edge.principal(request)
-        wanted = await decoded(request, IssueRequest)
+    @router.read_file(api.issue_secret)
+    async def issue_secret(principal: Principal, *, body: api.IssueRequest) -> Response:
         node_id = _node(requests, principal, Action.SECRET_ISSUE, Resource("secret"))
-        recipient = Recipient.choose(wanted.envelope_keys, node_id, ISSUE)
+        offered = (wire.EnvelopeKey(*pair) for pair in body.envelope_keys)
+        recipient = Recipient.choose(offered, node_id, ISSUE)
         try:
-            issued = await issue.issue(node_id, wanted.service, wanted.secret, recipient)
+            issued = await issue.issue(node_id, body.service, body.secret, recipient)
         except PermissionDenied:
             requests.note_refusal(principal, Action.SECRET_ISSUE, Resource("secret"))
             raise

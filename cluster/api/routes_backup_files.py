@@ -28,7 +28,7 @@ RESERVED: Final = 1
 
 def backup_routes(edge: Edge, backups: Backups) -> Router:
     """Return the routes that create backups."""
-    router = Router(edge, tags=["backup"])
+    router = Router(edge)
     slots = FairSlots(MAX_CONCURRENT, RESERVED, each=1)
 
     @router.file(api.create_backup)
@@ -66,7 +66,7 @@ def backup_routes(edge: Edge, backups: Backups) -> Router:
 
 def export_routes(edge: Edge, copies: ExportCopies) -> Router:
     """Return the routes by which other managers copy this one's audit exports."""
-    router = Router(edge, tags=["audit"])
+    router = Router(edge)
 
     @router.read(api.list_audit_exports)
     async def list_audit_exports(principal: Principal) -> api.AuditExportList:

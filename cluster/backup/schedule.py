@@ -31,7 +31,7 @@ from strongroom.cluster.backup.retention import StoredBackup, load_bases, select
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.duties.reconcile_loop import Pause, ReconcileLoop, changes_of
 from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import Decision, Requests
+from strongroom.cluster.control.requests import Decision, InternalDecision, Requests
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.durable import PART
 from strongroom.cluster.hook import launch
@@ -266,7 +266,7 @@ class ScheduledBackups:
     async def _record(self, status: BackupStatus | None) -> bool:
         """Write the result into this manager's record; return whether it is there."""
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> InternalDecision:
             stored = view.managers.get(self.manager_id)
             if (
                 stored is None

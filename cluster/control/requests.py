@@ -1,8 +1,8 @@
 """Carries out an operator's write exactly once.
 
 Every write of `control` runs here: look up the request id, authorise against the view, decide, and
-commit the steps, the audit entry and the answer in one transaction. A repeated request gets the
-first answer. If a record changed since the decision, the decision is made again. Source:
+commit the steps, the audit entry and the response in one transaction. A repeated request gets the
+first response. If a record changed since the decision, the decision is made again. Source:
 docs/explanation/architecture.md#store.
 
 Limits of projects and labels of others are checked here and not in the operations, so that no way
@@ -24,7 +24,6 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 import msgspec
 import structlog
-import typing_extensions
 
 from strongroom.cluster.control.callers import grants_of, teams_of
 from strongroom.cluster.control.policy import (
@@ -81,15 +80,11 @@ SUMMARY_ACTION = "refusals.summary"
 
 R = TypeVar("R", bound=Record)
 _Key = tuple[str, str, str, str]
-JSON: TypeAlias = "bool | int | float | str | Sequence[JSON] | Mapping[str, JSON] | None"
-"""The content of an answer; it never holds a secret value."""
-Response_co = typing_extensions.TypeVar(
-    "Response_co", bound=Mapping[str, object], covariant=True, default=Mapping[str, JSON]
-)
-"""A response as `cluster.protocol.api` declares it."""
+Response_co = TypeVar("Response_co", bound=Mapping[str, object], covariant=True)
+"""A response as `cluster.protocol.api` declares it; it never holds a secret value."""
 
 REQUEST_TTL: Final = timedelta(minutes=10)
-"""How long an answer is kept; a client without an answer repeats the request for a minute."""
+"""How long a response is kept; a client without a response repeats the request for a minute."""
 
 
 def sees_project(principal: Principal, project: ProjectRecord) -> bool:
@@ -291,13 +286,13 @@ class RequestContext:
 
 @dataclass(frozen=True, slots=True)
 class Decision(Generic[Response_co]):
-    """The steps to commit and the answer."""
+    """The steps to commit and the response."""
 
     steps: Sequence[Step]
-    answer: Response_co
+    response: Response_co
     status: int = 200
     shown_once: Mapping[str, object] = field(default_factory=dict)
-    """Added to the first answer only and never stored: a token's text. A repeat gets null."""
+    """Added to the first response only and never stored: a token's text. A repeat gets null."""
     detail: str = ""
     """For the audit entry, if action and resource do not say what was done."""
 
@@ -313,7 +308,8 @@ class Result(Generic[Response_co]):
     body: Response_co = field(repr=False)
 
 
-Answer = Result
+InternalDecision: TypeAlias = Decision[Mapping[str, object]]
+"""A decision whose response no client gets."""
 Decide: TypeAlias = Callable[[View], Decision[Response_co]]
 Resources: TypeAlias = Callable[[View], Sequence[Resource]]
 """Returns the resources of an action from the view; the audit names the first."""
@@ -370,7 +366,7 @@ class Requests:
         return found[0]
 
     def answered(self, context: RequestContext) -> Result[Any] | None:
-        """Return the answer to an earlier attempt of a request, if this manager's view has one.
+        """Return the response to an earlier attempt of a request, if this manager's view has one.
 
         Saves expensive work before `run_once`, which checks by itself. Raises RequestIdReused.
         """
@@ -388,7 +384,7 @@ class Requests:
         resource: Resource | Resources,
         decide: Decide[Response_co],
     ) -> Result[Response_co]:
-        """Carry out a request once and return its answer with the revision of its transaction.
+        """Carry out a request once and return its response with the revision of its transaction.
 
         `decide` is a pure function of the view and may be called several times. Raises
         RequestIdReused, PermissionDenied, and the errors of `decide` and the store.
@@ -402,7 +398,7 @@ class Requests:
         except PermissionDenied:
             self.note_refusal(context.principal, action, resources(self.store.view)[0])
             raise
-        return cast("Result[Response_co]", attempt.answer(revision))
+        return cast("Result[Response_co]", attempt.result(revision))
 
     async def admit(
         self,
@@ -423,7 +419,7 @@ class Requests:
         def write(view: View) -> Write | None:
             entry = authorize(principal, action, resource, self.clock.now())
             decision = decide(view)
-            responses.append(decision.answer)
+            responses.append(decision.response)
             return Write(tuple(decision.steps), (entry,)) if decision.steps else None
 
         try:
@@ -455,14 +451,14 @@ class _Attempt:
         self._action = action
         self._resources = resources
         self._decide = decide
-        self._answer: Result[dict[str, object]] | None = None
+        self._result: Result[dict[str, object]] | None = None
         self._replayed_at: int | None = None
 
     def write(self, view: View) -> Write | None:
-        """Return what to commit, or None if the request already has an answer."""
+        """Return what to commit, or None if the request already has a response."""
         stored = view.requests.get(self._context.request_id)
         if stored is not None:
-            self._answer = _replay(self._context, stored.record)
+            self._result = _replay(self._context, stored.record)
             self._replayed_at = stored.mod_revision
             return None
         now = self._requests.clock.now()
@@ -474,7 +470,7 @@ class _Attempt:
         decision = self._decide(view)
         check_labels_of_others(view, principal, decision.steps)
         charged = charge(view, principal, decision.steps)
-        self._answer = Result(decision.status, {**decision.answer, **decision.shown_once})
+        self._result = Result(decision.status, {**decision.response, **decision.shown_once})
         expires_at = (now + REQUEST_TTL).timestamp()
         record = self._record(decision, expires_at)
         touched = {_target(step) for step in decision.steps}
@@ -484,13 +480,13 @@ class _Attempt:
         )
         return Write(steps=(*decision.steps, *charged, *still, Create(record)), audit=(entry,))
 
-    def answer(self, revision: int) -> Result[dict[str, object]]:
-        """Return the answer after the commit at `revision`, or the one of an earlier attempt."""
-        if self._answer is None:
+    def result(self, revision: int) -> Result[dict[str, object]]:
+        """Return the response after the commit at `revision`, or the one of an earlier attempt."""
+        if self._result is None:
             raise InvariantViolation("a request was committed without a decision")
         number = revision if self._replayed_at is None else self._replayed_at
-        self._answer.body["revision"] = str(self._requests.store.revision(number))
-        return self._answer
+        self._result.body["revision"] = str(self._requests.store.revision(number))
+        return self._result
 
     def _record(self, decision: Decision[Mapping[str, object]], expires_at: float) -> RequestRecord:
         hidden = dict.fromkeys(decision.shown_once)
@@ -499,7 +495,7 @@ class _Attempt:
             caller=self._context.principal.name,
             digest=self._context.digest,
             status=decision.status,
-            answer=msgspec.json.encode({**decision.answer, **hidden}),
+            answer=msgspec.json.encode({**decision.response, **hidden}),
             expires_at=expires_at,
         )
 

@@ -23,10 +23,11 @@ from strongroom.cluster.api import (
     routes_teams,
     routes_trust,
 )
-from strongroom.cluster.api.application import Router, application
+from strongroom.cluster.api.application import application
 from strongroom.cluster.api.docker import routes as docker
 from strongroom.cluster.api.docker.routes import DockerCases
 from strongroom.cluster.api.edge import Edge, LocalEdge
+from strongroom.cluster.api.router import Router
 from strongroom.cluster.api.routes_join import Membership
 from strongroom.cluster.backup.creating import Backups, RecoveryKeys
 from strongroom.cluster.backup.export_copies import ExportCopies

@@ -41,14 +41,13 @@ WITHOUT: Final = {
     "cluster/control/operations/authority_renewal.py::_is_due": STORE,
     "cluster/control/operations/node_trust.py::NodeTrust.spend_token": STORE,
     "cluster/api/docker/routes.py::_Reading.encoded": "the time of an event of our own",
-    "cluster/api/routes_audit.py::checkpoint_routes.<locals>.sign_checkpoint": "signed here",
+    "cluster/api/routes_audit.py::checkpoint_routes": "signed here",
     "cluster/backup/export_copies.py::_Peer.list_exports": MANAGER,
     "cluster/cli/audit.py::_prove": "what `context` took",
     "cluster/cli/config.py::_content": MANAGER,
     "cluster/client/connection.py::Connection._tls": "what `context` took",
-    "cluster/cli/login.py::login": "the own certificate request",
     "cluster/client/enrolment.py::_chain": MANAGER,
-    "cluster/control/operations/authorities.py::_shown": STORE,
+    "cluster/control/operations/authorities.py::_authority_response": STORE,
     "cluster/control/operations/enrolment.py::Enrolment.join_node": STORE,
     "cluster/control/issuing.py::authority_ends": STORE,
     "cluster/control/operations/managers.py::Managers.join": STORE,
@@ -70,7 +69,7 @@ WITHOUT: Final = {
     "cluster/sign_on/operations.py::SignOn._admitted": STORE,
     "cluster/ui/views.py::timeline": MANAGER,
     "cluster/pki/tls.py::key_id_of": STORE,
-    "cluster/store/records/codec.py::check_writable": "a record that was encoded a moment ago",
+    "cluster/store/records/codec.py::find_newer_field": "a record that was encoded a moment ago",
 }
 
 

@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from strongroom.cluster.control.pages import MAX_LIMIT, WHOLE, Page, Paging, page_of
 from strongroom.cluster.control.policy import Principal, Role, in_reach, scopes_of
-from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.control.rules.versions import first_version
 from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.store.records import Kind, Level, SecretRecord
@@ -43,7 +42,7 @@ def view_of(secrets: dict[str, dict[str, str]]) -> View:
     return view
 
 
-def shown(stored: Stored[SecretRecord]) -> dict[str, JSON]:
+def shown(stored: Stored[SecretRecord]) -> dict[str, object]:
     return {"name": stored.record.name}
 
 

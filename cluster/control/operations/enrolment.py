@@ -39,6 +39,7 @@ from strongroom.cluster.control.operations.tokens import find_token, spend, trus
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
 from strongroom.cluster.control.requests import (
     Decision,
+    InternalDecision,
     RequestContext,
     Requests,
     Result,
@@ -237,7 +238,7 @@ class Enrolment:
         issued: Issued | None = None
         bundle = trust_bundle(self._requests.store.view)
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> InternalDecision:
             nonlocal issued, bundle
             stored = view.nodes.get(node_id)
             if stored is None or stored.record.revoked_at is not None:

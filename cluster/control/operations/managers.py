@@ -34,8 +34,8 @@ from strongroom.cluster.control.operations.enrolment import pending_join, same_j
 from strongroom.cluster.control.operations.tokens import find_token, spend
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import (
-    JSON,
     Decision,
+    InternalDecision,
     RequestContext,
     Requests,
     Result,
@@ -110,7 +110,7 @@ class ManagerRemoval:
     async def finish(self, principal: Principal, manager_id: ManagerId) -> None:
         """Record that a manager's engine member is removed, and free its name; may be repeated."""
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> InternalDecision:
             stored = view.managers.get(manager_id)
             if stored is None or stored.record.state is not ManagerState.REMOVING:
                 return Decision((), {})
@@ -256,7 +256,7 @@ class Managers:
     async def activate(self, principal: Principal, manager_id: ManagerId) -> Mapping[str, object]:
         """Make a pending manager active once it has caught up, and delete its join's reply."""
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> InternalDecision:
             stored = _get(view, manager_id)
             if stored.record.state is ManagerState.ACTIVE:
                 return Decision((), {"manager_id": manager_id})
@@ -282,7 +282,7 @@ class Managers:
             moved_to.check()
         issued: Issued | None = None
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> InternalDecision:
             nonlocal issued
             stored = _get(view, manager_id)
             record = stored.record
@@ -309,7 +309,7 @@ class Managers:
     ) -> None:
         """Record what gives a manager its unlock key."""
 
-        def decide(view: View) -> Decision:
+        def decide(view: View) -> InternalDecision:
             stored = _get(view, manager_id)
             noted = msgspec.structs.replace(stored.record, unlocked_by=unlocked_by)
             return Decision([Replace(stored, noted)], {})
@@ -317,7 +317,7 @@ class Managers:
         resource = Resource(Kind.MANAGER.value, manager_id, owner=manager_id)
         await self._requests.admit(principal, Action.MANAGER_RENEW, resource, decide)
 
-    def list(self, principal: Principal) -> list[dict[str, JSON]]:
+    def list(self, principal: Principal) -> list[dict[str, object]]:
         """Return every manager that is not removed, by name."""
         self._requests.check(principal, Action.MANAGER_LIST, Resource(Kind.MANAGER.value))
         records = [stored.record for stored in self._requests.store.view.managers.values()]
@@ -407,7 +407,7 @@ def _host(address: str) -> str:
     return host.removeprefix("[").removesuffix("]")
 
 
-def _shown(manager: ManagerRecord) -> dict[str, JSON]:
+def _shown(manager: ManagerRecord) -> dict[str, object]:
     return {
         "id": manager.id,
         "name": manager.name,

@@ -13,7 +13,6 @@ from strongroom.cluster.control.pages import (
     Paging,
     page_of,
 )
-from strongroom.cluster.control.requests import JSON
 from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
 from strongroom.cluster.protocol.https_client import RESPONSE_LIMIT
 from strongroom.cluster.protocol.ids import VersionNumber
@@ -21,7 +20,7 @@ from strongroom.cluster.store.records import NodeRecord, SecretRecord, SecretVer
 from strongroom.cluster.store.view import Stored, View
 from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab
 
-ENTRY: dict[str, JSON] = {"text": "x" * 1_000_000}
+ENTRY: dict[str, object] = {"text": "x" * 1_000_000}
 
 
 def nodes(count: int) -> View:
@@ -32,11 +31,11 @@ def nodes(count: int) -> View:
     return view
 
 
-def named(stored: Stored[NodeRecord]) -> dict[str, JSON]:
+def named(stored: Stored[NodeRecord]) -> dict[str, object]:
     return {"name": stored.record.name}
 
 
-def large(stored: Stored[NodeRecord]) -> dict[str, JSON]:
+def large(stored: Stored[NodeRecord]) -> dict[str, object]:
     return {"name": stored.record.name, **ENTRY}
 
 

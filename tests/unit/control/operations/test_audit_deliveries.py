@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.client.summaries import with_names
+from strongroom.cluster.client.summaries import with_delivery_names
 from strongroom.cluster.control.operations.audit import AuditQuery
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -48,7 +48,7 @@ async def lab(stores: StoreLab) -> DispatchLab:
 
 async def deliveries(lab: DispatchLab, **asked: str) -> list[tuple[object, list[str]]]:
     """Return the node and the objects of each delivery that is found, as people see them."""
-    found = map(with_names, await read(AuditQuery(lab.requests), **asked))
+    found = map(with_delivery_names, await read(AuditQuery(lab.requests), **asked))
     return [
         (one["caller"], sorted(str(one["detail"]).split(", ")))
         for one in found

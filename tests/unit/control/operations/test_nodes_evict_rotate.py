@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.control.operations.nodes import Evictions, operation_id
 from strongroom.cluster.control.policy import Action, Role
-from strongroom.cluster.control.requests import Answer, RequestContext
+from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import NodeNotFound, PermissionDenied, Unavailable
 from strongroom.cluster.protocol.ids import NodeId
@@ -33,7 +33,7 @@ class FakeRotations:
         self.asked: list[tuple[str, str]] = []
         self.refuse = False
 
-    async def start(self, context: RequestContext, name: str) -> Answer:
+    async def start(self, context: RequestContext, name: str) -> Result:
         """Rotate at once, or refuse."""
         self.asked.append((name, context.request_id))
         if self.refuse:
@@ -70,7 +70,7 @@ async def schedule(lab: DispatchLab, name: str) -> None:
     await lab.store.commit(Write((Replace(stored, after),)))
 
 
-def outcomes(answer: Answer) -> dict[str, str]:
+def outcomes(answer: Result) -> dict[str, str]:
     report = answer.body["secrets"]
     assert isinstance(report, list)
     return {row["secret"]: row["outcome"] for row in report}

@@ -1,31 +1,22 @@
-"""A body that is refused: the answer names the field and its limit, and never the value."""
+"""A body that is refused: the response names the field and its limit, and never the value."""
 
 from typing import Annotated
 
-import msgspec
 import pytest
-from starlette.requests import Request
-from starlette.types import Message
 
-from strongroom.cluster.api.edge import decoded
+from strongroom.cluster.api.bodies import decode_body
+from strongroom.cluster.protocol.api.declaration import Body, Bounds
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
-class Part(msgspec.Struct, forbid_unknown_fields=True):
+class Part(Body):
     source: str
 
 
-class Draft(msgspec.Struct, forbid_unknown_fields=True):
-    ttl_s: Annotated[float, msgspec.Meta(gt=0)] = 1.0
-    name: Annotated[str, msgspec.Meta(pattern="^a+$")] = "a"
+class Draft(Body):
+    ttl_s: Annotated[float, Bounds(gt=0)] = 1.0
+    name: Annotated[str, Bounds(pattern="^a+$")] = "a"
     parts: tuple[Part, ...] = ()
-
-
-def request(body: bytes) -> Request:
-    async def receive() -> Message:
-        return {"type": "http.request", "body": body}
-
-    return Request({"type": "http", "headers": []}, receive)
 
 
 @pytest.mark.parametrize(
@@ -39,7 +30,7 @@ def request(body: bytes) -> Request:
         (b'{"s3cret": 1}', "has an unknown field; see Draft under `Bodies` in docs/reference/api"),
     ],
 )
-async def test_refusal_names_field_and_limit(body: bytes, said: str) -> None:
+def test_refusal_names_field_and_limit(body: bytes, said: str) -> None:
     with pytest.raises(InvalidRequest, match=said) as refused:
-        await decoded(request(body), Draft)
+        decode_body(body, Draft)
     assert "s3cret" not in refused.value.message

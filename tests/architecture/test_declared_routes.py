@@ -1,0 +1,44 @@
+"""Every route has a declaration in `cluster/protocol/api`, and every declaration has a route."""
+
+from fastapi import FastAPI
+
+from strongroom.cluster.api.openapi import declared_operations
+from strongroom.cluster.api.router import operation_of
+from tests.support.applications import unconnected_applications
+
+UNDECLARED = {
+    # path: why it has no declaration
+    "/openapi.json": "is made from the declarations",
+    "/v1/session": "a WebSocket; `protocol/wire.py` declares its messages",
+    "/v1.{minor:int}/{path:path}": "refuses every other call of Docker's API",
+}
+
+
+def undeclared_paths(*applications: FastAPI) -> set[str]:
+    routes = (route for application in applications for route in application.routes)
+    return {route.path for route in routes if operation_of(route) is None}
+
+
+def test_every_route_is_declared() -> None:
+    assert undeclared_paths(*unconnected_applications().values()) == set(UNDECLARED)
+
+
+def test_undeclared_route_is_found() -> None:
+    application = unconnected_applications()["join"]
+    application.add_api_route("/v1/planted", lambda: None)
+    assert "/v1/planted" in undeclared_paths(application)
+
+
+def test_every_operation_is_served_by_its_listener() -> None:
+    served = {
+        (listener, operation_of(route))
+        for listener, application in unconnected_applications().items()
+        for route in application.routes
+    }
+    assert [one.name for one in declared_operations() if (one.listener, one) not in served] == []
+
+
+def test_operations_have_their_own_name_and_route() -> None:
+    operations = declared_operations()
+    assert len({one.name for one in operations}) == len(operations)
+    assert len({(one.method, one.path) for one in operations}) == len(operations)
