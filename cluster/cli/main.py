@@ -4,6 +4,7 @@ Each command is implemented in the module of the same name. Only the module of t
 imported, which keeps the start fast.
 """
 
+import atexit
 import gc
 import resource
 import sys
@@ -91,6 +92,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         hard = resource.getrlimit(resource.RLIMIT_CORE)[1]
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0 if hard == 0 else 1))
         gc.set_threshold(_COLLECT_AT)
+        # Python would search all objects for cycles at the exit, which takes a tenth of a command.
+        atexit.register(gc.freeze)
     words = list(sys.argv[1:] if argv is None else argv)
     open_streams(needs_output=words[:2] != ["manager", "run"])
     try:
