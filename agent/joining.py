@@ -21,6 +21,7 @@ from strongroom.cluster.pki.trust_bundle import TIMEOUT_S, ProvenCluster, TrustB
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import API_PORT, JOIN_PORT, Address
 from strongroom.cluster.protocol.api import enrolment as api
+from strongroom.cluster.protocol.api.agents import issue_secret
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.responses import checked
@@ -179,8 +180,8 @@ def _call(joined: AgentIdentity) -> None:
     """
     answer = request(
         joined.managers,
-        "POST",
-        "/v1/issue",
+        issue_secret.method,
+        issue_secret.path,
         body=b"{}",
         headers={"content-type": "application/json"},
         context=client_context(joined.bundle.control, joined.chain_pem, joined.key_pem),

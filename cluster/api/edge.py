@@ -75,7 +75,7 @@ async def long_poll(
 
 
 WAITING: Final = 256
-"""Long polls at the same time: half of all requests, so that others are answered."""
+"""Long polls at the same time: half of all requests, so that others are served."""
 RESERVED_WAITING: Final = 64
 """Of them, reserved for admins."""
 

@@ -61,8 +61,8 @@ def json_response(
 
 def install(app: FastAPI) -> None:
     """Replace FastAPI's error handlers with ours."""
-    for kind, answer in _HANDLERS.items():
-        app.add_exception_handler(kind, answer)
+    for kind, handler in _HANDLERS.items():
+        app.add_exception_handler(kind, handler)
     app.add_exception_handler(Exception, _unexpected)
 
 

@@ -91,7 +91,7 @@ def stream(
     body: SecretBytes | None = None,
     timeout_s: float = STEP_TIMEOUT_S,
 ) -> Iterator[LineStream]:
-    """Give a successful answer of the local manager as it arrives."""
+    """Give a successful response of the local manager as it arrives."""
     with (
         _socket_advice(socket_path),
         stream_lines(
@@ -101,12 +101,12 @@ def stream(
             body=_revealed(body),
             headers=_JSON,
             timeout_s=timeout_s,
-        ) as answer,
+        ) as response,
     ):
-        error = error_of(answer.status, b"" if answer.status < 400 else answer.read())  # noqa: PLR2004  # where HTTP's errors begin
+        error = error_of(response.status, b"" if response.status < 400 else response.read())  # noqa: PLR2004  # where HTTP's errors begin
         if error is not None:
             raise error
-        yield answer
+        yield response
 
 
 def _revealed(body: SecretBytes | None) -> bytes | None:

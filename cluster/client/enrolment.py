@@ -45,7 +45,7 @@ DEFAULT_NAME: Final = "default"
 def enrol(managers: Sequence[str], token_text: SecretBytes, name: str | None) -> Context:
     """Write and return the context of the operator that the token names.
 
-    Can be repeated if the answer was lost: the key is stored first, and used again.
+    Can be repeated if the response was lost: the key is stored first, and used again.
     """
     from strongroom.cluster.pki.trust_bundle import ProvenCluster
 

@@ -105,6 +105,7 @@ def test_the_unexpected_is_one_line_without_its_text(
     run: Run, home: Path, context: Context, manager: Canned
 ) -> None:
     """A name that is no text of ours: whatever happens, no traceback and no quoting."""
+    manager.follows_declarations = False
     manager.on("GET /v1/secrets", (200, {"secrets": [{"name": "x", "versions": "canary"}]}))
     done = run("secret", "ls")
     assert (done.code, done.out, done.err.count("\n")) == (1, "", 1)
