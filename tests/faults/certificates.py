@@ -4,8 +4,9 @@ Whether a set has run out is judged at rest alone: managers whose clocks jump is
 a node that reaches no manager keeps what it has.
 """
 
+import itertools
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,7 +17,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from tests.faults.observer import read_in_place
-from tests.support.running import TRUST_DOMAIN, AgentProcess
+from tests.support.running import TRUST_DOMAIN, AgentProcess, Credential
 
 LOOK_S: Final = 0.2
 FILES: Final = ("tls.crt", "tls.key", "ca.crt")
@@ -51,6 +52,25 @@ class CertificateSet:
         """Return whether it is valid now."""
         leaf = x509.load_pem_x509_certificates(self.chain)[0]
         return leaf.not_valid_before_utc <= datetime.now(UTC) <= leaf.not_valid_after_utc
+
+
+def find_distrust(sets: Mapping[str, CertificateSet]) -> Iterator[str]:
+    """Yield the agents whose certificate another one's ca.crt rejects."""
+    for (name, own), (peer, other) in itertools.permutations(sets.items(), 2):
+        leaf = x509.load_pem_x509_certificates(own.chain)[0]
+        if not any(_signed(leaf, one) for one in x509.load_pem_x509_certificates(other.authority)):
+            yield f"the service on {peer} rejects the certificate on {name}"
+
+
+def trust_each_other(one: Credential, other: Credential) -> bool:
+    """Return whether each has the control authority that signed the other's certificate."""
+    return all(
+        any(
+            _signed(x509.load_pem_x509_certificate(shown.chain_pem), authority)
+            for authority in map(x509.load_der_x509_certificate, holder.control)
+        )
+        for holder, shown in ((one, other), (other, one))
+    )
 
 
 def _signed(leaf: x509.Certificate, authority: x509.Certificate) -> bool:

@@ -79,7 +79,7 @@ def linearizable(operations: Sequence[Operation], initial: State = None) -> bool
             raise Undecided
         operation = node.operation
         takes_number = operation.outcome == "unknown" and operation.action != "restore"
-        if takes_number and state is not None and state[0] + 1 in claimed:
+        if takes_number and state is not None and max(state[0] + 1, operation.least) in claimed:
             continue  # the number it would take is another's
         after = step(state, operation)
         if after != IMPOSSIBLE and (taken | node.bit, after) not in seen:
@@ -114,11 +114,12 @@ def _only_asks(operation: Operation) -> bool:
 
 _READS = frozenset({"read", "issue"})
 _WRITES = frozenset({"rotate", "update", "rollback"})
+_BEGINNINGS = frozenset({"create", "inherit", "remove", "assign"})
 
 
 def _claimed(operations: Sequence[Operation]) -> frozenset[int]:
     """Return the numbers that acknowledged writes were given, if no number is given twice."""
-    creations = [one for one in operations if one.action in {"create", "remove", "assign"}]
+    creations = [one for one in operations if one.action in _BEGINNINGS]
     if len(creations) != 1:
         return frozenset()
     return frozenset(one.result for one in operations if one.action in _WRITES and one.result)

@@ -7,21 +7,24 @@ duty, and the links of what was done under it.
 
 import asyncio
 import base64
+import contextlib
+import itertools
 import json
 import sys
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Entry
-from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.protocol.errors import OpenFailed, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import open_record
 from strongroom.cluster.seal.keyring import PREFIX_SIZE, Keyring
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.audit_chain import open_link
-from strongroom.cluster.store.key_epochs import load_wrapped_keyring
+from strongroom.cluster.store.key_epochs import KEYRING_KEY, load_wrapped_keyring
 from strongroom.cluster.store.records import DeliveryRecord, Kind, decode
 from strongroom.cluster.system import Clock, Entropy
 from tests.faults.duties import DUTY, DUTY_ACTIONS, DUTY_KEY, LINK
@@ -31,9 +34,8 @@ from tests.faults.plain_records import plain
 PATIENCE_S: Final = 180.0
 
 
-async def fetch_keyring(socket: Path, seal_file: Path, unlock_key: str) -> Keyring:
+async def fetch_keyring(socket: Path, root_key: SecretBytes) -> Keyring:
     """Return the keyring that a manager's store has now."""
-    contents, _ = open_seal_file(seal_file, UnlockKey.parse(SecretBytes(unlock_key.encode())))
     async with asyncio.timeout(PATIENCE_S):
         while True:
             try:
@@ -41,11 +43,33 @@ async def fetch_keyring(socket: Path, seal_file: Path, unlock_key: str) -> Keyri
                 try:
                     wrapped = await load_wrapped_keyring(engine)
                     assert wrapped is not None, "the store has no keyring"
-                    return Keyring.unwrap(contents.root_key, wrapped)
+                    return Keyring.unwrap(root_key, wrapped)
                 finally:
                     await engine.close()
             except Unavailable:
                 await asyncio.sleep(1)
+
+
+def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: SecretBytes) -> Keyring:
+    """Return the present keyring with the epochs of every earlier one that the watches brought.
+
+    The store retains the former root keys, which open these.
+    """
+    root_keys, wrapped = [root_key], []
+    kind = Kind.ROOT_KEY
+    for _, _, changes in map(json.loads, lines):
+        for key, sealed in ((bytes.fromhex(key), _content(value)) for key, value in changes):
+            if sealed and key == KEYRING_KEY:
+                wrapped.append(sealed)
+            elif sealed and key.startswith(keyring.kind_prefix(kind)):
+                with contextlib.suppress(OpenFailed):  # it was sealed again later
+                    found = open_record(keyring, kind=kind.value, engine_key=key, sealed=sealed)
+                    root_keys.append(SecretBytes(decode(kind, found.plaintext).key))
+    epochs = dict(keyring.epochs)
+    for one, blob in itertools.product(root_keys, wrapped):
+        with contextlib.suppress(OpenFailed):
+            epochs |= Keyring.unwrap(one, blob).epochs
+    return replace(keyring, epochs=epochs)
 
 
 def opened(lines: Iterable[str], keyring: Keyring) -> Iterator[Event]:
@@ -111,8 +135,11 @@ def _content(value: str | None) -> bytes | None:
 
 
 def _main(socket: Path, seal_file: Path, sealed: Path, output: Path) -> None:
-    keyring = asyncio.run(fetch_keyring(socket, seal_file, sys.stdin.read().strip()))
-    with sealed.open() as lines, output.open("w") as out:
+    unlock_key = UnlockKey.parse(SecretBytes(sys.stdin.buffer.read().strip()))
+    root_key = open_seal_file(seal_file, unlock_key)[0].root_key
+    lines = sealed.read_text().splitlines()
+    keyring = with_destroyed_epochs(lines, asyncio.run(fetch_keyring(socket, root_key)), root_key)
+    with output.open("w") as out:
         for event in opened(lines, keyring):
             out.write(json.dumps(event) + "\n")
 

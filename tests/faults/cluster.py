@@ -100,6 +100,11 @@ class FaultManager(ManagerProcess):
         """The engine's client socket, which root of the machine may use."""
         return self.base / "run" / "engine" / f"{self.name}.sock:0"
 
+    @property
+    def seal_file(self) -> Path:
+        """The file with its root key."""
+        return self.base / "disk" / "data" / "seal"
+
     def children(self) -> list[int]:
         """Return the pids of what it started: the engine's member."""
         found = Path(f"/proc/{self.pid}/task").glob("*/children")

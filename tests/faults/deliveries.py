@@ -1,11 +1,12 @@
 """Judges what nodes got: by the files on agents, by a probe's messages, by the records. Pure."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+import math
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from tests.faults.history import Operation
-from tests.faults.observer import BROKEN, Sight
+from tests.faults.observer import BROKEN, Place, Sight
 
 Values = Mapping[str, tuple[str, int | None]]
 """Mark -> secret name and version, where it is known."""
@@ -96,6 +97,46 @@ class _Order:
                 self.position = index
                 return True
         return False
+
+
+def held_file_faults(
+    sights: Iterable[Sight], admitted_at: Mapping[str, float], lacking: Container[Place]
+) -> Iterator[str]:
+    """Yield the files that changed after a restore and before the operator's decision.
+
+    Nothing changes on a node before its admission, and a value that the backup lacks stays
+    (`lacking`). `sights`: the changes since the managers were lost.
+    """
+    for sight in sights:
+        what = f"{sight.agent} {sight.service}/{sight.target} became {sight.mark or 'no file'}"
+        if sight.at < admitted_at.get(sight.agent, math.inf):
+            yield f"{what} before its node was admitted"
+        elif (sight.agent, sight.service, sight.target) in lacking:
+            yield f"{what}, and had a value that the backup lacks"
+
+
+def lost_list_faults(
+    rows: Iterable[Mapping[str, Any]],
+    lacking: Mapping[Place, tuple[str, int | None]],
+    is_in_backup: Callable[[str, int], bool],
+) -> Iterator[str]:
+    """Yield where `backup lost` differs from the files whose versions the backup lacks.
+
+    It may also name files that the backup has the value of, and does not assign.
+    """
+    expected = {(node, service, *version) for (node, service, _), version in lacking.items()}
+    watched = {service for _, service, _ in lacking}
+    listed = {
+        (held["node"], service, row["secret"], held["version"])
+        for row in rows
+        for held in row["held"]
+        for service in held["services"]
+    }
+    for node, service, secret, version in sorted(expected - listed, key=str):
+        yield f"`backup lost` leaves version {version} of {secret} in {node} {service} out"
+    for node, service, secret, version in sorted(listed - expected):
+        if service in watched and not is_in_backup(secret, version):
+            yield f"`backup lost` names version {version} of {secret} in {node} {service} wrongly"
 
 
 def probe_faults(

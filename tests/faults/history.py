@@ -39,6 +39,8 @@ class Operation:
     revision: str = ""
     manager: str = ""
     sends: int = 1
+    least: int = 1
+    """The lowest number that the write may be given: a restored cluster skips version numbers."""
 
     def __str__(self) -> str:
         condition = "" if self.expected is None else f" if {self.expected}"

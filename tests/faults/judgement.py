@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from tests.faults.certificates import CertificateObserver
+from tests.faults.certificates import CertificateObserver, find_distrust
 from tests.faults.certificates import look as look_at_certificate
 from tests.faults.checker import (
     Undecided,
@@ -15,6 +15,7 @@ from tests.faults.checker import (
     smallest_failing,
     watch_faults,
 )
+from tests.faults.cluster import FaultCluster
 from tests.faults.deliveries import (
     desired_files,
     differences,
@@ -87,14 +88,14 @@ def judge_the_rest(seen: Seen, verdict: Verdict) -> None:
     workload, sidecars = seen.workload, seen.sidecars
     cluster = workload.cluster
     workload.learn()
-    told, wrong = _converged(workload)
+    told, wrong = await_convergence(workload)
     verdict.violations += [f"not converged: {one}" for one in wrong]
     verdict.violations += seen.rotations.faults_at_rest(told)
-    verdict.violations += _certificates_at_rest(seen, told)
+    verdict.violations += certificates_at_rest(cluster, told)
     seen.observer.stop()
     seen.certificates.stop()
     verdict.violations += sidecars.stop()
-    _judge_stores(workload, told, verdict)
+    judge_stores(workload, told, verdict)
     watches = sidecars.watched()
     verdict.violations += watch_faults(watches)
     every = sidecars.chronicle()
@@ -134,7 +135,8 @@ def _wanted(
     return timeline.versions if whole else None
 
 
-def _judge_stores(workload: Workload, told: dict[str, Any], verdict: Verdict) -> None:
+def judge_stores(workload: Workload, told: dict[str, Any], verdict: Verdict) -> None:
+    """Check every manager's store, and compare their engines."""
     cluster = workload.cluster
     stores = {cluster.managers[0].name: told}
     for manager in cluster.fault_managers()[1:]:
@@ -202,19 +204,22 @@ def _told_where(workload: Workload, secret: str) -> set[tuple[int, str, str]] | 
     return {(one["version"], one["node"], one["service"]) for one in told["receipts"]}
 
 
-def _certificates_at_rest(seen: Seen, told: dict[str, Any]) -> Iterator[str]:
+def certificates_at_rest(cluster: FaultCluster, told: dict[str, Any]) -> Iterator[str]:
     """Yield where a certificate is not valid; what a wrong clock issued is renewed by then."""
     places = {node for service, node, *_ in told["files"] if service == HOOKED_SERVICE}
     until = time.monotonic() + CONVERGENCE_S
-    for agent in seen.workload.cluster.agents:
+    sets = {}
+    for agent in cluster.agents:
         while agent.name in places:
             found = look_at_certificate(agent.mount(HOOKED_SERVICE))
             if found is not None and found.is_current():
+                sets[agent.name] = found
                 break
             if time.monotonic() > until:
                 yield f"{agent.name} has no valid certificate of {HOOKED_SERVICE}"
                 break
             time.sleep(1)
+    yield from find_distrust(sets)
 
 
 def _told_of_rotations(seen: Seen, events: Sequence[Event]) -> dict[str, Any]:
@@ -256,7 +261,7 @@ def _judge_probe(
     return list(probe_faults(messages, operations, workload.began, keys, first))
 
 
-def _converged(workload: Workload) -> tuple[dict[str, Any], list[str]]:
+def await_convergence(workload: Workload) -> tuple[dict[str, Any], list[str]]:
     """Wait until the agents' files are what the records want, and the records know what they have;
     return these, and what differs."""
     cluster = workload.cluster

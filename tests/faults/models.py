@@ -26,13 +26,18 @@ def _create(state: State, operation: Operation) -> "State | Literal['impossible'
     return (1, operation.argument, "") if state is None else IMPOSSIBLE
 
 
+def _inherit(state: State, operation: Operation) -> "State | Literal['impossible']":
+    """The beginning of a new incarnation: the key is what the restored backup had of it."""
+    return None if operation.result is None else (operation.result, operation.argument, "")
+
+
 def _write(state: State, operation: Operation) -> "State | Literal['impossible']":
     """A rotation or an update: the number goes up by one, and the answer tells it."""
     if operation.outcome == "fail":
         return _refused(state, operation)
     if state is None or operation.expected not in {None, state[0]}:
         return IMPOSSIBLE
-    number = state[0] + 1
+    number = max(state[0] + 1, operation.least)
     if operation.outcome == "ok" and operation.result != number:
         return IMPOSSIBLE
     return (number, operation.argument, state[1])
@@ -103,6 +108,7 @@ def _issue(state: State, operation: Operation) -> "State | Literal['impossible']
 
 _STEPS: Final[dict[str, Step]] = {
     "create": _create,
+    "inherit": _inherit,
     "rotate": _write,
     "update": _write,
     "rollback": _rollback,

@@ -2,7 +2,7 @@
 
 import argparse
 import secrets
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -24,6 +24,10 @@ class Options:
     output: Path
     keep: bool
 
+    def select(self, names: Iterable[str]) -> list[str]:
+        """Return the faults or admin's tasks that `--only` leaves."""
+        return [name for name in names if not self.only or name.startswith(self.only)]
+
     def replay(self) -> str:
         """Return the command that draws the same faults and operations again."""
         words = [
@@ -43,7 +47,7 @@ def parse(arguments: Sequence[str]) -> Options:
     parser.add_argument("--agents", type=int, default=3)
     parser.add_argument("--clients", type=int, default=6)
     parser.add_argument("--seed", type=int, default=0, help="0: drawn")
-    parser.add_argument("--only", default="", help="faults, by their beginnings, with commas")
+    parser.add_argument("--only", default="", help="faults and admin's tasks, by their beginnings")
     parser.add_argument("--overlap", type=float, default=0.25, help="share of faults with another")
     parser.add_argument("--all-long", action="store_true", help="each fault outlasts a write")
     parser.add_argument("--output", type=Path, default=OUTPUT)

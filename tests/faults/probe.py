@@ -19,8 +19,10 @@ from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import WebSocketException
 
 from strongroom.agent.identity import DataDirectory
+from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.pki.tls import client_context
+from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol import wire
 
 STAY_S: Final = (0.5, 6.0)
@@ -32,7 +34,8 @@ class Probe:
     """The node and what it holds."""
 
     def __init__(self, data: Path, output: TextIO, draw: random.Random) -> None:
-        self._identity = DataDirectory(data).fetch_identity()
+        self._data = DataDirectory(data)
+        self._identity = self._data.fetch_identity()
         self._keys = NodeKeys.generate(self._identity.id.subject).public_keys()
         """Values are sealed to these, and never opened here."""
         self._output = output
@@ -67,8 +70,9 @@ class Probe:
             self._write("hello", manager=address, highest=_number(highest))
             held = self._holds()
             hello = wire.Hello(
-                (wire.FORMAT,), "probe", "probe", "kernel", "", held, highest, self._keys
-            )
+                (wire.FORMAT,), "probe", "probe", "kernel", "", held, highest, self._keys,
+                renews_early=True,
+            )  # fmt: skip
             await link.send(wire.encode(hello))
             self._settled.clear()
             asking = asyncio.create_task(self._ask_again(link))
@@ -115,10 +119,28 @@ class Probe:
                         services.pop(gone, None)
                     self._manifest("delta", delta.revision, delta.base, services)
                     await self._ack(link, delta.revision, delta.changed, delta.removed)
+                case wire.RenewEarly() as renewal:
+                    await self._request_certificates(link, renewal)
+                case wire.Certificate() as certificate:
+                    self._store_certificate(certificate)
                 case wire.Wipe() | wire.Refusal() as end:
                     self._write(type(end).__name__.lower())
                 case _:
                     pass
+
+    async def _request_certificates(self, link: ClientConnection, renewal: wire.RenewEarly) -> None:
+        """Renew as an agent does, because the rotation of an authority waits for every node."""
+        if renewal.node:
+            await link.send(wire.encode(wire.SigningRequest(self._data.pending_request().csr)))
+        for service_id in renewal.service_ids:
+            request = wire.ServiceSigningRequest(service_id, make_csr(new_key()))
+            await link.send(wire.encode(request))
+
+    def _store_certificate(self, sent: wire.Certificate) -> None:
+        bundle = TrustBundle(roots=sent.roots, control=sent.control, workload=sent.workload)
+        key = self._data.pending_request().key
+        self._identity = self._identity.with_certificate(key, sent.chain, bundle)
+        self._data.settle_request()
 
     async def _ack(
         self,

@@ -9,14 +9,19 @@ from collections import Counter
 from datetime import UTC, datetime
 from typing import Any
 
+from tests.faults.admin_shell import AdminShell
+from tests.faults.backups import judge_backups
 from tests.faults.certificates import CertificateObserver
 from tests.faults.cluster import FaultCluster, tails, wait_ready
+from tests.faults.disaster import RESTORE, lose_and_restore
 from tests.faults.disks import enter_own_mounts
 from tests.faults.judgement import FILES, Seen, Verdict, client_violations, judge_the_rest
+from tests.faults.maintenance import BACKUP, MAINTENANCE, Maintenance
 from tests.faults.nemesis import FAULTS, Nemesis, set_clocks_right
 from tests.faults.observer import Observer
 from tests.faults.options import Options
 from tests.faults.rotations import HOOKED_SERVICE, Rotations
+from tests.faults.settling import UNDER_WAY_S, settle_writes
 from tests.faults.sidecars import PROBE, Sidecars
 from tests.faults.third_party import set_up
 from tests.faults.workload import Workload
@@ -26,12 +31,10 @@ PAUSE_S = (0.5, 3.0)
 """Between two faults."""
 SETTLE_EVERY_S = 180.0
 """Managers remember request ids for ten minutes: no outcome may stay unknown for longer."""
-UNDER_WAY_S = 32.0
-"""A manager gives a write up after 30 s: an earlier send is dead by then."""
-QUIET_S = 10.0
-"""At the end, when nobody sends any more and all managers serve."""
 LEAST_FAULTS = 6
 """However slow the machine is, a run that injected fewer says little: it goes on until then."""
+OVERTIME_S = 900.0
+"""It also goes on until each of the admin's tasks has worked once, but at most so much longer."""
 SPARE_MANAGERS = 2
 SPARE_AGENTS = 3
 """Hosts for those that join during a run."""
@@ -43,9 +46,10 @@ def run(options: Options) -> int:
     """Carry a run out and print its verdict; return the exit code."""
     enter_own_network()
     enter_own_mounts()
-    kinds = [kind for kind in FAULTS if not options.only or kind.startswith(options.only)]
+    kinds = options.select(FAULTS)
     if not kinds:
         say(f"no fault begins with {' or '.join(options.only)}; there are {' '.join(FAULTS)}")
+        say(f"beside a fault, --only may name {' '.join(MAINTENANCE)} {RESTORE}")
         return 2
     began = datetime.now(UTC).strftime("%Y%m%dT%H%M%S")
     say(f"seed {options.seed}: {options.replay()}")
@@ -69,14 +73,16 @@ def run(options: Options) -> int:
     return 1 if verdict.violations else 0
 
 
-def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
-    began = time.monotonic()
+def _build(options: Options, cluster: FaultCluster) -> tuple[Seen, Maintenance]:
+    """Start the cluster, and prepare all that works on it or watches it."""
     cluster.manager_flags = ("--hook-directory", str(set_up(cluster.base)))
     cluster.found(options.managers, service_ttl_s=SERVICE_TTL_S)
     for _ in range(options.agents):
         cluster.add_agent()
     wait_ready(cluster)
     cluster.keep()
+    admin = AdminShell(cluster, cluster.base / "home")
+    admin.sign_in(cluster.managers[0])
     workload = Workload(cluster, options.seed, options.clients)
     workload.prepare()
     rotations = Rotations(workload)
@@ -84,24 +90,42 @@ def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
     sidecars = Sidecars(cluster, options.seed)
     sidecars.watch()
     sidecars.probe()
+    tasks = [*options.select(MAINTENANCE), *[BACKUP] * len(options.select([RESTORE]))]
+    maintenance = Maintenance(admin, tasks, options.seed, workload.began)
+    maintenance.prepare()
     certificates = CertificateObserver(cluster.agents, HOOKED_SERVICE, cluster.agents[0].name)
     seen = Seen(workload, rotations, Observer(cluster.agents, FILES), certificates, sidecars)
+    return seen, maintenance
+
+
+def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
+    began = time.monotonic()
+    seen, maintenance = _build(options, cluster)
+    workload, rotations, sidecars = seen.workload, seen.rotations, seen.sidecars
+    admin = maintenance.admin
     say(f"built in {time.monotonic() - began:.0f} s; {len(kinds)} kinds of faults")
     nemesis = Nemesis(cluster, random.Random(f"{options.seed}/nemesis"), workload.began)
     verdict = Verdict()
     try:
         seen.observer.start()
-        certificates.start()
+        seen.certificates.start()
         workload.start()
         rotations.start()
-        _strike(options, nemesis, kinds, workload)
+        maintenance.start()
+        _strike(options, nemesis, kinds, workload, maintenance)
+        maintenance.stop()
         rotations.stop()
         workload.stop()
-        _rest(nemesis, seen, verdict)
+        _rest(nemesis, seen, maintenance, verdict)
+        verdict.violations += judge_backups(maintenance.backups, admin, workload)
         verdict.violations += client_violations(workload.history)
         judge_the_rest(seen, verdict)
+        if options.select([RESTORE]) and not verdict.violations:
+            say(f"the first incarnation passed after {time.monotonic() - began:.0f} s; restoring")
+            lose_and_restore(options, nemesis, maintenance, workload, verdict)
     except AssertionError as error:
         verdict.violations.append(f"it does not come to rest: {error}")
+        maintenance.stop()
         rotations.stop()
         workload.stop()
         sidecars.stop()
@@ -109,33 +133,38 @@ def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
         verdict.violations += client_violations(workload.history)
     except BaseException:
         sidecars.stop()
-        _save(options, cluster, workload, nemesis)
+        _save(options, admin, workload, nemesis)
         raise
     verdict.violations += workload.failures + seen.observer.failures + rotations.failures
+    verdict.violations += maintenance.failures
     verdict.counts = _counts(options, workload, nemesis, cluster) | verdict.counts
+    verdict.counts |= {
+        "maintenance": dict(sorted(maintenance.done.items())),
+        "maintenance_failed": dict(sorted(maintenance.failed.items())),
+    }
     if verdict.violations or options.keep:
-        _save(options, cluster, workload, nemesis)
+        _save(options, admin, workload, nemesis)
     return verdict
 
 
-def _rest(nemesis: Nemesis, seen: Seen, verdict: Verdict) -> None:
+def _rest(nemesis: Nemesis, seen: Seen, maintenance: Maintenance, verdict: Verdict) -> None:
     """Heal everything, and wait until nothing is under way any more."""
-    set_clocks_right(nemesis.cluster)
-    nemesis.cluster.all_serve()
-    wait_ready(nemesis.cluster)
-    nemesis.rest(QUIET_S)
-    while seen.workload.quiet_s() < UNDER_WAY_S:
-        nemesis.rest(1)
-    seen.workload.settle(0)
+    settle_writes(nemesis, seen.workload)
+    verdict.violations += maintenance.come_to_rest(nemesis.rest)
     verdict.violations += seen.rotations.come_to_rest()
     seen.workload.read_all()
 
 
-def _strike(options: Options, nemesis: Nemesis, kinds: list[str], workload: Workload) -> None:
+def _strike(
+    options: Options, nemesis: Nemesis, kinds: list[str], workload: Workload, tasks: Maintenance
+) -> None:
     until = time.monotonic() + options.minutes * 60
     settle_at = time.monotonic() + SETTLE_EVERY_S
     left: list[str] = []
-    while time.monotonic() < until or nemesis.done.total() < LEAST_FAULTS:
+    while (
+        time.monotonic() < until or nemesis.done.total() < LEAST_FAULTS or not tasks.has_done_each()
+    ):
+        assert time.monotonic() < until + OVERTIME_S, f"the admin's tasks fail: {tasks.failed}"
         if time.monotonic() > settle_at:
             set_clocks_right(nemesis.cluster)
             nemesis.cluster.all_serve()
@@ -166,9 +195,10 @@ def _counts(
     }
 
 
-def _save(options: Options, cluster: FaultCluster, workload: Workload, nemesis: Nemesis) -> None:
-    place = options.output / f"seed-{options.seed}"
+def _save(options: Options, admin: AdminShell, workload: Workload, nemesis: Nemesis) -> None:
+    cluster, place = admin.cluster, options.output / f"seed-{options.seed}"
     place.mkdir(parents=True, exist_ok=True)
+    (place / "commands.log").write_text("".join(f"{line}\n" for line in admin.log))
     workload.history.save(place / "history.jsonl")
     (place / "faults.log").write_text("\n".join([*nemesis.log, *cluster.restarts]) + "\n")
     for name, text in tails(cluster, 4_000_000).items():
@@ -176,7 +206,7 @@ def _save(options: Options, cluster: FaultCluster, workload: Workload, nemesis: 
     for log in (*cluster.base.glob("*.jsonl"), cluster.base / "party" / "log"):
         if log.exists():
             shutil.copy(log, place / log.name)
-    say(f"kept in {place}: history, faults, logs")
+    say(f"kept in {place}: history, faults, commands, logs")
 
 
 def say(text: str) -> None:

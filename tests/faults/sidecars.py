@@ -100,7 +100,7 @@ class Sidecars:
         without a break."""
         manager = self.cluster.fault_managers()[0]
         output = self.cluster.base / "chronicle.jsonl"
-        words = [str(manager.engine_socket), str(manager.base / "disk/data/seal")]
+        words = [str(manager.engine_socket), str(manager.seal_file)]
         _run("tests.faults.chronicle", [*words, str(self.sealed_log), str(output)], self.cluster)
         events: list[Event] = []
         last = unbroken(self.watched())
@@ -127,6 +127,6 @@ def _run(module: str, words: Sequence[str], cluster: FaultCluster) -> bytes:
 
 def read_store(cluster: FaultCluster, manager: FaultManager, at: int = 0) -> dict[str, Any]:
     """Return what a manager's store holds; its replica at revision `at`, or the present one."""
-    words = [str(manager.engine_socket), str(manager.base / "disk/data/seal"), str(at)]
+    words = [str(manager.engine_socket), str(manager.seal_file), str(at)]
     told: dict[str, Any] = json.loads(_run("tests.faults.store_reader", words, cluster))
     return told

@@ -68,6 +68,7 @@ def _records(store: SealedStore) -> dict[str, Any]:
     keys = _records_of_receipts(store)
     return {
         "revision": view.revision,
+        "first_version": store.cluster.first_version,
         "faults": [
             *(f"{fault.kind}: {fault.what}" for fault in view.faults),
             *(fault for one in secrets.values() for fault in _version_faults(store, one)),

@@ -7,12 +7,20 @@ import random
 import msgspec
 
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead
-from strongroom.cluster.store.records import AuditEntry, Kind, NodeRecord, SecretRecord
+from strongroom.cluster.store.key_epochs import KEYRING_KEY
+from strongroom.cluster.store.records import (
+    AuditEntry,
+    Kind,
+    NodeRecord,
+    RootKeyRecord,
+    SecretRecord,
+)
 from strongroom.cluster.store.records.codec import encode
-from tests.faults.chronicle import opened
+from tests.faults.chronicle import opened, with_destroyed_epochs
 from tests.faults.duties import DUTY, DUTY_KEY, LINK
 from tests.faults.nemesis import ALONE, FAULTS, SORTS, Nemesis
 from tests.faults.plain_records import plain
@@ -49,6 +57,22 @@ def test_records_come_in_order_and_opened() -> None:
         (9, "secret", True),
     ]
     assert events[0][2][0][2] == plain(stored)
+
+
+def test_epochs_that_a_new_root_key_destroyed_are_found_again() -> None:
+    entropy = SeededEntropy(3)
+    first, old_root = new_keyring(entropy), SecretBytes(entropy.token(32))
+    present = first.with_new_epoch(entropy).without_epoch(1)
+    former = RootKeyRecord(id="r", key=old_root.reveal(), replaced_at=0.0)
+    key = present.engine_key(former.kind.value, former.id)
+    sealed = seal_record(
+        present, kind=former.kind.value, engine_key=key, generation=1, plaintext=encode(former),
+        entropy=entropy,
+    )  # fmt: skip
+    stored = ((KEYRING_KEY, first.wrap(old_root, entropy)), (key, sealed))
+    line = json.dumps([0, 1, [[at.hex(), base64.b64encode(one).decode()] for at, one in stored]])
+    found = with_destroyed_epochs([line], present, SecretBytes(entropy.token(32)))
+    assert dict(found.epochs) == {**first.epochs, **present.epochs}
 
 
 def test_what_is_done_under_the_duty_is_told_with_its_holder() -> None:

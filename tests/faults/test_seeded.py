@@ -36,3 +36,5 @@ def test_everything_holds_under_faults(tmp_path: Path) -> None:
     assert counts["outcomes"]["ok"] > 50
     assert counts["probe_deliveries"] > 5
     assert counts["revisions_judged"] > 20
+    assert len(counts["maintenance"]) > 5
+    assert counts["restore"]["operations"] > 20

@@ -42,7 +42,6 @@ SETTLING_S: Final = 300.0
 PAUSE_S: Final = 0.06
 ISSUER_PAUSE_S: Final = 0.2
 """The longest pause between two operations of a client, and of the one that only issues."""
-READER_S: Final = 30.0
 FINISHING_S: Final = 300.0
 """How long a client may take to finish what it does; what it did later would be in no history."""
 
@@ -59,6 +58,8 @@ class Workload:
     cluster: FaultCluster
     seed: int
     clients: int = 6
+    first_version: int = 1
+    """The lowest number that a rotation gets in this incarnation."""
     history: History = field(default_factory=History)
     newest: Newest = field(default_factory=Newest)
     began: float = field(default_factory=time.monotonic)
@@ -70,8 +71,8 @@ class Workload:
     unsettled: list[Unsettled] = field(default_factory=list)
     _stop: threading.Event = field(default_factory=threading.Event)
     _threads: list[threading.Thread] = field(default_factory=list)
-    _operator: ssl.SSLContext | None = None
-    _nodes: dict[str, tuple[float, ssl.SSLContext]] = field(default_factory=dict)
+    _operator: tuple[Credential, ssl.SSLContext] | None = None
+    _nodes: dict[str, tuple[int, ssl.SSLContext]] = field(default_factory=dict)
     _issue_callers: dict[str, IssueCaller] = field(default_factory=dict)
 
     def client(self, name: str, gives_up: float = 0.1) -> Client:
@@ -89,10 +90,11 @@ class Workload:
         )
 
     def _context(self) -> ssl.SSLContext:
-        if self._operator is None:
-            assert self.cluster.operator is not None
-            self._operator = self.cluster.operator.context()
-        return self._operator
+        credential = self.cluster.operator
+        assert credential is not None
+        if self._operator is None or self._operator[0] != credential:
+            self._operator = credential, credential.context()
+        return self._operator[1]
 
     def prepare(self) -> None:
         """Make what the whole run works on."""
@@ -167,11 +169,12 @@ class Workload:
                 self.values[mark] = (secret, one.result)
 
     def node_context(self, name: str) -> ssl.SSLContext:
-        """Return the TLS context of a node's own certificate, read anew every now and then."""
+        """Return the TLS context of a node's own certificate, read anew after a renewal."""
+        agent = next(one for one in self.cluster.agents if one.name == name)
+        written = (agent.data_dir / "identity.json").stat().st_mtime_ns
         found = self._nodes.get(name)
-        if found is None or time.monotonic() - found[0] > READER_S:
-            agent = next(one for one in self.cluster.agents if one.name == name)
-            found = (time.monotonic(), Credential.of_node(agent.data_dir).context())
+        if found is None or found[0] != written:
+            found = (written, Credential.of_node(agent.data_dir).context())
             self._nodes[name] = found
         return found[1]
 
@@ -250,7 +253,8 @@ class Actions:
     def rotate(self, name: str) -> None:
         """Rotate a secret; sometimes the version before stays active for a while."""
         mark, value = self._value(name)
-        operation = Operation(0, "", key_of("secret", name), "rotate", mark)
+        least = self.workload.first_version
+        operation = Operation(0, "", key_of("secret", name), "rotate", mark, least=least)
         path = f"/v1/secrets/{name}/versions"
         if self.client.random.random() < OVERLAPPING:
             path += f"?overlap_s={self.client.random.uniform(0, 2):.1f}"
