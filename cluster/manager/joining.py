@@ -124,8 +124,10 @@ class Joiner:
         try:
             manager_id, trust_domain = response["manager_id"], response["trust_domain"]
             managers = tuple(response["managers"])
-            chain = _pem(tuple(map(b64decode, response["certificate_chain"])))
-            sealed = b64decode(response["sealed"])
+            chain = _pem(
+                tuple(b64decode(der, validate=True) for der in response["certificate_chain"])
+            )
+            sealed = b64decode(response["sealed"], validate=True)
             opened = hpke_open(key, JOIN_PURPOSE, pending.hpke_public, sealed)
             secrets = msgspec.msgpack.decode(opened.reveal(), type=JoinSecrets)
         except (MalformedMessage, msgspec.MsgspecError, *UNREADABLE):

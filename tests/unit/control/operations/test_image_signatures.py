@@ -173,7 +173,7 @@ async def test_second_team_learns_no_names(signing):
     # A team that signs for the deployer's service is found only by a digest.
     assert signing.signatures.list(DEPLOYER, Selection()) == []
     (found,) = signing.signatures.list(DEPLOYER, Selection((OLD, NEW)))
-    assert (found["names"], found["teams"]) == (("shop/db",), ["release"])
+    assert (found["names"], found["teams"]) == (["shop/db"], ["release"])
     assert [one["name"] for one in signing.policies.list(DEPLOYER)] == ["db"]
 
 
