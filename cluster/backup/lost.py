@@ -27,7 +27,13 @@ from strongroom.cluster.dispatcher.lost_files import find_version, has_reused_nu
 from strongroom.cluster.dispatcher.lost_reports import LostReports, Report
 from strongroom.cluster.protocol.api import lost as api
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
-from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, VersionNumber
+from strongroom.cluster.protocol.ids import (
+    FORMER_MANAGER,
+    ManagerId,
+    NodeId,
+    SecretId,
+    VersionNumber,
+)
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
@@ -278,11 +284,13 @@ def _outcome(view: View, reports: Sequence[Report], *, is_started: bool) -> _Out
     if not lost.name:
         return _Outcome(ABSENT, "upgrade the agent to see its name, or discard it")
     verb = "rotate" if again is not None and not lost.config else "create"
-    return _Outcome(
-        ABSENT,
+    step = (
         f"store it again with `strongroom-agent export` and `strongroom {kind} {verb}`, or "
-        "discard it",
+        "discard it"
     )
+    if view.cluster[CLUSTER_ID].record.former_authorities and not lost.config:
+        step += "; if it is older than the new authorities, rotate it too: the old keys decrypt it"
+    return _Outcome(ABSENT, step)
 
 
 def _is_unknown(view: View, report: Report) -> bool:
@@ -317,6 +325,13 @@ def _outcome_of_secret(
             "admit the node, and run `strongroom backup lost --rotate`"
             if all(one.node.waits for one in reports)
             else "run `strongroom backup lost --rotate`",
+        )
+    if secret.primary.exposed_by == FORMER_MANAGER:
+        # The store cannot recognise this value, so storing it would end "must be rotated".
+        return _Outcome(
+            MUST_ROTATE,
+            "run `strongroom secret rotate` with a new value; the cluster's old keys can decrypt "
+            "this one too",
         )
     return _Outcome(
         MUST_ROTATE,

@@ -44,7 +44,6 @@ def add_leftover_verbs(verbs: Verbs) -> None:
 def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]", more: int) -> None:
     """Print what an operator who was just removed has left; `more`: how many are not listed."""
     from strongroom.cluster.cli.backup_rights import print_rights
-    from strongroom.cluster.cli.printed_commands import PrintedCommands
 
     if args.quiet or args.format == "json":
         warn(f"what {name} made still gives access; see `strongroom operator leftovers {name}`")
@@ -53,10 +52,16 @@ def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]",
     print_rights(args, leftovers)
     if more:
         say(f"and {more} more; see `strongroom operator leftovers {name}`")
+    _print_root_rotation(args, leftovers)
+    say(f"to retain one instead, run `strongroom operator accept {name} ID`; see {_PAGE}")
+
+
+def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> None:
+    from strongroom.cluster.cli.printed_commands import PrintedCommands
+
     if any(one["kind"] in {"recovery-key", "unlock-key", "manager"} for one in leftovers):
         comment = "then, because a removed key still opens the root key in an earlier backup"
         PrintedCommands(args.context).show(["key", "rotate", "--root"], comment)
-    say(f"to retain one instead, run `strongroom operator accept {name} ID`; see {_PAGE}")
 
 
 def warn_of_unknown_origins(name: str, operators: "Sequence[str]") -> None:
@@ -73,6 +78,8 @@ def _list(args: Namespace) -> int:
 
     leftovers = connect(args).send(api.list_leftovers(operator=args.name or ""))["leftovers"]
     print_rights(args, leftovers)
+    if not args.quiet and args.format != "json":
+        _print_root_rotation(args, leftovers)
     if not leftovers and not args.quiet:
         warn("nothing is left to remove or accept")
     return ExitCode.DONE

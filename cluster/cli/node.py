@@ -103,8 +103,8 @@ def _list(args: Namespace) -> int:
     waiting = [str(node.get("name")) for node in nodes if node.get("waits_for_admission")]
     if waiting:
         warn(
-            f"{len(waiting)} nodes of the restored backup get nothing until you admit them with "
-            "`strongroom node admit NAME`, or remove them"
+            f"nodes of the restored backup that get nothing yet: {len(waiting)}; admit them with "
+            "`strongroom node admit NAME` (after --new-authorities: `node trust`), or remove them"
         )
     for node in nodes:
         if node.get("rival_address"):

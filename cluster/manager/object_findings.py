@@ -11,6 +11,7 @@ from strongroom.cluster.control.operations.rollouts import rollout_resource
 from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
 from strongroom.cluster.control.rules.receipts import must_rotate
 from strongroom.cluster.control.rules.responses import failure_of, notification_failure_of
+from strongroom.cluster.control.rules.restored import has_former_certificate
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
     NodeRecord,
@@ -27,6 +28,7 @@ MAX_NAMED: Final = 10
 MAX_NODES: Final = 3
 """Nodes that are named for each service."""
 _ADMIT: Final = "read docs/how-to/backup.md#restore, then run `strongroom node admit NAME`"
+_TRUST: Final = "read docs/how-to/theft.md, then run `strongroom node trust NAME --output FILE`"
 
 
 def failing_services(view: View, principal: Principal) -> Iterator[str]:
@@ -87,9 +89,10 @@ def nodes_down(view: View, principal: Principal) -> Iterator[str]:
     """Yield one finding for the nodes that are down, and one for those that are not admitted."""
     nodes = (stored.record for stored in view.nodes.values() if stored.record.revoked_at is None)
     down = [node for node in nodes if _is_absent(view, node)]
+    needs_token = any(node.waits and has_former_certificate(view, node) for node in down)
     for waits, what, step in (
         (False, "nodes down", "see `strongroom node ls`"),
-        (True, "nodes that wait for admission after a restore", _ADMIT),
+        (True, "nodes that wait for admission after a restore", _TRUST if needs_token else _ADMIT),
     ):
         names = sorted(node.name for node in down if node.waits is waits)
         if names and (sees_all(principal) or principal.role is Role.LOCAL_ROOT):

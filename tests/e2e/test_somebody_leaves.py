@@ -54,6 +54,7 @@ def test_every_credential_of_a_leaver_is_named_and_then_refused(tmp_path):  # no
         assert (kinds.count("token"), kinds.count("recovery-key"), len(kinds)) == (1, 2, 12)
         assert {"operator/puppet", "node/laptop", "operator/alias-example.org"} < set(leftovers)
         assert "backup key rm" in site.findings()
+        assert shell.ok("operator", "leftovers").rstrip().endswith("strongroom key rotate --root")
         assert "still gives access" in shell.ok("status", *site.as_root)
         assert "still gives access" not in site.findings("--context", "signer")
 

@@ -35,7 +35,7 @@ from strongroom.cluster.control.issuing import (
 )
 from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.nodes import get_node
-from strongroom.cluster.control.operations.tokens import find_token, spend, trusted_node_id
+from strongroom.cluster.control.operations.tokens import find_token, spend
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
 from strongroom.cluster.control.requests import (
     Decision,
@@ -60,6 +60,8 @@ from strongroom.cluster.control.rules.authorities import (
     step_mark,
 )
 from strongroom.cluster.control.rules.leftovers import choose_creator
+from strongroom.cluster.control.rules.restored import has_former_certificate
+from strongroom.cluster.control.rules.trust_tokens import trusted_node_id
 from strongroom.cluster.pki.csr import OldLeaf, verify_return_request
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api import enrolment as api
@@ -142,7 +144,7 @@ class Enrolment:
         for _ in range(int(wait_s / _POLL_S)):
             node = get_node(self._requests.store.view, name).record
             now_s = self._requests.clock.monotonic_s()
-            if not node.waits or _has_former_certificate(self._requests.store.view, node):
+            if not node.waits or has_former_certificate(self._requests.store.view, node):
                 return
             if now_s >= self._first_call_s.get(node.id, now_s) + RECONNECT_S:
                 return
@@ -173,7 +175,7 @@ class Enrolment:
             raise Conflict(
                 f"node {node.name} is admitted already; if it cannot connect, {by_token}"
             )
-        if _has_former_certificate(view, node):
+        if has_former_certificate(view, node):
             raise Conflict(
                 f"the authorities were replaced, so the old certificate of node {node.name} proves "
                 f"nothing; {by_token}"
@@ -334,11 +336,6 @@ class Enrolment:
 
     def _trust_domain(self) -> str:
         return get_cluster(self._requests.store.view).trust_domain
-
-
-def _has_former_certificate(view: View, node: NodeRecord) -> bool:
-    """Return whether a node has had no certificate since `backup restore --new-authorities`."""
-    return not node.not_after and bool(get_cluster(view).former_authorities)
 
 
 def pending_join(

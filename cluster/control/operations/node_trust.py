@@ -20,18 +20,17 @@ from strongroom.cluster.control.issuing import Issuer, Request, enrolment_reply,
 from strongroom.cluster.control.operations.enrolment import pending_join, same_join
 from strongroom.cluster.control.operations.nodes import get_node
 from strongroom.cluster.control.operations.tokens import (
-    TRUST_PREFIX,
     check_networks,
     describe_token,
     find_token,
     new_token,
     spend,
-    trusted_node_id,
 )
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.admission import NodeCertificate, admitted_node
 from strongroom.cluster.control.rules.leftovers import choose_creator
+from strongroom.cluster.control.rules.trust_tokens import TRUST_PREFIX, trusted_node_id
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api import tokens as api
 from strongroom.cluster.protocol.api.enrolment import TrustEnrolment

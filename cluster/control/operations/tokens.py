@@ -21,6 +21,7 @@ from strongroom.cluster.control.requests import (
     Result,
 )
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.trust_tokens import trusted_node_id
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api import tokens as api
 from strongroom.cluster.protocol.api.tokens import OneTimeToken
@@ -40,9 +41,6 @@ MAX_TTL: Final = {
 """A manager's token gives access to the root key, so it is valid for a short time."""
 MAX_USES: Final = {TokenRole.WORKER: 10_000, TokenRole.MANAGER: 1, TokenRole.OPERATOR: 1}
 MAX_NETWORKS: Final = 16
-TRUST_PREFIX: Final = "trust/"
-"""A trust token (`node_trust`) is stored as a worker token whose name is this and its node's id. No
-node can have such a name, so managers of earlier releases store the token and let nobody join."""
 
 _NO_DIGEST: Final = bytes(32)
 
@@ -223,11 +221,6 @@ def check_networks(networks: Sequence[str]) -> tuple[str, ...]:
         return tuple(str(ipaddress.ip_network(network)) for network in networks)
     except ValueError:
         raise InvalidRequest("networks are written like 10.1.0.0/16, without host bits") from None
-
-
-def trusted_node_id(record: JoinTokenRecord) -> str:
-    """Return the id of the node that a trust token is for; empty for other tokens."""
-    return record.name.removeprefix(TRUST_PREFIX) if record.name.startswith(TRUST_PREFIX) else ""
 
 
 def describe_token(view: View, record: JoinTokenRecord) -> api.Token:

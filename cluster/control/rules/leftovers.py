@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from strongroom.cluster.control.rules.trust_tokens import trusted_node_id
 from strongroom.cluster.protocol.api.rights import Leftover
 from strongroom.cluster.seal.kept_key import key_id
 from strongroom.cluster.seal.keyring import FORMAT_3
@@ -244,6 +245,8 @@ def _list_machines(view: View, now_s: float) -> Iterator[_Made]:
         # An operator's token goes with the operator.
         if token.role is not TokenRole.OPERATOR and token.uses_left and now_s < token.expires_at:
             what = f"join token {token.id} ({token.role.value}), created by"
+            if (trusted := view.nodes.get_intact(trusted_node_id(token))) is not None:
+                what = f"trust token {token.id} for node {trusted.record.name}, created by"
             command = ("token", "rm", token.id)
             yield _created(f"token/{token.id}", token.created_by, token.created_at, what, *command)
     for node in (stored.record for stored in view.nodes.intact()):
@@ -274,7 +277,7 @@ def _list_keys(view: View) -> Iterator[_Made]:
         command = _rotation(entry.name) if is_needed else ("key", "unlock", "rm", entry.name)
         made_id, what = f"unlock-key/{entry.name}", f"unlock key {entry.name}"
         at = entry.created_at
-        yield _Made(made_id, entry.name, at, f"{what}, which has the operator's name", command)
+        yield _Made(made_id, entry.name, at, f"{what}, named after operator {entry.name}", command)
         yield _created(made_id, entry.created_by, at, f"{what}, created by", *command)
 
 

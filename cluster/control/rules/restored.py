@@ -18,6 +18,7 @@ from strongroom.cluster.store.records import (
     CLUSTER_ID,
     ClusterRecord,
     Kind,
+    NodeRecord,
     NodeState,
     RotationRecord,
     SecretRecord,
@@ -64,6 +65,11 @@ def is_awaited(view: View, node_id: str) -> bool:
         return False
     status = view.node_statuses.get_intact(node_id)
     return node.record.waits or (status is not None and status.record.state is NodeState.UNKNOWN)
+
+
+def has_former_certificate(view: View, node: NodeRecord) -> bool:
+    """Return whether a node has had no certificate since `backup restore --new-authorities`."""
+    return not node.not_after and bool(_get_cluster(view).former_authorities)
 
 
 def has_awaited_nodes(view: View) -> bool:

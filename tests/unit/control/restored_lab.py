@@ -6,7 +6,7 @@ import msgspec
 
 from strongroom.cluster.manager.migration import NewIncarnation
 from strongroom.cluster.protocol.ids import NodeId
-from strongroom.cluster.store.records import CLUSTER_ID
+from strongroom.cluster.store.records import CLUSTER_ID, FormerAuthorities
 from strongroom.cluster.store.steps import Write
 from tests.unit.control.lab import MANAGER, ControlLab
 
@@ -30,3 +30,18 @@ async def begin_incarnation(
 async def admit(lab: ControlLab, node_id: NodeId) -> None:
     """Record a node's admission."""
     await lab.write(msgspec.structs.replace(lab.view.nodes[node_id].record, serials=("1",)))
+
+
+FORMER = FormerAuthorities(
+    replaced_at=1.0,
+    as_of=0.0,
+    incarnation_counter=0,
+    incarnation_unique="",
+    last_links={},
+    checkpoint_number=0,
+    checkpoint_digest=b"",
+    control=(),
+    root_key_ids=(),
+    index_key=b"",
+)
+"""In a cluster's `former_authorities`, it says that a restore replaced the authorities."""

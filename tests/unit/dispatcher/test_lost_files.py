@@ -16,11 +16,12 @@ from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.lost import Discard
 from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
-from strongroom.cluster.protocol.ids import ManagerId, NodeId
+from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId, NodeId
+from strongroom.cluster.store.records import CLUSTER_ID
 from tests.unit.control.duties.test_rotations_urgent import in_overlap
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER
 from tests.unit.control.operations.test_nodes_evict_rotate import FakeRotations, schedule
-from tests.unit.control.restored_lab import admit, begin_incarnation
+from tests.unit.control.restored_lab import FORMER, admit, begin_incarnation
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of
 
@@ -201,3 +202,22 @@ async def test_hook_that_is_not_installed_yet_is_named_as_not_checked(lab: Dispa
     credentials = LostCredentials(lab.requests, hooks, lab.presence.lost, operations(lab))
     (row,) = (await credentials.list(ADMIN))["credentials"]
     assert (row["secret"], row["credential"], row["detail"][:12]) == ("db", "", "not checked:")
+
+
+async def test_after_a_theft_no_advice_ends_with_a_stolen_value(lab: DispatchLab) -> None:
+    def advice() -> list[str]:
+        return [row["detail"] for row in operations(lab).list(ADMIN)["lost"]]
+
+    node_id = await lab.running("db")
+    await begin_incarnation(lab)
+    await call_unadmitted(lab, node_id, held(lab, "db", 2), held(lab, "late", 1, GONE))
+    assert all("export" in one and "old keys" not in one for one in advice())
+    replace = msgspec.structs.replace
+    await lab.write(replace(lab.view.cluster[CLUSTER_ID].record, former_authorities=(FORMER,)))
+    secret = lab.view.secret_by_name("db").record
+    exposed = replace(secret.primary, exposed_at=1.0, exposed_by=FORMER_MANAGER)
+    await lab.write(replace(secret, versions=(exposed,)))
+    db, late = advice()
+    assert "export" not in db
+    assert "old keys" in db
+    assert "old keys" in late

@@ -169,9 +169,8 @@ async def restored(
         for number, content in enumerate(files):
             await life.receive_backup(0, content, number)
         unlock_key = life.new_unlock_key()
-        asked = msgspec.structs.replace(
-            request(unlock_key=unlock_key), new_authorities=new_authorities, old_unlock_key=old_key
-        )
+        fields = vars(request(unlock_key=unlock_key))
+        asked = RestoreRequest(**fields, new_authorities=new_authorities, old_unlock_key=old_key)
         await restore(life, asked)
         yield NewCluster(life, unlock_key)
 

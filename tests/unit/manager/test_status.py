@@ -20,6 +20,7 @@ from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import Incarnation, ManagerId, NodeId, ServiceId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import (
+    CLUSTER_ID,
     BackupStatus,
     Kind,
     ManagerRecord,
@@ -39,12 +40,14 @@ from strongroom.cluster.store.records import (
     task_id,
 )
 from strongroom.cluster.store.sealed_store import Create, Write
+from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import Stored
 from strongroom.cluster.ui.commands import Commands
 from tests.support.clock import ManualClock
 from tests.support.stores import node, secret
 from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines
 from tests.unit.control.lab import operator
+from tests.unit.control.restored_lab import FORMER
 from tests.unit.manager.founded import Founded, OnEtcd, founded_cluster
 
 ADMIN = operator("ada", Role.ADMIN)
@@ -185,6 +188,16 @@ async def test_nodes_of_a_backup_are_reported_as_waiting_for_admission(founded: 
     assert "`strongroom node admit NAME`" in nodes
     assert "waits for admission" in service
     assert "n1" not in "".join(await unhealthy(founded, RED))
+
+
+async def test_after_new_authorities_nodes_are_not_told_to_be_admitted(founded: Founded) -> None:
+    cluster = founded.store.view.cluster[CLUSTER_ID]
+    replaced = msgspec.structs.replace(cluster.record, former_authorities=(FORMER,))
+    await founded.store.commit(Write((Replace(cluster, replaced),)))
+    await write(founded, node("n1"), standing("n1", NodeState.DOWN))
+    (nodes,) = await unhealthy(founded, ADMIN)
+    assert "`strongroom node trust NAME --output FILE`" in nodes
+    assert "node admit" not in nodes
 
 
 async def test_nodes_are_counted_and_their_faults_reported(founded: Founded) -> None:

@@ -11,7 +11,7 @@ from strongroom.cluster.control.policy import Role
 from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import OperatorRecord, OperatorRole, TokenRole
-from tests.support.stores import sqlite_lab
+from tests.support.stores import node, sqlite_lab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
 
 BOB = operator("bob", Role.ADMIN)
@@ -95,3 +95,16 @@ async def test_a_store_of_format_2_lists_what_it_knows_and_names_the_rest(tmp_pa
         assert set(listed(lab)) == {"operator/recent", f"token/{token.body['id']}"}
         with pytest.raises(ClusterError, match="upgrade finish"):
             await Leftovers(lab.requests).accept(lab.context(), "bob", [])
+
+
+async def test_a_trust_token_is_listed_with_the_node_that_it_gives_away(lab):
+    await lab.write(node("n1"))
+    await lab.tokens.create(
+        lab.context(await add_admin(lab, "bob")), TokenRole.WORKER, timedelta(1)
+    )
+    (token,) = (
+        t.record for t in lab.view.join_tokens.values() if t.record.role is TokenRole.WORKER
+    )
+    await lab.write(msgspec.structs.replace(token, name="trust/n1"))
+    (leftover,) = (await lab.operators.remove(lab.context(), "bob")).body["leftovers"]
+    assert leftover["description"] == f"trust token {token.id} for node n1, created by bob"
