@@ -230,12 +230,12 @@ class Backups:
         if base.revision.incarnation != self._requests.store.incarnation:
             raise Conflict(
                 "the store began a new incarnation after that backup, by a restore, a recovery "
-                "or a migration, or it is of another cluster; create a whole backup"
+                "or a migration, or it is of another cluster; create a full backup"
             )
         if self._has_former_root_key(base.revision.number):
             raise Conflict(
                 "the root key was replaced after that backup, so nearly every record is new; "
-                "create a whole backup"
+                "create a full backup"
             )
 
     def _has_former_root_key(self, revision: int) -> bool:

@@ -255,7 +255,8 @@ def _fetch_entries(args: Namespace, connection: Connection) -> Iterator[api.Audi
         if not has_warned and checkpoint and times[0][:_SECOND] < checkpoint["at"][:_SECOND]:
             has_warned = True
             warn(
-                f"checkpoint {_checkpoint_line(checkpoint)}: see `strongroom audit archives` there"
+                f"checkpoint {_checkpoint_line(checkpoint)}: see `strongroom audit archives` there "
+                "or, if that manager is gone, on another one"
             )
         yield from page["entries"]
 

@@ -365,6 +365,8 @@ def _list(args: Namespace) -> int:
         if listed.head is not None:
             row |= _shown(listed.head)
             row["continues"] = None if listed.base is None else listed.base.path.name
+            if listed.head.without_quorum:
+                row["problem"] = "written without a quorum; earlier backups may have newer data"
         if listed.problem:
             row["problem"] = listed.problem
         rows.append(row)

@@ -31,6 +31,11 @@ def send_backup(socket_path: str, paths: list[Path], engine: str) -> None:
     covers = read_covers(paths)  # refuses other files at once
     if len(paths) > 1:
         check_files(paths)  # the manager could not name the damaged one
+    if covers[-1].head.without_quorum:
+        warn(
+            f"{paths[-1].name} was written without a quorum, so its data may be older than its "
+            "time; an earlier backup from another manager may have newer data"
+        )
     sizes = [path.stat().st_size for path in paths]
     export_bytes = min(sum(cover.head.export_bytes for cover in covers), sum(sizes))
     for number, (path, size) in enumerate(zip(paths, sizes, strict=True)):

@@ -94,7 +94,7 @@ async def test_only_backups_of_this_store_are_continued(lab: BackupLab) -> None:
     base = base_of(await lab.create())
     revision, digest = base.revision, base.digest
     earlier = Revision(Incarnation(1, revision.incarnation.unique), revision.number)
-    with pytest.raises(Conflict, match="create a whole backup"):
+    with pytest.raises(Conflict, match="create a full backup"):
         await lab.backups.create(ADA, base=Base(earlier, digest))
     later = revision._replace(number=revision.number + 1_000)
     with pytest.raises(Unavailable):

@@ -4,9 +4,11 @@ import pytest
 
 from strongroom.cluster.backup import creating
 from strongroom.cluster.backup.reading import read_cover
+from strongroom.cluster.cli.backup_sending import send_backup
+from strongroom.cluster.cli.main import main
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.audit import AuditFilter
-from strongroom.cluster.protocol.errors import NoQuorum
+from strongroom.cluster.protocol.errors import NoQuorum, Unavailable
 from tests.unit.backup.lab import ADA, BackupLab, verified
 from tests.unit.backup.test_schedule import DAY_S, files, schedule_of, scheduled
 
@@ -23,6 +25,20 @@ async def test_root_gets_a_backup_that_is_audited_later(lab: BackupLab) -> None:
     (entry,) = (await cases.audit.read(ADA, AuditFilter(action="backup")))["entries"]
     assert (entry["caller"], entry["allowed"]) == ("local-root", True)
     assert entry["detail"] == "without a quorum"
+
+
+@pytest.mark.parametrize("is_cut_off", [True, False])
+async def test_listing_and_restore_say_that_it_may_be_stale(
+    lab: BackupLab, capsys: pytest.CaptureFixture[str], is_cut_off: bool
+) -> None:
+    """Its time is when it was written, so it looks newer than backups that have newer data."""
+    lab.founded.store.is_cut_off = is_cut_off
+    path = await lab.write(await lab.backups.create(LOCAL_ROOT))
+    assert main(["backup", "ls", str(path.parent)]) == 0
+    assert ("written without a quorum" in capsys.readouterr().out) is is_cut_off
+    with pytest.raises(Unavailable):
+        send_backup(str(path.parent / "absent.sock"), [path], "sqlite")
+    assert ("written without a quorum" in capsys.readouterr().err) is is_cut_off
 
 
 async def test_such_a_backup_can_be_continued(lab: BackupLab) -> None:

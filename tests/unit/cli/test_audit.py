@@ -71,6 +71,7 @@ def test_query_tells_where_older_entries_are(
     manager.on("GET /v1/audit", (200, {**page()[1], "checkpoint": at}))
     done = run("audit", "query", *since)
     assert ("2026-01-02T00:00:00.000Z; older entries are in 2.audit on" in done.err) is is_behind
+    assert ("if that manager is gone" in done.err) is is_behind
 
 
 def test_query_prints_lines_of_json(run: Run, manager: Canned, context: Context) -> None:

@@ -216,7 +216,7 @@ async def test_every_manager_gets_the_new_key_before_it_is_used(
     for backup in (old_backup, meanwhile, await lab.create("new.backup")):
         assert verified(backup, key).records["secret"] == 1
     base = Base(Revision.parse(read_cover(meanwhile).head.revision), digest_of(meanwhile))
-    with pytest.raises(Conflict, match="create a whole backup"):
+    with pytest.raises(Conflict, match="create a full backup"):
         await lab.backups.create(ADA, base=base)
 
     admitted: Any = await admission(founded).admit(asked, "127.0.0.2")
