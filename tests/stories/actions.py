@@ -11,6 +11,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from tests.stories.key_actions import (
+    rotate_authority,
+    rotate_store_key,
+    rotate_unlock_key,
+    toggle_recovery_key,
+)
 from tests.stories.model import (
     HOUR,
     LEVELS,
@@ -22,6 +28,14 @@ from tests.stories.model import (
     Observation,
     Secret,
     Service,
+)
+from tests.stories.recovery_actions import (
+    admit,
+    create_backup,
+    delay_admission,
+    discard_lost,
+    replace_lost,
+    restore,
 )
 from tests.stories.stage import PROGRAM_HOOK
 from tests.stories.story import DENIED, STILL_WAITING, Story, expect, require
@@ -268,24 +282,16 @@ def evict(story: Story, node: str) -> None:
     listed = {row["secret"] for row in rows if row["outcome"] == "must be rotated"}
     seen = story.stage.observe(model)
     for one in model.secrets.values():
-        had = {number for name, number in model.nodes[node].had if name == one.name}
-        if not had:
-            continue
+        had = model.had(node, one)
         destroyed = seen.secrets[one.name].destroyed - {one.primary}
-        values, recognised = _values(one, had), _values(one, had - destroyed)
+        values, recognised = one.values_of(had), one.values_of(had - destroyed)
         # Nothing is left of a destroyed value by which the managers could know it again.
-        typed_again = (values - recognised) & _values(one, one.versions.keys() - had)
+        typed_again = (values - recognised) & one.values_of(one.versions.keys() - had)
         if done.code == 0 and one.name not in listed:
             _expect_useless(model, seen, one, values - typed_again)
-        one.exposed |= values
-        one.marked |= recognised
-        one.cut_overlaps(model.now, certainly=False)
+        model.expose(one, node, seen)
         if (one.hook or one.period_s) and one.value in values:
             one.requests.append(0.0)
-
-
-def _values(secret: Secret, numbers: set[int]) -> set[str]:
-    return {value for number in numbers if (value := secret.versions[number].value)}
 
 
 def _expect_useless(model: Model, seen: Observation, secret: Secret, stolen: set[str]) -> None:
@@ -349,7 +355,7 @@ def toggle_member(story: Story, team: str) -> None:
 def restart_manager(story: Story, how: str) -> None:
     story.stage.note(f"{how} the manager, start and unlock it")
     getattr(story.stage.manager, how)()
-    story.stage.start_manager()
+    story.stage.start_manager(story.model.keys.unlock)
 
 
 def restart_agent(story: Story, node: str, how: str) -> None:
@@ -357,10 +363,13 @@ def restart_agent(story: Story, node: str, how: str) -> None:
     require(not story.model.nodes[node].evicted)
     stage.note(f"restart the agent of {node} ({how})")
     getattr(stage.agents[node], how)()
-    wait_until(
-        lambda: stage.call("GET", "/v1/status")["sessions_here"] < story.seen.ready_nodes,
-        f"the session of {node} ends",
-    )
+    if node not in story.model.awaited:
+        wait_until(
+            lambda: stage.call("GET", "/v1/status")["sessions_here"] < story.seen.ready_nodes,
+            f"the session of {node} ends",
+        )
+    if how == "lose_power" and story.model.recovery:
+        story.model.recovery.lose_files(node)
     stage.agents[node].start()
 
 
@@ -424,6 +433,8 @@ class Action:
     weight: int
     choices: Mapping[str, tuple[str, ...]]
     """For each argument its values: the simplest first, likelier ones repeated."""
+    fits_recovery: bool = False
+    """Whether it is also done between a restore and the last decision about lost values."""
 
 
 _SECRET: Final = {"secret": ("db", "cache", "api-key", "cookie")}
@@ -433,6 +444,9 @@ _TEAM: Final = {"team": tuple(MEMBERS)}
 _NODE: Final = {"node": NODES}
 _VALUE: Final = {"value": ("new", "new", "current", "earlier", "first")}
 _VERSION: Final = {"version": ("primary", "primary", "previous", "none")}
+_BACKUP: Final = {"backup": ("newest", "oldest")}
+_ROLE: Final = {"role": ("control", "control", "workload")}
+_WHICH: Final = {"which": ("first", "last")}
 
 ACTIONS: Final = {
     action.perform.__name__: action
@@ -454,13 +468,25 @@ ACTIONS: Final = {
         Action(activate, 6, _NODE),
         Action(change_grant, 3, _TEAM | {"level": LEVELS}),
         Action(toggle_member, 2, _TEAM),
-        Action(restart_manager, 1, {"how": ("kill", "stop")}),
-        Action(restart_agent, 2, _NODE | {"how": ("kill", "stop", "lose_power")}),
+        Action(restart_manager, 1, {"how": ("kill", "stop")}, fits_recovery=True),
+        Action(
+            restart_agent, 2, _NODE | {"how": ("kill", "stop", "lose_power")}, fits_recovery=True
+        ),
         Action(stop_redis, 3, {}),
         Action(start_redis, 10, {}),
         Action(restart_redis, 1, {}),
         Action(add_password, 2, _SECRET),
         Action(remove_passwords, 6, _SECRET),
-        Action(pass_time, 8, {"duration": ("70m", "70m", "25m", "200m")}),
+        Action(pass_time, 8, {"duration": ("70m", "70m", "25m", "200m")}, fits_recovery=True),
+        Action(create_backup, 5, {"kind": ("whole", "increment")}),
+        Action(restore, 4, _BACKUP | {"key": ("unlock", "recovery")}, fits_recovery=True),
+        Action(admit, 24, {"node": ("all", *NODES)}, fits_recovery=True),
+        Action(delay_admission, 1, {}, fits_recovery=True),
+        Action(replace_lost, 12, _WHICH | {"value": ("surviving", "new")}, fits_recovery=True),
+        Action(discard_lost, 10, {"which": ("all", "first", "last")}, fits_recovery=True),
+        Action(rotate_unlock_key, 1, {}),
+        Action(toggle_recovery_key, 2, {}),
+        Action(rotate_store_key, 2, {"key": ("record", "root")}, fits_recovery=True),
+        Action(rotate_authority, 2, _ROLE | {"wait": ("yes", "no", "no")}, fits_recovery=True),
     )
 }

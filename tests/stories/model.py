@@ -11,12 +11,25 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from tests.stories.recovery import Keys, Place, Recovery
+
 MINUTE: Final = 60.0
 HOUR: Final = 3_600.0
 NODES: Final = ("n1", "n2", "n3")
 MEMBERS: Final = {"blue": "alice", "red": "bob"}
 LEVELS: Final = ("none", "view", "use", "control")
 PREVIOUS: Final = ".previous"
+PLACED: Final = "pay"
+"""The service with one task, which the managers place."""
+
+
+@dataclass(frozen=True)
+class Violation:
+    kind: str
+    """The promise that is broken; failures of one kind count as the same."""
+    detail: str
+    waits_for_timer: bool = False
+    """A manager's timer may end it, so moving the calendar a little saves waiting."""
 
 
 @dataclass
@@ -73,6 +86,9 @@ class Secret:
     def before(self) -> int | None:
         """The version that `NAME.previous` may have; a rollback skips the later ones."""
         return next((one for one in reversed(self.replaced) if one < self.primary), None)
+
+    def values_of(self, numbers: set[int]) -> set[str]:
+        return {value for number in numbers if (value := self.versions[number].value)}
 
     def known_values(self) -> set[str]:
         return {one.value for one in self.versions.values() if one.value} | self.unmanaged
@@ -133,7 +149,7 @@ class Secret:
 
 @dataclass
 class Service:
-    """A global service. Each reference is a secret with its pinned version, or None."""
+    """Each reference is a secret with its pinned version, or None."""
 
     team: str
     nodes: tuple[str, ...]
@@ -173,8 +189,7 @@ class Observation:
     """The cluster from outside."""
 
     now: float
-    files: Mapping[tuple[str, str, str], str]
-    """Content by node, service and file name."""
+    files: Mapping[Place, str]
     logins: Mapping[str, frozenset[str]]
     """The passwords that Redis accepts, by account."""
     visible: Mapping[str, frozenset[str]]
@@ -185,6 +200,14 @@ class Observation:
     findings: tuple[str, ...]
     """Of `strongroom status`."""
     ready_nodes: int
+    placed: tuple[str, ...] = ()
+    """The nodes on which the managers say that `PLACED` runs."""
+    mounted: Mapping[Place, int] = field(default_factory=dict)
+    """The versions that `service ps` reports; after a restore, of every service."""
+    lost: frozenset[tuple[str, str, str, int]] = frozenset()
+    """Node, service, secret and version of each file in `backup lost`."""
+    distrust: tuple[str, ...] = ()
+    """Which certificates of a service its other tasks reject."""
 
 
 @dataclass
@@ -199,6 +222,15 @@ class Model:
     removed_members: set[str] = field(default_factory=set)
     unhealthy_services: set[str] = field(default_factory=set)
     redis_runs: bool = True
+    keys: Keys = field(default_factory=Keys)
+    is_backup_due: bool = False
+    is_restored: bool = False
+    recovery: Recovery | None = None
+
+    @property
+    def awaited(self) -> set[str]:
+        """The nodes that await admission."""
+        return {*self.recovery.awaited} if self.recovery else set()
 
     def allows(self, operator: str, level: str, team: str) -> bool:
         """Return whether an operator has `level` on the objects of `team`."""
@@ -231,15 +263,34 @@ class Model:
     def is_hook_down(self, secret: Secret) -> bool:
         return secret.hook and not self.redis_runs
 
+    def had(self, node: str, secret: Secret) -> set[int]:
+        return {number for name, number in self.nodes[node].had if name == secret.name}
+
+    def expose(self, secret: Secret, node: str, seen: Observation) -> None:
+        """Note the eviction of a node, with whatever it had of the secret."""
+        if had := self.had(node, secret):
+            destroyed = seen.secrets[secret.name].destroyed - {secret.primary}
+            secret.exposed |= secret.values_of(had)
+            secret.marked |= secret.values_of(had - destroyed)
+            secret.cut_overlaps(self.now, certainly=False)
+
     def follow(self, seen: Observation) -> "Model":
         """Return a copy that has learned what the managers were free to do."""
         model = copy.deepcopy(self)
+        if model.recovery and not (model.awaited or model.recovery.kept() or seen.lost):
+            model.recovery = None
+        if not model.nodes_of(model.services[PLACED]):
+            model.services[PLACED].nodes = seen.placed
         for secret in model.secrets.values():
-            model._follow_rotations(secret, seen)
+            if not model.awaited:
+                model._follow_rotations(secret, seen)
             model._learn_value(secret, seen)
             if secret.hook:
                 _follow_revocations(secret, seen.logins[secret.name])
         for node, service, secret, pin in model.references():
+            content = seen.files.get((node, service, secret.name))
+            if node in model.awaited or content != secret.versions[pin or secret.primary].value:
+                continue  # after a restore, it has not received the store's version
             model.nodes[node].had.add((secret.name, pin or secret.primary))
             if secret.before and (node, service, secret.name + PREVIOUS) in seen.files:
                 model.nodes[node].had.add((secret.name, secret.before))
@@ -249,7 +300,10 @@ class Model:
         report = seen.secrets[secret.name]
         is_due = secret.next_at <= seen.now
         overlaps = [*secret.requests, *([None] if is_due else [])]
-        secret.queued = (secret.queued or is_due) and not self.is_hook_down(secret)
+        # A schedule waits until the operator has decided about a lost version.
+        secret.queued = (secret.queued or (is_due and not self.recovery)) and not self.is_hook_down(
+            secret
+        )
         newest = max(secret.versions)
         for number in sorted(report.versions):
             if overlaps and newest < number <= report.primary:
@@ -259,15 +313,17 @@ class Model:
                 secret.replace_primary(number, overlaps, self.now, seen.now).owed = secret.hook
         secret.next_at = report.next_at
         can_wait = secret.overlap_may_run(seen.now) or self.is_hook_down(secret)
+        can_wait |= self.recovery is not None
         if not can_wait or (secret.primary > newest and len(overlaps) == 1):
             secret.requests.clear()
 
     def _learn_value(self, secret: Secret, seen: Observation) -> None:
         """Take a generated value from a file, if it is one that the secret never had."""
+        held = {one.content for one in self.recovery.files.values()} if self.recovery else set()
         for node, service, referred, pin in self.references():
             if referred is secret and pin is None and secret.value is None:
                 content = seen.files.get((node, service, secret.name))
-                if content and content not in secret.known_values():
+                if content and content not in secret.known_values() | held:
                     secret.versions[secret.primary].value = content
 
 

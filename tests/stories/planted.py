@@ -91,6 +91,28 @@ BUGS: Final = {
             ),
         ),
     ),
+    # An admitted node gets the backup's values in place of its newer ones.
+    "admission-overwrites": Bug(
+        "lost-value-destroyed",
+        (
+            (
+                "cluster/dispatcher/lost_files.py",
+                "secrets = {(file.service_id, file.secret_id) for file in retained}",
+                "secrets = set()",
+            ),
+        ),
+    ),
+    # `backup lost` knows a node's files only after its admission.
+    "unadmitted-not-listed": Bug(
+        "lost-value-not-listed",
+        (
+            (
+                "cluster/dispatcher/lost_reports.py",
+                "if node is None or not node.record.waits:",
+                "if True:",
+            ),
+        ),
+    ),
 }
 
 

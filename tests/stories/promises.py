@@ -2,22 +2,22 @@
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Final
 
-from tests.stories.model import MEMBERS, MINUTE, PREVIOUS, Model, Observation, Secret
+from tests.stories import recovery_promises
+from tests.stories.model import (
+    MEMBERS,
+    MINUTE,
+    PLACED,
+    PREVIOUS,
+    Model,
+    Observation,
+    Secret,
+    Violation,
+)
 
 OVERDUE_S: Final = 20 * MINUTE
 """A schedule that is so late must be in `status`."""
-
-
-@dataclass(frozen=True)
-class Violation:
-    kind: str
-    """The promise that is broken; failures of one kind count as the same."""
-    detail: str
-    waits_for_timer: bool = False
-    """A manager's timer may end it, so moving the calendar a little saves waiting."""
 
 
 def find_violations(model: Model, seen: Observation) -> list[Violation]:
@@ -28,8 +28,17 @@ def find_violations(model: Model, seen: Observation) -> list[Violation]:
         found += _check_exposure(model, secret, seen)
         if secret.hook:
             found += _check_needed_passwords(model, secret, seen)
+        if secret.hook and not model.recovery:
             found += _check_old_passwords(model, secret, seen)
-    return [*found, *_check_files(model, seen)]
+    if model.is_backup_due and not any("a backup is due" in one for one in seen.findings):
+        found.append(Violation("backup-not-due", "a key has changed, and status asks for none"))
+    return [
+        *found,
+        *recovery_promises.check_held_passwords(model, seen),
+        *_check_files(model, seen),
+        *recovery_promises.check_lost_list(model, seen),
+        *recovery_promises.check_reported_versions(model, seen),
+    ]
 
 
 def names(finding: str, name: str) -> bool:
@@ -56,11 +65,12 @@ def _check_files(model: Model, seen: Observation) -> Iterator[Violation]:
         if secret.name in model.services[service].with_previous:
             place = node, service, secret.name + PREVIOUS
             allowed[place] = _previous_contents(model, secret, seen.now, seen.files.get(place))
+    allowed = recovery_promises.allow_held_files(model, allowed)
     for place in sorted(allowed.keys() | seen.files.keys()):
         content, expected = seen.files.get(place), allowed.get(place, {None})
         if content not in expected:
             wanted = " or ".join(sorted(one or "no file" for one in expected))
-            kind = "wrong-previous-file" if place[2].endswith(PREVIOUS) else "wrong-file"
+            kind = recovery_promises.name_wrong_file(model, place)
             yield Violation(kind, f"{'/'.join(place)}: {content or 'no file'}, expected {wanted}")
 
 
@@ -126,6 +136,8 @@ def _check_rotation(model: Model, secret: Secret, seen: Observation) -> Iterator
     if report.primary != secret.primary:
         detail = f"version {report.primary} of {name} is primary, expected {secret.primary}"
         yield Violation("wrong-primary", detail)
+    if model.recovery:
+        return
     is_due = report.next_at <= seen.now or (secret.queued and not secret.overlap_may_run(seen.now))
     if report.is_busy and not is_down:
         detail = f"a rotation or revocation of {name} does not end; step {report.step}"
@@ -163,14 +175,21 @@ def _check_access(model: Model, seen: Observation) -> Iterator[Violation]:
             yield Violation("wrong-access", detail)
     for node in sorted(seen.admitted):
         yield Violation("evicted-node-admitted", f"the old certificate of {node} opens a session")
-    expected_nodes = sum(not node.evicted for node in model.nodes.values())
+    expected_nodes = sum(not node.evicted for node in model.nodes.values()) - len(model.awaited)
     if seen.ready_nodes != expected_nodes:
         detail = f"{seen.ready_nodes} nodes are ready and connected, expected {expected_nodes}"
         yield Violation("node-not-ready", detail)
 
 
 def _check_services(model: Model, seen: Observation) -> Iterator[Violation]:
-    for service in sorted(model.unhealthy_services):
+    nodes = model.nodes_of(model.services[PLACED])
+    if nodes and [*seen.placed] != nodes:
+        yield Violation("task-moved", f"{PLACED} was on {nodes[0]}, and is on {seen.placed}")
+    elif not nodes and not model.awaited:
+        yield Violation("task-not-placed", f"{PLACED} has no node")
+    for one in seen.distrust:
+        yield Violation("certificate-rejected", one)
+    for service in sorted(model.unhealthy_services if not model.awaited else ()):
         if not any(names(one, service) for one in seen.findings):
             detail = f"the health check of {service} fails, and status does not name it"
             yield Violation("failing-service-not-named", detail)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.stories.actions import ACTIONS
-from tests.stories.promises import Violation
+from tests.stories.model import Violation
 from tests.stories.stage import initial_model, new_stage
 from tests.stories.steps import Step, draw_steps, format_steps, parse_steps, shrink
 from tests.stories.story import NotApplicableError, Story, ViolationError
@@ -158,6 +158,8 @@ class Runner:
 
 
 def _perform(story: Story, step: Step, outcome: Outcome) -> None:
+    if story.model.recovery and not ACTIONS[step.action].fits_recovery:
+        return
     story.model.now = time.time()
     outcome.steps.append(step)
     try:

@@ -7,7 +7,10 @@ from typing import Final
 
 from tests.stories.actions import ACTIONS
 
-_ALWAYS: Final = frozenset({"rotate_generated", "pass_time", "start_redis", "join", "activate"})
+_ALWAYS: Final = frozenset({
+    "rotate_generated", "pass_time", "start_redis", "join", "activate", "create_backup", "admit",
+    "discard_lost",
+})  # fmt: skip
 
 
 @dataclass(frozen=True)

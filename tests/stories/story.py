@@ -4,8 +4,8 @@ import time
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.stories.model import MINUTE, Model, Observation, note_refused_passwords
-from tests.stories.promises import Violation, find_violations
+from tests.stories.model import MINUTE, Model, Observation, Violation, note_refused_passwords
+from tests.stories.promises import find_violations
 from tests.stories.stage import Stage
 from tests.support.command_line import Done
 
@@ -38,6 +38,16 @@ def expect(condition: object, kind: str, detail: str) -> None:
         raise ViolationError(Violation(kind, detail))
 
 
+@dataclass(frozen=True)
+class Backup:
+    """A whole backup with its increments, and the cluster when the last file was written."""
+
+    files: tuple[str, ...]
+    model: Model
+    seen: Observation
+    node_ids: dict[str, str]
+
+
 @dataclass
 class Story:
     stage: Stage
@@ -50,6 +60,10 @@ class Story:
     """How long differences of some kinds may last instead."""
     seen: Observation = field(init=False)
     """The last observation in which every promise held."""
+    backups: list[Backup] = field(default_factory=list)
+    increment_base: Backup | None = None
+    """The last backup, unless a restore or a new root key has ended its chain."""
+    has_delayed: bool = False
     _numbers: int = 0
 
     def next_number(self) -> int:

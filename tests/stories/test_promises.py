@@ -4,7 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from tests.stories.model import HOUR, Observation, SecretReport, Service, note_refused_passwords
+from tests.stories.model import (
+    HOUR,
+    PLACED,
+    Observation,
+    SecretReport,
+    Service,
+    note_refused_passwords,
+)
 from tests.stories.promises import find_violations
 from tests.stories.stage import initial_model
 
@@ -14,6 +21,7 @@ OWED = "version 1 of secret db must still be revoked: a service pins it"
 def observation(now=0.0, db=("first-db",), logins=None, report=None, files=None, **changes):
     """Return a cluster as it is set up, but for the versions `db` of that secret."""
     model = initial_model(0.0)
+    model.services[PLACED].nodes = ("n1",)
     contents = {
         (node, service, secret.name): db[-1] if secret.name == "db" else secret.value
         for node, service, secret, _ in model.references()
@@ -33,6 +41,7 @@ def observation(now=0.0, db=("first-db",), logins=None, report=None, files=None,
         secrets=secrets,
         findings=(),
         ready_nodes=3,
+        placed=("n1",),
     )
     return replace(seen, **changes)
 
@@ -76,6 +85,8 @@ def after_rotation(now=0.0, **changes):
         ({"visible": {"alice": {"db", "api-key"}, "bob": {"db"}}}, "wrong-access"),
         ({"admitted": frozenset({"n1"})}, "evicted-node-admitted"),
         ({"ready_nodes": 2}, "node-not-ready"),
+        ({"placed": ("n2",)}, "task-moved"),
+        ({"distrust": ("n1 rejects n2",)}, "certificate-rejected"),
         ({"report": {"is_busy": True}}, "rotation-stuck"),
         ({"report": {"must_rotate": True}}, "false-exposure"),
         ({"report": {"next_at": 9 * HOUR}}, "schedule-lost"),
@@ -184,6 +195,12 @@ def test_a_failing_service_must_be_named_and_not_only_counted(model):
     model.unhealthy_services.add("mailer")
     assert kinds(model, observation(findings=("failed: 1",))) == {"failing-service-not-named"}
     assert kinds(model, observation(findings=("service mailer fails",))) == set()
+
+
+def test_a_changed_key_must_make_status_ask_for_a_backup(model):
+    model.is_backup_due = True
+    assert kinds(model, observation()) == {"backup-not-due"}
+    assert kinds(model, observation(findings=("a backup is due, because",))) == set()
 
 
 def test_rights_follow_grants_and_membership(model):
