@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Final, assert_never
 
 from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
+from strongroom.cluster.control.rules.restored import explain_automatic_wait
 from strongroom.cluster.control.rules.revocations import (
     RevocationState,
     has_room_to_fail,
@@ -180,6 +181,8 @@ def _overdue_since(secret: SecretRecord, now_s: float) -> float | None:
 
 def _describe_delay(view: View, secret: SecretRecord) -> str:
     running = open_rotation(view, SecretId(secret.id))
+    if running is None and (waits := explain_automatic_wait(view, secret)):
+        return waits
     if running is None and not has_room_to_fail(secret):
         return "too many of its revocations fail"
     if running is None:

@@ -3,11 +3,11 @@
 import pytest
 
 from strongroom.cluster.control.duties.placement import DOWN_AFTER_S
-from strongroom.cluster.control.rules import restored
+from strongroom.cluster.control.rules import restored, rotation_report
 from strongroom.cluster.store.records import NodeState, RolloutState, VersionState
 from strongroom.cluster.store.steps import Remove, Write
 from tests.unit.control.duties.test_rotations_urgent import in_overlap
-from tests.unit.control.lab import ControlLab
+from tests.unit.control.lab import ADMIN, ControlLab
 from tests.unit.control.restored_lab import admit, begin_incarnation
 from tests.unit.control.rollout_lab import Fleet
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
@@ -111,6 +111,17 @@ async def test_overlap_and_schedule_wait_for_the_node(lab: ControlLab, is_restor
     await rotating.carry_out(step_s=40)
     assert rotating.secret.primary.number > 2
     assert b"first" not in rotating.party.accepted
+
+
+async def test_status_says_that_an_overdue_rotation_waits_for_the_restore(lab: ControlLab) -> None:
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    await begin_incarnation(lab, is_restore=True)
+    lab.clock.advance(2 * EVERY_S)
+    await rotating.carry_out(step_s=40)
+    (finding,) = rotation_report.findings(lab.view, ADMIN, lab.clock.now().timestamp())
+    assert "overdue" in finding["why"]
+    assert "paused after a restore" in finding["why"]
 
 
 async def test_migration_pauses_nothing(lab: ControlLab) -> None:
