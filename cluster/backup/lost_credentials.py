@@ -10,8 +10,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
+import msgspec
+
 from strongroom.cluster.backup.lost import LostVersions
-from strongroom.cluster.control.policy import Action, Principal, Resource, hook_of
+from strongroom.cluster.control.policy import Action, Principal, Resource, authorize, hook_of
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests
 from strongroom.cluster.control.rules.restored import (
     has_awaited_nodes,
@@ -28,6 +30,7 @@ from strongroom.cluster.protocol.api import lost as api
 from strongroom.cluster.protocol.errors import Conflict, HookFailed, NotFound, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.records import SecretRecord, TaskRecord
+from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
 
 TIMEOUT_S: Final = 5.0
@@ -70,6 +73,7 @@ class LostCredentials:
         await self._requests.run_once(context, Action.HOOK_USE, hook, decide)
         server = self._hooks.find_role_servers()[row["hook"]]
         sessions = await postgresql.revoke_version_role(server, role, TIMEOUT_S)
+        await self._record_revocation(context.principal, row)
         if all(one is row or one["secret"] != row["secret"] for one in rows):
             await self._settle(context.principal, row["secret"])
         return {**row, "detail": "revoked", "open_sessions": sessions}
@@ -139,6 +143,23 @@ class LostCredentials:
         ):
             return f"a task lacks the new version; see `strongroom secret versions {name}`"
         return ""
+
+    async def _record_revocation(self, principal: Principal, row: api.LostCredential) -> None:
+        """Remove a revoked role from the other passwords that `status` reports for its secret."""
+        role, hook = row["credential"], Resource("hook", row["hook"])
+        note = postgresql.describe_stray_role(role)
+
+        def decide(view: View) -> Write | None:
+            stored = view.secret_by_name(row["secret"])
+            if stored is None or note not in stored.record.other_passwords:
+                return None
+            others = tuple(one for one in stored.record.other_passwords if one != note)
+            after = msgspec.structs.replace(stored.record, other_passwords=others)
+            now = self._requests.clock.now()
+            entry = authorize(principal, Action.HOOK_USE, hook, now, f"revoked role {role}")
+            return Write((Replace(stored, after),), (entry,))
+
+        await self._requests.store.update(decide)
 
     async def _settle(self, principal: Principal, name: str) -> None:
         """End the listing of a secret's lost versions, after its last role was revoked."""

@@ -125,6 +125,11 @@ async def revoke_version_role(server: Server, role: str, timeout_s: float) -> in
     return after.sessions.get(role, 0)
 
 
+def describe_stray_role(role: str) -> str:
+    """Return the entry of `other_passwords` for a role that belongs to no active version."""
+    return f'role {role} belongs to no active version; `ALTER ROLE "{role}" NOLOGIN` disables it'
+
+
 def find_role(server: Server, value: SecretBytes) -> str:
     """Return the name of a value's role, or "" if it names none."""
     passwords = passwords_of([Credential(VersionNumber(0), value)])
@@ -238,11 +243,7 @@ async def _check_not_account_password(
 
 def _name_other_logins(found: _Inspection, valid_roles: set[str]) -> tuple[str, ...]:
     server = found.server
-    others = [
-        f'role {role} belongs to no active version; `ALTER ROLE "{role}" NOLOGIN` disables it'
-        for role in found.version_roles
-        if role not in valid_roles
-    ]
+    others = [describe_stray_role(role) for role in found.version_roles if role not in valid_roles]
     if found.accepts_own_password and server.user != server.account:
         others.append(
             f"role {server.account} can still log in by itself, with any password that it had; "

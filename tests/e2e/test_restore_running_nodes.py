@@ -163,7 +163,9 @@ def test_role_of_a_lost_version_is_revoked_only_on_command_and_never_in_a_drill(
             "it is rotated",
         )
         assert listed(admin) == {"db-password": "must be revoked"}
-        assert "replaced but not revoked: db-password" in admin.run("status").stdout
+        status = admin.run("status").stdout
+        assert "replaced but not revoked: db-password" in status
+        assert role in status
         new = file.read_text()
         assert (new != lost, admits(new), admits(lost)) == (True, True, True)
         admin.refused(1, "backup", "lost", "--revoke", f"web_{new[:8]}")
@@ -171,6 +173,7 @@ def test_role_of_a_lost_version_is_revoked_only_on_command_and_never_in_a_drill(
             assert role in type_on_node(admin, agent, command.replace("ROLE", role))
         assert (admits(new), admits(lost)) == (True, False)
         assert listed(admin) == {}
+        assert role not in admin.run("status").stdout
         (resume,) = commands_of(f"{PAGE}#what-waits")
         wait_until(
             lambda: "paused" not in admin.run("backup", "lost").stderr, "the pause has ended"
