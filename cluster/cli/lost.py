@@ -28,6 +28,8 @@ DESCRIPTION: Final = (
     "again, pipe `strongroom-agent export` on the node into `strongroom secret rotate` or `secret "
     "create`. See docs/how-to/restore-running-nodes.md."
 )
+_MUST_ROTATE: Final = "must be rotated"
+"""The outcome of a secret of which the store has only older versions."""
 _HEADINGS: Final = ("SECRET", "VERSIONS", "NODES", "SERVICES", "OUTCOME", "NEXT")
 _NAMES: Final[Columns[api.LostSecret]] = (("SECRET", lambda row: row.get("secret")),)
 _CREDENTIALS: Final[Columns[api.LostCredential]] = (
@@ -107,7 +109,7 @@ def _list(args: Namespace, connection: Connection) -> None:
     if silent := found.get("not_reported"):
         warn(
             f"these nodes have not reported to this manager: {cell(silent)}; they too retain their "
-            "files when they are admitted"
+            "files when they are admitted. If one should have, see docs/how-to/node-trust.md"
         )
     elif not found["lost"]:
         warn("no node has reported a version that is missing from the store")
@@ -149,6 +151,11 @@ def _discard(args: Namespace, connection: Connection) -> None:
     for row in result["discarded"]:
         line = f"discarded {row['secret']} {cell(row['versions'])} on {cell(row['nodes'])}"
         say(row["secret"] if args.quiet else line)
+    if older := [row["secret"] for row in result["discarded"] if row["outcome"] == _MUST_ROTATE]:
+        warn(
+            f"the nodes go back to the backup's value of {cell(older)}; if a database or another "
+            "third party no longer accepts it, logins fail until you run `strongroom secret rotate`"
+        )
     if not result["discarded"]:
         warn("nothing is listed, so nothing was discarded")
 

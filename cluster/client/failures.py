@@ -94,7 +94,10 @@ def _local_advice(admin_socket: str) -> str:
     if state == "locked":
         return f"{name} on this machine is locked: run `strongroom unlock{flag}`"
     if state == "empty":
-        return f"{name} on this machine has no cluster yet: run `strongroom init{flag}`"
+        return (
+            f"{name} on this machine has no cluster yet: run `strongroom init{flag}`, or restore a "
+            "backup"
+        )
     return f"{name} on this machine is {state}: see `strongroom status --admin-socket{named}`"
 
 
