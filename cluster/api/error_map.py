@@ -76,12 +76,17 @@ async def _cluster_error(request: Request, error: Exception) -> Response:
 async def _validation_error(_request: Request, error: Exception) -> Response:
     if not isinstance(error, RequestValidationError):
         raise error
-    # The location of a body error may contain a key from the body, so only its first part is
-    # shown, which comes from the schema.
-    where = sorted({str(item["loc"][0]) for item in error.errors() if item.get("loc")})
+    where = sorted({_describe_location(item["loc"]) for item in error.errors() if item.get("loc")})
     return error_response(
         InvalidRequest(f"the request is not valid in its {' and '.join(where) or 'form'}")
     )
+
+
+def _describe_location(location: tuple[int | str, ...]) -> str:
+    """Name a query parameter, which is declared, but no key of a body, which the caller chose."""
+    if location[0] == "query" and len(location) > 1:
+        return f"query parameter `{location[1]}`"
+    return str(location[0])
 
 
 async def _http_error(request: Request, error: Exception) -> Response:

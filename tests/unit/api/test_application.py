@@ -128,13 +128,15 @@ async def test_what_is_not_plainly_valid_is_refused_by_fastapi(query: str) -> No
     calls: list[dict[str, Any]] = []
     answer = await ask(telling(calls), "GET", f"/plain/db?{query}")
     assert (answer.status, answer.body["code"]) == (400, "invalid_request")
-    assert answer.body["message"] == "the request is not valid in its query"
+    name = query.partition("=")[0]
+    assert answer.body["message"] == f"the request is not valid in its query parameter `{name}`"
     assert calls == []
 
 
 async def test_a_required_parameter_is_required(lab: ApiLab) -> None:
     answer = await lab.ask("POST", "/v1/secrets?nam=db", b"value")
-    assert (answer.status, answer.body["message"]) == (400, "the request is not valid in its query")
+    assert answer.status == 400
+    assert answer.body["message"] == "the request is not valid in its query parameter `name`"
 
 
 # --- how errors are answered ----------------------------------------------------------------------
