@@ -29,19 +29,28 @@ The operations of a manager, who may call them, and the fields of their requests
 client generators. Each listener also serves its part at `/openapi.json`. `make docs` writes both
 files from `cluster/protocol/api`; do not edit them.
 
+For curl or another client, `strongroom context export --docker DIR` writes your certificate, its
+key and the cluster's CA. `DIR/env.sh` has the manager's address:
+
+```sh
+curl --cacert DIR/ca.pem --cert DIR/cert.pem --key DIR/key.pem \\
+    --data-binary @password.txt "https://MANAGER:7443/v1/secrets?name=db-password"
+```
+
 - Request bodies are JSON; unknown fields are refused. A secret's value and a config's content are
   sent as the raw body (`application/octet-stream`), with `name` and `label=KEY=VALUE` in the query.
-  Certificates and signing requests are DER in base64.
+  Certificates and signing requests are DER in base64. Unknown query parameters are ignored.
 - Responses may gain fields in later releases, and must not be cached. No response has a secret's
   value, except the sealed one for a node that mounts it.
 - A failed request gets an [error](#errors). In a stream of JSON lines, the last line can be
   `{"error": {"code", "message"}}`.
 - `Strongroom-Revision` in a response is the revision at which the response is true. In a request,
-  it makes the manager wait until it has reached that revision.
-- `Strongroom-Request-Id` makes a write safe to repeat: 26 characters of base32, new for each write.
-  For 10 minutes the same caller, id and body get the first response again, without a token's text.
-  The id is in every response, in the manager's log and in the audit entry of a write, unless a
-  limit refused the request before any work.
+  it makes the manager wait until it has reached that revision. Streams lack the header. The
+  responses of most writes also have a field `revision`, which this page does not list.
+- `Strongroom-Request-Id` makes a write safe to repeat: 26 random characters out of `a-z` and `2-7`,
+  new for each write. For 10 minutes the same caller, id and request get the first response again,
+  without a token's text. The id is in every response, in the manager's log and in the audit entry
+  of a write, unless a limit refused the request before any work.
 - Lists are ordered by name. `limit=1..1000` requests a page, which may be shorter; `next` in the
   response is the `after` of the following page, or null. Filters apply first, and an object that
   exists throughout is listed once. Without `limit`, a [long list](limits.md#lists) is refused.
@@ -280,6 +289,7 @@ def _errors() -> Iterator[str]:
         cases = ", ".join(
             f"`{case.code}`{f' ({case.status})' * (case.status != kind.status)}"
             for case in _below(kind)
+            if "code" in vars(case)
         )
         yield _row([f"`{kind.code}`", str(kind.status), cases])
 
