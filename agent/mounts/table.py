@@ -290,8 +290,8 @@ class MountTable:
             if service_id not in self._staged:
                 wipe(files)
         # A new service that waits for its certificate is reported when it is mounted or has failed.
-        shown = {i: s for i, s in wanted.items() if i not in waiting or self._is_shown(i, errors)}
-        touched = [*shown, *(i for i in errors if i not in wanted)]
+        reportable = [i for i in wanted if i not in waiting or self._has_result(i, errors)]
+        touched = [*reportable, *(i for i in errors if i not in wanted)]
         results = tuple(
             self._result(i, self._reported(i, wanted, waiting), errors) for i in touched
         )
@@ -502,7 +502,7 @@ class MountTable:
                     found[service_id] = read_certificate(entry.mount.files)
         return found
 
-    def _is_shown(self, service_id: str, errors: Mapping[str, str]) -> bool:
+    def _has_result(self, service_id: str, errors: Mapping[str, str]) -> bool:
         return service_id in self._entries or service_id in errors
 
     def _reported(

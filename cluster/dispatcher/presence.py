@@ -5,8 +5,8 @@ when it has had none for `DOWN_AFTER_S`. A node that fails over opens its next s
 second, so a closed session alone does not mean that the node is down.
 
 Two agents with one identity run after a machine was cloned. If a session opens while another agent
-of the node has one, that agent gets its assignments again. If it answers, both run. The record then
-names it as the node's `rival`, and the node's acks do not count: each would count for both agents.
+of the node has one, that agent gets its assignments again. If it responds, both run. The record
+then names it as the node's `rival`, and the node's acks do not count: each would count for both.
 
 After a restore or recovery a node also reports its files; `lost_reports` has those that the store
 lacks.

@@ -1,6 +1,6 @@
 """Agent sessions: the manager's side of one WebSocket to a node.
 
-Two tasks serve a session. The *reader* answers the agent's messages (acks, lease requests, signing
+Two tasks serve a session. The *reader* handles the agent's messages (acks, lease requests, signing
 requests). The *pusher* waits for a change that affects the node and delivers it. It writes
 receipts, waits for a barrier, decides again from the view at that revision, and only then opens and
 sends values. So all that is sent is authorised by the state after the request. Source: ADR 0006,
