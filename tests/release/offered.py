@@ -12,6 +12,7 @@ from strongroom.agent.config import AgentConfig
 from strongroom.cluster.api.openapi import openapi_document
 from strongroom.cluster.config import Config
 from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.wire import EnvelopeKey
 from tests.support.applications import unconnected_applications
 from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
 
@@ -55,6 +56,8 @@ def interface() -> Found:
         if "additionalProperties" in schema or name == "Step":
             for field in schema["properties"]:
                 yield Offered(_EARLIER_NAMES.get(name, name), field), field in schema["required"]
+    for field in EnvelopeKey.__struct_fields__:  # a pair in JSON, so the schema has no names
+        yield Offered(EnvelopeKey.__name__, field), True
 
 
 def settings() -> Found:
