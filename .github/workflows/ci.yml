@@ -43,6 +43,7 @@ jobs:
           - {python: "3.11", command: make property}
           - {python: "3.11", command: make stories SEED=1}
           - {python: "3.11", command: make fuzz SECONDS_EACH=1}
+          - {python: "3.11", command: make test-client}
     container:
       image: python:${{ matrix.python }}-bookworm
       # The tests mount, create namespaces and run a container engine.
