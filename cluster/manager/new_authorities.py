@@ -20,6 +20,7 @@ The result has the newest store format, whatever the backup has: it needs fields
 older manager belongs to it. Source: docs/how-to/theft.md.
 """
 
+import hmac
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 from typing import Final, Self
@@ -146,7 +147,8 @@ class RekeyedBackup(OpenBackup):
         old, _ = backup.founding_records()
         half, now_s = unlock_key.half, clock.now_s()
         known = (*old.unlock_keys, *old.waiting_unlock_keys)
-        if half.verifier in {old.unlock_verifier, *(key.verifier for key in known)}:
+        verifiers = (old.unlock_verifier, *(key.verifier for key in known))
+        if any(hmac.compare_digest(half.verifier, verifier) for verifier in verifiers):
             raise InvalidRequest("new authorities need a new unlock key, not one of the backup")
         keyring, survey = new_keyring(entropy), _Survey()
         survey.read(backup, keyring)

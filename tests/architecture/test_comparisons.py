@@ -28,6 +28,7 @@ ALLOWED = {
     ),
     "agent/joining.py: joined.bundle.root_digest() != token.root_digest": "public certificates'",
     "agent/trust.py: bundle.root_digest() != token.root_digest": "the same",
+    "agent/trust.py: bundle.root_digest() == token.root_digest": "the same",
     "cluster/cli/login.py: context.sign_on.root_digest != place.root_digest": "the same",
     "cluster/pki/trust_bundle.py: hashlib.sha256(der).hexdigest() == root_digest": "the same",
     "cluster/control/operations/enrolment.py: node.public_keys[0] == digest": "a public key's",
@@ -42,6 +43,8 @@ ALLOWED = {
         "which certificate a node uses; no right follows from it"
     ),
     "cluster/control/operations/audit.py: digest != head.digest": "of links, in a signed file",
+    "cluster/control/operations/former_authorities.py: digest_checkpoint(end) != "
+    "former.checkpoint_digest": "of a checkpoint, which is no secret",
     "cluster/control/requests.py: (record.caller, record.digest) != "
     "(context.principal.name, context.digest)": "keyed, of the caller's own request",
     "cluster/dispatcher/presence.py: _digest(session.agent) != after.agent": (

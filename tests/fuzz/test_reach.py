@@ -38,7 +38,6 @@ WITHOUT: Final = {
     "agent/identity.py::AgentIdentity.validity": "the own leaf, which `own-leaf` took",
     "agent/joining.py::_with_renewed_authorities": "bundles that `TrustBundle.verify` took",
     "cluster/backup/authorities.py::_has_expired": STORE,
-    "cluster/control/operations/authority_renewal.py::_is_due": STORE,
     "cluster/control/operations/node_trust.py::NodeTrust.spend_token": STORE,
     "cluster/api/docker/routes.py::_Reading.encoded": "the time of an event of our own",
     "cluster/api/routes_audit.py::checkpoint_routes": "signed here",

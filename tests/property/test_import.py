@@ -8,13 +8,18 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
+from strongroom.cluster.cli.import_encrypted import find_encryption
 from strongroom.cluster.cli.import_formats import read_content
 from strongroom.cluster.cli.importing import secret_name
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
-TEXTS = st.text(st.characters(exclude_characters="\0", exclude_categories=("Cs",)))
+# Values that look encrypted are refused on purpose, and Hypothesis finds their marks in the source.
+TEXTS = st.text(st.characters(exclude_characters="\0", exclude_categories=("Cs",))).filter(
+    lambda text: find_encryption(text.encode()) is None
+)
+BYTES = st.binary(max_size=100).filter(lambda value: find_encryption(value) is None)
 VARIABLES = st.from_regex(r"[A-Za-z_][A-Za-z0-9_]{0,40}", fullmatch=True)
 ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "$": "\\$"})
 
@@ -30,7 +35,7 @@ def test_text_in_double_quotes_comes_back(values: dict[str, str]) -> None:
     assert read(text, "env") == {name: value.encode() for name, value in values.items()}
 
 
-@given(st.dictionaries(VARIABLES, st.binary(max_size=100), max_size=5))
+@given(st.dictionaries(VARIABLES, BYTES, max_size=5))
 def test_any_bytes_come_back_from_a_kubernetes_secret(values: dict[str, bytes]) -> None:
     data = {key: b64encode(value).decode() for key, value in values.items()}
     text = yaml.safe_dump({"kind": "Secret", "metadata": {"name": "web"}, "data": data})

@@ -73,7 +73,7 @@ class _Joiner:
         asked = {"token": self._token, "csr": b64encode(pending.csr).decode(), "name": name}
         caller = await self._connected()
         content = await caller.ask(Call("POST", "/v1/join", msgspec.json.encode(asked)))
-        reply, bundle = read_reply(content)
+        reply, bundle = read_reply(msgspec.json.decode(content))
         bundle.verify(self._digest)
         identity = AgentIdentity(
             name=name,

@@ -4,6 +4,7 @@ import pytest
 
 from strongroom.cluster.control.operations.secrets import Secrets
 from strongroom.cluster.control.rules import generators
+from strongroom.cluster.pki.csr import ed25519_key
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.support.stores import StoreLab
 from tests.unit.api.lab import ApiLab
@@ -21,7 +22,7 @@ async def test_no_key_is_made_for_a_name_that_is_taken(
 
     def rsa_key(bits: int) -> SecretBytes:
         made.append(bits)
-        return SecretBytes(b"key")
+        return ed25519_key()  # a real key that costs nothing
 
     async def attack() -> int:
         body = {"generator": "rsa", "length": 4096}

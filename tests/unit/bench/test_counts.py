@@ -179,7 +179,7 @@ async def test_a_rotation_to_many_nodes_shares_transactions_and_records(
     assert counts.sealed <= 25
     assert counts.opened <= count, "each session opens the value for itself"
     assert counts.written_bytes <= 750 * count
-    assert counts.work <= 730 * count, "each session also looks for policies and held containers"
+    assert counts.work <= 745 * count, "sessions also look for policies, held and retained files"
 
 
 @pytest.mark.parametrize("grown", ["secrets", "services"])
@@ -256,4 +256,4 @@ async def test_sessions_that_open_together_share_transactions(
     assert counts.barriers <= TOGETHER // 10
     assert counts.operations <= TOGETHER + counts.transactions, "a status each"
     assert counts.reads == counts.opened == 0
-    assert counts.work <= 330 * TOGETHER
+    assert counts.work <= 345 * TOGETHER

@@ -415,4 +415,4 @@ def test_restore_prints_commands_that_reach_the_restored_cluster(
     switch = ["strongroom context use new"] if others else []
     assert commands == [*switch, "strongroom node admit n1"], done.err
     assert "before you admit nodes, run `strongroom backup lost`" in done.err
-    assert "set newer signing policies again" in done.err
+    assert "Nodes retain those until you replace or discard them" in done.err

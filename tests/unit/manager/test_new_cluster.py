@@ -1,5 +1,6 @@
 """Founding a cluster: the first records and certificates, and no key in any printed text."""
 
+from base64 import b64decode
 from pathlib import Path
 
 import pytest
@@ -45,7 +46,7 @@ def test_first_operator_is_an_admin_with_a_certificate_of_the_cluster(
     (cluster,) = (one for one in founding.records if isinstance(one, ClusterRecord))
     chain = founding.reply["certificate_chain"]
     assert isinstance(chain, list)
-    leaf, control = (x509.load_der_x509_certificate(der) for der in chain)
+    leaf, control = (x509.load_der_x509_certificate(b64decode(der)) for der in chain)
     leaf.verify_directly_issued_by(control)
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)

@@ -104,7 +104,7 @@ async def test_a_destroyed_value_is_recognised_by_another_manager_after_a_new_ke
 ) -> None:
     await evict(lab)
     await rotate(lab, b"fresh")
-    assert await prune(lab) == (1,)
+    assert await prune(lab) == [1]
     await lab.store.replace_keyring(lab.store.keyring.with_new_epoch(lab.entropy), ())
     other = DispatchLab(stores, await stores.open("m2"))
     assert (await rotate(other, STOLEN))["must_rotate"] == MARK
@@ -119,7 +119,7 @@ async def test_a_mark_from_before_the_upgrade_gets_its_digest_before_a_prune(
     await rotate(lab, b"fresh")
     assert not lab.view.exposed_values.values()
     await lab.store.replace_keyring(replace(lab.store.keyring, format=FORMAT_3), ())
-    assert await prune(lab) == (1,)
+    assert await prune(lab) == [1]
     assert (await rotate(lab, STOLEN))["must_rotate"] == MARK
 
 
