@@ -27,7 +27,6 @@ ALLOWED = {
         "tells accidents in a file, whose end is sealed too"
     ),
     "agent/joining.py: joined.bundle.root_digest() != token.root_digest": "public certificates'",
-    "agent/trust.py: bundle.root_digest() != token.root_digest": "the same",
     "agent/trust.py: bundle.root_digest() == token.root_digest": "the same",
     "cluster/cli/login.py: context.sign_on.root_digest != place.root_digest": "the same",
     "cluster/pki/trust_bundle.py: hashlib.sha256(der).hexdigest() == root_digest": "the same",

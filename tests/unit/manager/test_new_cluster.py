@@ -54,7 +54,7 @@ def test_first_operator_is_an_admin_with_a_certificate_of_the_cluster(
     assert operator.serials == (format(leaf.serial_number, "x"),)
     assert (operator.role.value, cluster.node_ttl_s) == ("admin", 3_600.0)
     bundle = TrustBundle.from_dict(founding.reply["bundle"])
-    assert bundle.control == (chain[1],)
+    assert bundle.control == (b64decode(chain[1]),)
 
 
 def test_cluster_record_knows_the_unlock_key_by_its_verifier_alone(
