@@ -62,8 +62,12 @@ def canned_errors(method: str, target: str, content: object) -> list[str]:
 
 
 def validate_in_tests(method: str, target: str, status: int, content: bytes) -> None:
-    """Validate a response under pytest; benchmarks, which share the helpers, do without."""
-    if "PYTEST_CURRENT_TEST" in os.environ:
+    """Validate a response under pytest; benchmarks, which share the helpers, do without.
+
+    So do the tests of earlier releases, whose managers lack newer fields.
+    """
+    test = os.environ.get("PYTEST_CURRENT_TEST", "")
+    if test and not test.startswith("tests/release/"):
         validate_response(method, target, status, content)
 
 
