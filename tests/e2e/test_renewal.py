@@ -64,11 +64,13 @@ def test_no_message_is_lost_while_a_certificate_is_renewed(cluster: RunningClust
         assert renewed.key_pem != first.key_pem, "a new certificate is for a new key"
 
         assert reading.is_alive(), "its certificate has not ended yet"
+        assert agent.running
+        agent.stop()  # a second renewal would replace the first certificate, and end its session
         reading.join()
         assert any(isinstance(message, wire.Snapshot) for message in received)
         assert datetime.now(UTC) >= not_after
     finally:
         idle.close()
-    assert agent.running
+    agent.start()
     cluster.rotate("renewed", b"last")
-    assert agent.read("renewed", "renewed") == b"last"
+    wait_until(lambda: agent.read("renewed", "renewed") == b"last", "the agent is back")
