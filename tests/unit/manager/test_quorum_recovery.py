@@ -61,6 +61,7 @@ PATIENCE_S = 240.0
 YES = RecoverRequest(data_may_be_lost=True)
 NOT_YET = frozenset({"stopping the listeners", "copying the engine's data"})
 """Steps before the first write to the disk."""
+AFTER_THE_SWITCH = frozenset({"rights are suspended", "opening the store"})
 
 
 def _config(base: Path, name: str) -> Config:
@@ -298,7 +299,7 @@ async def test_interruption_at_every_step_leaves_the_old_or_the_new_state(two: T
                 if len(said) > step:
                     break
             await life._changes.background.stop()
-        ended = place.given_up.exists() or said[-1] == "opening the store"
+        ended = place.given_up.exists() or said[-1] in AFTER_THE_SWITCH
         if not ended and said[-1] not in NOT_YET:
             assert place.survivor.exists(), said
         step += 1
