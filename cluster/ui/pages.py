@@ -32,7 +32,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.printable import printable
 from strongroom.cluster.system import Clock
-from strongroom.cluster.ui import views
+from strongroom.cluster.ui import picture, views
 from strongroom.cluster.ui.client import PageClient
 from strongroom.cluster.ui.commands import Commands, explained
 
@@ -64,7 +64,7 @@ class Shown(NamedTuple):
 
 VIEWS: Final = (
     Shown("/", "attention.html", views.attention, "Attention"),
-    Shown("/picture", "picture.html", views.picture, "Live picture", PICTURE_PAUSE_S),
+    Shown("/picture", "picture.html", picture.picture, "Live picture", PICTURE_PAUSE_S),
     Shown("/secrets", "secrets.html", views.secrets, "Secrets"),
     Shown("/secrets/{name}", "secret.html", views.secret),
     Shown("/nodes", "nodes.html", views.nodes, "Nodes"),

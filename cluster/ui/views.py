@@ -1,6 +1,5 @@
 """The views of the page: managers' responses in, the values of each template out."""
 
-import socket
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from itertools import pairwise
@@ -9,20 +8,16 @@ from typing import Final, NamedTuple
 from strongroom.cluster.client.summaries import list_api_addresses, with_delivery_names
 from strongroom.cluster.protocol.api import exposure as exposure_api
 from strongroom.cluster.protocol.api.audit import AuditLogEntry, read_audit
-from strongroom.cluster.protocol.api.managers import Manager, list_managers
 from strongroom.cluster.protocol.api.nodes import inspect_node, list_nodes
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyState, list_recovery_keys
 from strongroom.cluster.protocol.api.rollouts import inspect_rollout, list_rollouts
 from strongroom.cluster.protocol.api.secrets import Version, inspect_secret
 from strongroom.cluster.protocol.api.status import read_status
-from strongroom.cluster.protocol.api.topology import Topology, show_topology
-from strongroom.cluster.protocol.errors import InvalidRequest, NotFound, Unavailable
-from strongroom.cluster.ui import deliveries, drawing
+from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
+from strongroom.cluster.ui import deliveries
 from strongroom.cluster.ui.client import PageClient, first_row
 from strongroom.cluster.ui.commands import Commands
 
-CONNECT_S: Final = 0.5
-KEPT: Final = "picture"
 SECRETS: Final = 20
 """Secrets on a page. The manager selects the columns of the matrix."""
 BARS: Final = 12
@@ -51,63 +46,6 @@ def attention(
         "nodes": status.get("nodes") or {},
         "status": status,
     }
-
-
-def picture(
-    client: PageClient, _commands: Commands, _query: Mapping[str, str]
-) -> dict[str, object]:
-    """Return the live picture of managers, nodes and services, and the same as text.
-
-    While no manager can answer, it shows the nodes as they were last: they keep their secrets then.
-    """
-    is_old = False
-    try:
-        managers, topology = client.send(list_managers())["managers"], _topology(client)
-        client.kept[KEPT] = (managers, topology, client.now())
-    except Unavailable:
-        if KEPT not in client.kept:
-            raise
-        is_old = True
-        managers, topology, _ = client.kept[KEPT]
-        managers = list(client.each(_alone, managers))
-        topology = _unconnected(topology)
-    return {
-        "is_old": is_old,
-        "seen_at": client.kept[KEPT][2].strftime("%H:%M"),
-        "picture": drawing.picture(managers, topology),
-        "managers": managers,
-        "topology": topology,
-        "away": drawing.away,
-    }
-
-
-def _topology(client: PageClient) -> Topology:
-    try:
-        return client.send(show_topology())
-    except NotFound:
-        raise NotFound(
-            "the managers run an older release, which has no picture: use `strongroom node ls`"
-        ) from None
-
-
-def _alone(manager: Manager) -> Manager:
-    """Return the state of a manager while none can answer for the cluster.
-
-    A locked manager does not listen, so it looks like one that is down.
-    """
-    host, _, port = manager["api_address"].rpartition(":")
-    try:
-        socket.create_connection((host.strip("[]"), int(port)), CONNECT_S).close()
-    except (OSError, ValueError):
-        return {**manager, "state": "down or locked", "leader": False}
-    return {**manager, "state": "waits for others", "leader": False}
-
-
-def _unconnected(topology: Topology) -> Topology:
-    """Return what was known of the nodes, without their connections to managers."""
-    if topology.get("groups") is not None:
-        return topology
-    return {**topology, "nodes": [{**one, "manager": None} for one in topology["nodes"]]}
 
 
 def secrets(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
