@@ -1,7 +1,7 @@
 """The web page of `strongroom dev`:  python -m strongroom.cluster.cli.dev_page
 
-Loads the page's modules while the manager starts, and runs `strongroom ui` when standard input
-ends, which means that the context exists.
+Loads the page's modules while the manager starts, and runs `strongroom ui --edit` when standard
+input ends, which means that the context exists.
 """
 
 import sys
@@ -13,4 +13,5 @@ if __name__ == "__main__":
     import_module("strongroom.cluster.ui.server")
     sys.stdin.read()
     # In a container the environment may name a port, which another dev cluster has taken.
-    sys.exit(main(["ui", "--quiet"]) and main(["ui", "--quiet", "--port", "0"]))
+    command = ["ui", "--edit", "--quiet"]
+    sys.exit(main(command) and main([*command, "--port", "0"]))

@@ -18,8 +18,14 @@ def add_commands(parser: Parser) -> None:
     parser.description = (
         "Prints a URL to open in a browser on this machine. The URL works once, and the page "
         "works as long as this command runs. The page queries the managers with your certificate. "
-        "It is read-only and never fetches secret values; for changes, it shows the commands to "
-        "run."
+        "It never fetches secret values. Without --edit it is read-only, and shows the commands "
+        "that make a change."
+    )
+    parser.add_argument(
+        "--edit",
+        action="store_true",
+        help="add forms that create, attach, rotate and roll back secrets, create services, and "
+        "evict nodes, with your role's permissions",
     )
     parser.add_argument(
         "--port",

@@ -4,12 +4,13 @@ Any user of the machine can reach a port on loopback, and any web site can make 
 requests to it. So a request needs, in this order:
 
     Host             the random name of this run: stops DNS rebinding
-    GET or HEAD      there is nothing to change
-    Origin           none, or this page; Sec-Fetch-Site says the same for links from other sites
+    GET or HEAD      or POST, to the forms of a page that has some
+    Origin           none, or this page; Sec-Fetch-Site says the same for links from other sites.
+                     A POST must name this page, and the forms also check a token in its body
     cookie           set once, for the browser that opened the one-time address first
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from hmac import compare_digest
 from typing import Final
 
@@ -23,6 +24,7 @@ from strongroom.cluster.system import Entropy
 TOKEN_BYTES: Final = 32
 COOKIE: Final = "strongroom"
 ENTRY: Final = "/enter/"
+FORMS: Final = "/edit/"
 
 HEADERS: Final[Mapping[str, str]] = {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
@@ -31,7 +33,8 @@ HEADERS: Final[Mapping[str, str]] = {
     "cache-control": "no-store",
     "cross-origin-opener-policy": "same-origin",
     "cross-origin-resource-policy": "same-origin",
-    "referrer-policy": "no-referrer",
+    # With `no-referrer`, browsers would send "Origin: null" with the page's own forms.
+    "referrer-policy": "same-origin",
     "x-content-type-options": "nosniff",
 }
 
@@ -48,8 +51,17 @@ _ENTERED: Final = (
 class Guard:
     """The ASGI application around the pages."""
 
-    def __init__(self, pages: ASGIApp, host: str, entropy: Entropy, *, first: str = "/") -> None:
-        """`first`: the path of the page that the one-time address leads to."""
+    def __init__(
+        self,
+        pages: ASGIApp,
+        host: str,
+        entropy: Entropy,
+        *,
+        first: str = "/",
+        posts: Sequence[str] = (),
+    ) -> None:
+        """`first`: where the one-time address leads. `posts`: prefixes of paths that take POST."""
+        self._posts = tuple(posts)
         self._pages = pages
         self._host = host
         self._entered = _ENTERED.format(first)
@@ -77,8 +89,9 @@ class Guard:
         """Return the answer to a request that the pages must not see, or None."""
         if request.headers.getlist("host") != [self._host]:
             return _refused(421, "this is not the address that `strongroom ui` printed")
-        if request.method not in {"GET", "HEAD"}:
-            why = "this page changes nothing; use the commands that it shows"
+        is_form = request.method == "POST" and request.url.path.startswith(self._posts)
+        if request.method not in {"GET", "HEAD"} and not is_form:
+            why = "this page changes nothing; use its commands, or `strongroom ui --edit`"
             return _refused(405, why, {"allow": "GET, HEAD"})
         if self._is_foreign(request):
             return _refused(403, "another web site sent this request; open the page itself")
@@ -92,6 +105,8 @@ class Guard:
     def _is_foreign(self, request: Request) -> bool:
         origins = request.headers.getlist("origin")
         if any(origin != f"http://{self._host}" for origin in origins):
+            return True
+        if request.method == "POST" and not origins:
             return True
         # The one-time address may be opened from a terminal that is itself a web page.
         entering = request.url.path.startswith(ENTRY)

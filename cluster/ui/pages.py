@@ -35,6 +35,7 @@ from strongroom.cluster.system import Clock
 from strongroom.cluster.ui import picture, views
 from strongroom.cluster.ui.client import PageClient
 from strongroom.cluster.ui.commands import Commands, explained
+from strongroom.cluster.ui.forms.offers import Offers
 
 PAUSE_S: Final = 2.0
 PICTURE_PAUSE_S: Final = 0.5
@@ -116,6 +117,7 @@ class Pages:
         self._clock = clock
         self._kept: dict[str, Any] = {}
         self._commands = Commands(getattr(args, "context", None))
+        self.offers = Offers(args, clock) if getattr(args, "edit", False) else None
         self._templates = _Templates(
             loader=FileSystemLoader(_HERE / "templates"),
             autoescape=True,
@@ -128,6 +130,7 @@ class Pages:
         self._templates.globals |= {
             "command": self._commands.command,
             "named_in": self._commands.named_in,
+            "offers": self.offers,
             "navigation": [one for one in VIEWS if one.heading],
         }
 
@@ -199,12 +202,12 @@ class Pages:
             await asyncio.sleep(max(pause_s, SHARE * took_s) if drawn.status == OK else PAUSE_S)
 
 
-def application(args: Namespace, clock: Clock) -> Starlette:
-    """Return the pages, without a guard."""
+def application(args: Namespace, clock: Clock, *more: Callable[[Pages], list[Route]]) -> Starlette:
+    """Return the pages, without a guard. `more`: each returns further routes."""
     pages = Pages(args, clock)
     static = Mount("/static", StaticFiles(directory=_HERE / "static"))
     return Starlette(
-        routes=[*map(pages.route, VIEWS), static],
+        routes=[*map(pages.route, VIEWS), *(one for add in more for one in add(pages)), static],
         exception_handlers={404: pages.nothing_here},
     )
 

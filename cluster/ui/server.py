@@ -20,7 +20,7 @@ import uvicorn
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.system import Clock, Entropy
-from strongroom.cluster.ui.guard import Guard
+from strongroom.cluster.ui.guard import FORMS, Guard
 from strongroom.cluster.ui.pages import application
 
 _FAMILIES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
@@ -121,7 +121,8 @@ class Server:
         self._sockets = listen(args.port, args.listen, advice)
         port = self._sockets[0].getsockname()[1]
         host = f"{new_host_name(entropy)}:{port}"
-        self._guard = Guard(pages, host, entropy, first="/picture" if args.picture else "/")
+        first = "/picture" if args.picture else "/"
+        self._guard = Guard(pages, host, entropy, first=first, posts=[FORMS] if args.edit else [])
 
     @property
     def address(self) -> str:
