@@ -34,7 +34,7 @@ def opened_page(cluster: RunningCluster, directory: Path) -> Iterator[tuple[Tab,
         yield tab, address.partition("/enter/")[0]
         os.kill(command.pid, signal.SIGINT)
         assert command.wait() == 0
-        tab.wait_for("document.getElementById('live').textContent.startsWith('not live')")
+        tab.wait_for("document.getElementById('live').textContent.startsWith('paused: run')")
         assert command.text().strip() == address
 
 

@@ -1,9 +1,15 @@
 // Keeps a page up to date, and adds buttons that copy its commands. Without this script the page
 // shows the same content and changes when it is loaded again.
+//
+// Parts with `data-live` are changed in place, so focus, scroll positions and open <details> stay.
+// The header says "live" only while the page shows what the managers said last.
 "use strict";
 
+const LATE_MS = 5000; // how much later than announced a drawing may arrive
 const state = document.getElementById("live");
-let latest = null;
+let latest = null; // a drawing that is not shown completely yet
+let silence = "paused: connecting"; // why no drawings arrive, or ""
+let lateTimer = 0;
 
 function addCopyButtons(within) {
   for (const line of within.querySelectorAll("[data-copy]")) {
@@ -11,76 +17,115 @@ function addCopyButtons(within) {
     button.type = "button";
     button.textContent = "Copy";
     button.setAttribute("aria-label", `Copy: ${line.textContent}`);
-    button.addEventListener("click", async () => {
-      await navigator.clipboard.writeText(line.textContent);
-      button.textContent = "Copied";
-      button.blur(); // else this part would count as in use from now on
-    });
     line.after(button);
   }
 }
 
-// A part that the reader uses right now, by keyboard or selection, is not replaced under them.
-function isInUse(part) {
+document.addEventListener("click", async ({ target }) => {
+  if (!target.matches("[data-copy] + button")) return;
+  await navigator.clipboard.writeText(target.previousElementSibling.textContent);
+  target.textContent = "Copied";
+  setTimeout(() => { target.textContent = "Copy"; }, 2000);
+});
+
+// Rows and links are matched by what they stand for, so that focus stays on the same object.
+function keyOf(node) {
+  if (node.nodeType !== Node.ELEMENT_NODE) return node.nodeName;
+  const name = node.matches("tr, li") ? node.querySelector("a")?.pathname : node.pathname;
+  return `${node.nodeName} ${node.id} ${name ?? ""}`;
+}
+
+function updateAttributes(shown, fresh) {
+  const isReaders = (name) => name === "open" && shown.matches("details");
+  for (const { name } of [...shown.attributes]) {
+    if (!fresh.hasAttribute(name) && !isReaders(name)) shown.removeAttribute(name);
+  }
+  for (const { name, value } of fresh.attributes) {
+    if (shown.getAttribute(name) !== value && !isReaders(name)) shown.setAttribute(name, value);
+  }
+}
+
+// Makes `shown` equal to `fresh`. Returns false if it left text alone that the reader has selected.
+function update(shown, fresh) {
+  if (shown.isEqualNode(fresh)) return true;
+  if (shown.nodeType !== Node.ELEMENT_NODE) {
+    if (isSelected(shown)) return false;
+    shown.nodeValue = fresh.nodeValue;
+    return true;
+  }
+  const unused = Map.groupBy(shown.childNodes, keyOf);
+  const pairs = [...fresh.childNodes].map((child) => [unused.get(keyOf(child))?.shift(), child]);
+  const gone = [...unused.values()].flat();
+  if (gone.some(isSelected)) return false;
+  gone.forEach((child) => child.remove());
+  updateAttributes(shown, fresh);
+  let complete = true;
+  let place = shown.firstChild;
+  for (const [old, child] of pairs) {
+    if (old && !update(old, child)) complete = false;
+    if (old === place) place = place.nextSibling;
+    else shown.insertBefore(old ?? document.importNode(child, true), place);
+  }
+  return complete;
+}
+
+function isSelected(node) {
   const selection = getSelection();
-  const selects = !selection.isCollapsed && selection.containsNode(part, true);
-  return selects || part.contains(document.activeElement);
+  return !selection.isCollapsed && selection.containsNode(node, true);
 }
 
 function showLatest() {
-  if (latest === null) return;
-  let complete = true;
-  const parts = [...document.querySelectorAll("main [data-live]")];
-  const fresh = [...latest.querySelectorAll("main [data-live]")];
-  if (parts.map((part) => part.id).join() !== fresh.map((part) => part.id).join()) {
-    const main = document.querySelector("main");
-    if (isInUse(main)) return;
-    main.replaceChildren(...latest.querySelector("main").cloneNode(true).childNodes);
+  if (latest !== null) {
+    const focused = document.activeElement;
+    const parts = (page) => [...page.querySelectorAll("main [data-live]")];
+    const ids = (page) => parts(page).map((part) => part.id).join();
+    const isSamePage = ids(document) === ids(latest);
+    const [shown, fresh] = [document, latest].map((page) =>
+      isSamePage ? parts(page) : [page.querySelector("main")]);
     document.title = latest.title;
-    addCopyButtons(main);
-    fresh.forEach((part) => known.set(part.id, part.outerHTML));
-  } else {
-    fresh.forEach((part, at) => {
-      if (known.get(part.id) === part.outerHTML) return;
-      if (isInUse(parts[at])) {
-        complete = false;
-        return;
-      }
-      const next = part.cloneNode(true);
-      known.set(part.id, part.outerHTML);
-      parts[at].replaceWith(next);
-      addCopyButtons(next);
-    });
+    if (!shown.map((part, at) => update(part, fresh[at])).includes(false)) latest = null;
+    // A row that moved has lost the focus.
+    if (focused !== document.activeElement) focused?.focus({ preventScroll: true });
+    document.dispatchEvent(new Event("updated"));
   }
-  if (complete) latest = null;
-  document.dispatchEvent(new Event("updated"));
+  const text = silence || (latest === null ? "live" : "paused while text is selected");
+  if (state.textContent !== text) state.textContent = text;
+  state.classList.toggle("on", text === "live");
 }
 
-const known = new Map();
-for (const part of document.querySelectorAll("main [data-live]")) {
-  known.set(part.id, part.outerHTML);
+function setSilence(why) {
+  clearTimeout(lateTimer);
+  silence = why;
+  showLatest();
 }
+
+function connect() {
+  const source = new EventSource(location.href);
+  source.onmessage = (event) => {
+    latest = new DOMParser().parseFromString(event.data, "text/html");
+    addCopyButtons(latest);
+    setSilence("");
+  };
+  // Follows each drawing, changed or not, with the seconds until the next one.
+  source.addEventListener("drawn", (event) => {
+    setSilence("");
+    const late = () => setSilence("paused: waiting for the managers");
+    lateTimer = setTimeout(late, Number(event.data) * 1000 + LATE_MS);
+  });
+  source.onerror = () => setSilence("paused: run `strongroom ui` again if it has ended");
+  return source;
+}
+
 addCopyButtons(document);
 
 if (state !== null && !document.querySelector("[data-still]")) {
   let source = null;
   const follow = () => {
-    if (document.hidden) {
-      source?.close();
-      source = null;
-    } else if (source === null) {
-      source = new EventSource(location.href);
-      source.onmessage = (event) => {
-        state.textContent = "live";
-        latest = new DOMParser().parseFromString(event.data, "text/html");
-        showLatest();
-      };
-      source.onerror = () => {
-        state.textContent = "not live: run `strongroom ui` again if it has ended";
-      };
-    }
+    source?.close();
+    source = document.hidden ? null : connect();
+    setSilence("paused: connecting");
   };
   document.addEventListener("visibilitychange", follow);
-  setInterval(showLatest, 1000);
+  document.addEventListener("selectionchange", showLatest);
   follow();
 }
