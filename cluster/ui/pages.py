@@ -61,6 +61,8 @@ class Shown(NamedTuple):
     """Its name in the navigation; "" for a view that others link to."""
     pause_s: float = PAUSE_S
     """The least time between two drawings while it updates itself."""
+    without_cluster: Callable[[str], dict[str, object]] | None = None
+    """For a page that has content of its own: takes why `view` failed, returns the values."""
 
 
 VIEWS: Final = (
@@ -116,6 +118,7 @@ class Pages:
         self._args = args
         self._clock = clock
         self._kept: dict[str, Any] = {}
+        self._tabs = [one for one in VIEWS if one.heading]
         self._commands = Commands(getattr(args, "context", None))
         self.offers = Offers(args, clock) if getattr(args, "edit", False) else None
         self._templates = _Templates(
@@ -131,8 +134,14 @@ class Pages:
             "command": self._commands.command,
             "named_in": self._commands.named_in,
             "offers": self.offers,
-            "navigation": [one for one in VIEWS if one.heading],
+            "navigation": self._tabs,
         }
+
+    def add_view(self, shown: Shown, templates: Path) -> Route:
+        """Return the route of another package's view, and make it the first tab."""
+        self._templates.loader = FileSystemLoader([_HERE / "templates", templates])
+        self._tabs.insert(0, shown)
+        return self.route(shown)
 
     def route(self, shown: Shown) -> Route:
         """Return the route of a view."""
@@ -164,6 +173,9 @@ class Pages:
 
     def _failure(self, error: Exception, client: PageClient | None, shown: Shown) -> Drawn:
         message, _ = explanation(error)
+        if shown.without_cluster is not None:
+            own = shown.without_cluster(message)
+            return Drawn(self._html(shown.template, own, client, shown), OK)
         denied = isinstance(error, PermissionDenied)
         if denied and client is not None:
             role = client.context.role

@@ -12,16 +12,18 @@ another port of `localhost` never receives this run's cookie.
 import errno
 import socket
 from argparse import Namespace
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import uvicorn
+from starlette.routing import Route
 
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.system import Clock, Entropy
 from strongroom.cluster.ui.guard import FORMS, Guard
-from strongroom.cluster.ui.pages import application
+from strongroom.cluster.ui.pages import Pages, application
 
 _FAMILIES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 _NO_FAMILY: Final = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}
@@ -109,20 +111,36 @@ CONNECTIONS: Final = 100
 """Connections at the same time; a browser uses six, and one for each page that updates itself."""
 
 
+class Addition(NamedTuple):
+    """A start page that another package adds. It also works while there is no cluster."""
+
+    path: str
+    """The paths below it take POST."""
+    routes: Callable[[Pages], list[Route]]
+
+
 class Server:
     """One run of `strongroom ui`."""
 
-    def __init__(self, args: Namespace, *, is_default_port: bool) -> None:
+    def __init__(
+        self, args: Namespace, *, is_default_port: bool, addition: Addition | None = None
+    ) -> None:
         """Take a port. Raises the errors of `connect` if the operator has no usable context."""
-        connect(args)
-        pages = application(args, Clock())
+        first, posts = "/picture" if args.picture else "/", [FORMS] if args.edit else []
+        more: list[Callable[[Pages], list[Route]]] = []
+        if addition is None:
+            connect(args)
+        else:
+            first = addition.path
+            posts.append(f"{addition.path}/")
+            more.append(addition.routes)
+        pages = application(args, Clock(), *more)
         entropy = Entropy()
         advice = _FREE_THE_PORT if is_default_port else _OTHER_PORT
         self._sockets = listen(args.port, args.listen, advice)
         port = self._sockets[0].getsockname()[1]
         host = f"{new_host_name(entropy)}:{port}"
-        first = "/picture" if args.picture else "/"
-        self._guard = Guard(pages, host, entropy, first=first, posts=[FORMS] if args.edit else [])
+        self._guard = Guard(pages, host, entropy, first=first, posts=posts)
 
     @property
     def address(self) -> str:
