@@ -98,7 +98,7 @@ def refusal(error: str, description: str) -> ClusterError:
         case "invalid_client" | "unauthorized_client":
             return InvalidRequest(
                 f"the provider refuses this client: {said}; register it as a public client with "
-                "PKCE, see docs/how-to/teams.md#single-sign-on"
+                "PKCE, see docs/how-to/sign-on.md"
             )
         case _:
             return Unavailable(f"the provider answered: {said or 'nothing'}; run the command again")

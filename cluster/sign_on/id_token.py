@@ -7,10 +7,8 @@ nothing to others. Pure. Source: OpenID Connect Core 1.0 section 3.1.3.7, RFC 87
 
 import hashlib
 import hmac
-import re
 import warnings
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from joserfc import jwt
@@ -25,7 +23,8 @@ from joserfc.jwk import JWKRegistry, Key, KeySet
 from joserfc.jws import JWSRegistry
 
 from strongroom.cluster.protocol.errors import PermissionDenied, Unavailable
-from strongroom.cluster.store.records import Person, SignOnRecord
+from strongroom.cluster.sign_on.identity import SignedOn
+from strongroom.cluster.store.records import NameClaim, Person, SignOnRecord
 
 ALGORITHMS: Final = ("RS256", "PS256", "ES256", "EdDSA", "Ed25519")
 """Signatures only: whoever knows the secret of a MAC can make tokens too."""
@@ -45,27 +44,10 @@ _CLAIMS: Final = {
     "nbf": f"is not valid yet; {_CLOCKS}",
 }
 """Why a token is refused, by the claim that is wrong."""
-_NOT_IN_NAMES: Final = re.compile(r"[^a-z0-9._-]+")
-_NOT_AT_ENDS: Final = "-._"
-_NAME_LENGTH: Final = 64
 
 
 class UnknownKey(Exception):  # noqa: N818  # the caller fetches the keys again
     """The token names a key that is not among the provider's known ones."""
-
-
-@dataclass(frozen=True, slots=True)
-class SignedOn:
-    """What an ID token proves."""
-
-    person: Person
-    name: str
-    """For the operator's record, in the form of names."""
-    groups: tuple[str, ...]
-    digest: str
-    """Hex SHA-256 of what the signature covers; the signature itself may have several forms."""
-    until_s: float
-    """When the token is too old for every manager's clock."""
 
 
 def read_keys(described: Sequence[Mapping[str, object]]) -> KeySet:
@@ -96,7 +78,7 @@ def read_id_token(
     check_nonce(claims.get("nonce"), key_digest, device_codes=sign_on.device_codes)
     return SignedOn(
         Person(issuer=sign_on.issuer, subject=str(claims["sub"])),
-        _name(claims, sign_on.name_claim),
+        _name(claims, sign_on),
         _groups(claims, sign_on.groups_claim),
         hashlib.sha256(text.rpartition(".")[0].encode()).hexdigest(),
         issued_s + LONGEST_AGE_S + LEEWAY_S,
@@ -159,12 +141,10 @@ def check_nonce(nonce: object, key_digest: str, *, device_codes: bool) -> None:
         raise _refused(f"belongs to another key; {_AGAIN}")
 
 
-def _name(claims: Mapping[str, object], claim: str) -> str:
-    """Return the operator's name: `Ada@example.org` becomes `ada-example.org`."""
+def _name(claims: Mapping[str, object], sign_on: SignOnRecord) -> NameClaim:
+    claim = sign_on.name_claim
     stated = claims.get(claim)
-    text = stated.lower() if isinstance(stated, str) else ""
-    name = _NOT_IN_NAMES.sub("-", text).strip(_NOT_AT_ENDS)[:_NAME_LENGTH].strip(_NOT_AT_ENDS)
-    if not name:
+    if not isinstance(stated, str) or not _is_name(stated):
         raise _refused(
             f"has no claim {claim} with a name; have the provider put it into ID tokens, or choose "
             "another claim with `strongroom sign-on set --name-claim`"
@@ -172,7 +152,13 @@ def _name(claims: Mapping[str, object], claim: str) -> str:
     verified = claims.get("email_verified")
     if claim == "email" and verified is not None and verified not in (True, "true"):
         raise _refused("has an email address that the provider did not verify; verify it there")
-    return name
+    is_verified = claim == "email" and verified is not None
+    return NameClaim(value=stated, verified=is_verified, client_id=sign_on.client_id)
+
+
+def _is_name(text: str) -> bool:
+    has_surrogates = text.encode(errors="replace").decode() != text
+    return any(character.isalnum() for character in text) and not has_surrogates
 
 
 def _groups(claims: Mapping[str, object], claim: str) -> tuple[str, ...]:

@@ -1,26 +1,20 @@
-"""Connects an identity provider to the cluster, and admits the operators who sign on there.
+"""Connects an identity provider to the cluster, and checks the people who sign on there.
 
-An ID token and a certificate request become a certificate for hours, which is not renewed: who is
-removed at the provider loses access with it. A name is never taken over: the operator of a record
-is the provider's subject, and whoever was removed here stays out until an admin admits them. The
-transaction requires the settings with which the token was checked. Source: ADR 0025.
+Whoever was removed here stays out until an admin admits them. Source: ADR 0025.
 """
 
-import hmac
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.callers import anonymous, teams_of
+from strongroom.cluster.control.callers import anonymous
 from strongroom.cluster.control.issuing import (
     Issuer,
     Request,
     active_managers,
-    enrolment_reply,
     trust_bundle,
 )
 from strongroom.cluster.control.operations.contents import check_name_free
-from strongroom.cluster.control.operations.enrolment import REPLY_KEPT, same_join
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import (
     Decision,
@@ -39,8 +33,8 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     Unavailable,
 )
-from strongroom.cluster.protocol.ids import TokenId
 from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.sign_on.admission import Admission, get_sign_on
 from strongroom.cluster.sign_on.login_address import LoginAddress
 from strongroom.cluster.sign_on.provider import https_target, tls_context
 from strongroom.cluster.sign_on.provider_keys import ProviderKeys
@@ -49,36 +43,16 @@ from strongroom.cluster.store.records import (
     WAITING_SIGN_ON_ID,
     Kind,
     NameRecord,
-    OperatorRecord,
-    OperatorRole,
-    PendingJoin,
     SignOnRecord,
-    TakenIdToken,
     name_id,
 )
-from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
-from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import iso_time
-
-if TYPE_CHECKING:
-    from strongroom.cluster.sign_on.id_token import SignedOn
+from strongroom.cluster.store.records.codec import encode, find_newer_field
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step
+from strongroom.cluster.store.view import View
 
 SHORTEST_TTL_S: Final = 300.0
 LONGEST_TTL_S: Final = 24 * 3600.0
-MACHINES: Final = 8
-"""On how many machines a person may be signed on; each has a key and a certificate."""
-MOST_TAKEN: Final = 32
-"""How often a person may sign on while the first of the ID tokens would still be valid."""
 _RESOURCE: Final = Resource(Kind.SIGN_ON.value)
-_NONE: Final = (
-    "no identity provider is connected; an admin connects one with `strongroom sign-on set`, or "
-    "adds an operator with `strongroom operator add`"
-)
-
-_WAITING: Final = (
-    "sign-on is suspended since a restore or recovery; an admin admits it with `strongroom backup "
-    "rights admit sign-on`"
-)
 
 
 class SignOn:
@@ -86,7 +60,7 @@ class SignOn:
 
     def __init__(self, requests: Requests, issuer: Issuer) -> None:
         self._requests = requests
-        self._issuer = issuer
+        self._admission = Admission(requests, issuer)
         self._keys = ProviderKeys(requests.clock)
 
     async def set(
@@ -103,9 +77,17 @@ class SignOn:
         except Unavailable as error:
             # A wrong address, more often than an outage: other managers need not be asked too.
             raise InvalidRequest(error.message) from None
+        return await self.store(context, sign_on)
+
+    async def store(
+        self, context: RequestContext, sign_on: SignOnRecord
+    ) -> Result[api.SignOnSettings]:
+        """Put checked settings in force, those of a provider or of a directory."""
 
         def decide(view: View) -> Decision[api.SignOnSettings]:
             require_format(view, FORMAT_2, "single sign-on")
+            if (newer := find_newer_field(sign_on.kind, encode(sign_on), view.format)) is not None:
+                require_format(view, newer[1], f"the setting `{newer[0].partition('.')[2]}`")
             before = view.sign_on.get(SIGN_ON_ID)
             creator = choose_creator(view, context.principal.name)
             after = msgspec.structs.replace(sign_on, created_by=creator)
@@ -120,7 +102,7 @@ class SignOn:
         """Disconnect the provider: nobody signs on any more. Certificates stay valid."""
 
         def decide(view: View) -> Decision[api.RemovedSignOn]:
-            stored = view.sign_on.get(WAITING_SIGN_ON_ID) or _get(view)
+            stored = view.sign_on.get(WAITING_SIGN_ON_ID) or get_sign_on(view)
             return Decision([Remove(stored)], {"issuer": stored.record.issuer})
 
         return await self._requests.run_once(context, Action.SIGN_ON_REMOVE, _RESOURCE, decide)
@@ -129,11 +111,11 @@ class SignOn:
         """Return the settings, and the addresses at which people sign on. Raises NotFound."""
         self._requests.check(principal, Action.SIGN_ON_READ, _RESOURCE)
         view = self._requests.store.view
-        return _settings_response(view, _get(view).record)
+        return _settings_response(view, get_sign_on(view).record)
 
     def offer(self) -> api.LoginOffer:
         """Return what a machine needs to sign on; anybody may know it. Raises NotFound."""
-        sign_on = _get(self._requests.store.view).record
+        sign_on = get_sign_on(self._requests.store.view).record
         return {
             "issuer": sign_on.issuer,
             "client_id": sign_on.client_id,
@@ -178,136 +160,13 @@ class SignOn:
         """
         request = Request.of(csr)
         caller, resource = anonymous(peer_ip), Resource(Kind.OPERATOR.value)
-        sign_on = _get(self._requests.store.view)
+        sign_on = get_sign_on(self._requests.store.view)
         try:
             who = await self._keys.read(id_token, sign_on.record, request.digest)
         except PermissionDenied as error:
             self._requests.note_refusal(caller, Action.OPERATOR_LOGIN, resource, reason_of(error))
             raise
-
-        def decide(view: View) -> Decision[api.LoginEnrolment]:
-            if _get(view).record != sign_on.record:
-                raise Conflict(
-                    "the provider was replaced just now; run `strongroom operator login`"
-                )
-            return self._admitted(view, sign_on, who, request)
-
-        return await self._requests.admit(
-            caller,
-            Action.OPERATOR_LOGIN,
-            Resource(Kind.OPERATOR.value, who.name),
-            decide,
-            explained=True,
-        )
-
-    def _admitted(
-        self, view: View, sign_on: Stored[SignOnRecord], who: "SignedOn", request: Request
-    ) -> Decision[api.LoginEnrolment]:
-        now = self._requests.clock.now()
-        before = find_operator(view, who)
-        token_id = TokenId(who.digest)
-        if before is not None:
-            earlier = before.record.enrolment
-            if earlier is not None and same_join(earlier, token_id, request, now):
-                return Decision((), msgspec.json.decode(earlier.reply))
-        operator = _present(before, who, now.timestamp(), sign_on.record.admin_group)
-        issued = self._issuer.operator(view, operator.id, request, sign_on.record.ttl_s)
-        reply: api.LoginEnrolment = {
-            "name": operator.id,
-            "role": operator.role.value,
-            "groups": list(operator.groups),
-            "teams": [team.record.id for team in teams_of(view, operator)],
-            "expires_at": iso_time(issued.not_after_s),
-            **enrolment_reply(view, issued.chain),
-        }
-        after = msgspec.structs.replace(
-            operator,
-            serials=(issued.serial, *operator.serials)[:MACHINES],
-            not_after=issued.not_after_s,
-            renewed_in=issued.renewed_in,
-            enrolment=PendingJoin(
-                token_id=token_id,
-                public_key_digest=request.digest,
-                reply=msgspec.json.encode(reply),
-                expires_at=(now + REPLY_KEPT).timestamp(),
-            ),
-        )
-        steps: list[Step] = [Require(sign_on), Require(issued.signer)]
-        if before is None:
-            check_name_free(view, Kind.OPERATOR, after.id)
-            creator = choose_creator(view, sign_on.record.created_by, "sign-on")
-            after = msgspec.structs.replace(after, created_by=creator)
-            claim = NameRecord(id=name_id(Kind.OPERATOR, after.id), owner=after.id)
-            steps += [Create(after), Create(claim)]
-        else:
-            steps.append(Replace(before, after))
-        return Decision(steps, reply)
-
-
-def find_operator(view: View, who: "SignedOn") -> Stored[OperatorRecord] | None:
-    """Return the record of a person, or None for a new one.
-
-    Raises PermissionDenied for a person who was removed, or whose name is somebody else's.
-    """
-    operators = view.operators.values()
-    known = [one for one in operators if one.record.person == who.person]
-    found = next(
-        iter(known or (one for one in operators if one.record.id.lower() == who.name)), None
-    )
-    if found is None:
-        return None
-    name, person = found.record.id, found.record.person
-    if found.record.removed_at is not None:
-        raise PermissionDenied(
-            f"operator {name} was removed; an admin lets them sign on again with `strongroom "
-            f"operator admit {name}`"
-        )
-    if person is None:
-        raise PermissionDenied(
-            f"operator {name} was added by an admin and has a certificate of their own; to let "
-            f"them sign on instead, an admin runs `strongroom operator rm {name}`, then "
-            f"`strongroom operator admit {name}`"
-        )
-    # After a change of the provider, people keep their operators by name.
-    if person != who.person and person.issuer == who.person.issuer:
-        raise PermissionDenied(
-            f"the name {name} belongs to another person at the provider; if they have left, an "
-            f"admin runs `strongroom operator rm {name}`, then `strongroom operator admit {name}`"
-        )
-    return found
-
-
-def _present(
-    before: Stored[OperatorRecord] | None, who: "SignedOn", now_s: float, admin_group: str
-) -> OperatorRecord:
-    """Return an operator with the rights that the provider gives them now."""
-    is_admin = bool(admin_group) and admin_group in who.groups
-    role = OperatorRole.ADMIN if is_admin else OperatorRole.MEMBER
-    if before is None:
-        earlier = OperatorRecord(id=who.name, role=role, created_at=now_s)
-    else:
-        earlier = before.record
-    taken = tuple(one for one in earlier.taken if now_s < one.until)
-    if any(hmac.compare_digest(one.digest, who.digest) for one in taken):
-        raise PermissionDenied(
-            "the ID token was used before; run `strongroom operator login` again"
-        )
-    if len(taken) >= MOST_TAKEN:
-        raise PermissionDenied("this person signs on too often; try again in ten minutes")
-    return msgspec.structs.replace(
-        earlier,
-        role=role,
-        groups=who.groups,
-        person=who.person,
-        taken=(*taken, TakenIdToken(who.digest, who.until_s)),
-    )
-
-
-def _get(view: View) -> Stored[SignOnRecord]:
-    stored = view.sign_on.get(SIGN_ON_ID)
-    if stored is None:
-        raise NotFound(_WAITING if WAITING_SIGN_ON_ID in view.sign_on else _NONE)
-    return stored
+        return await self._admission.certify(sign_on, who, request, peer_ip)
 
 
 def _check(sign_on: SignOnRecord) -> None:

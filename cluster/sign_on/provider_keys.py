@@ -11,14 +11,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied, Unavailable
+from strongroom.cluster.sign_on.identity import SignedOn
 from strongroom.cluster.sign_on.provider import Web
 from strongroom.cluster.store.records import SignOnRecord
 from strongroom.cluster.system import Clock
 
 if TYPE_CHECKING:
     from joserfc.jwk import KeySet
-
-    from strongroom.cluster.sign_on.id_token import SignedOn
 
 KEPT_S: Final = 3600.0
 """A key that the provider withdraws is accepted for so long."""
@@ -44,7 +43,7 @@ class ProviderKeys:
         self._failure = ""
         self._fetched_s = 0.0
 
-    async def read(self, id_token: str, sign_on: SignOnRecord, key_digest: str) -> "SignedOn":
+    async def read(self, id_token: str, sign_on: SignOnRecord, key_digest: str) -> SignedOn:
         """Return who signs on. Raises PermissionDenied, and Unavailable without the provider."""
         # joserfc takes memory, which managers without single sign-on do not need.
         from strongroom.cluster.sign_on.id_token import (  # noqa: PLC0415

@@ -53,7 +53,7 @@ ELSEWHERE: Final = {
     ("somebody-leaves", ""): "tests/e2e/test_somebody_leaves.py",
     ("restored-rights", ""): "tests/e2e/test_restored_rights.py",
     ("managers#unlock-keys", "strongroom"): "tests/e2e/test_unlock_keys.py",
-    ("teams#single-sign-on", "strongroom"): "tests/e2e/test_sign_on.py",
+    ("sign-on", "strongroom"): "tests/e2e/test_sign_on.py",
     ("ui", "strongroom ui"): "tests/e2e/test_ui.py",
     ("ui", "ssh"): "tests/e2e/test_ui.py",
     ("ui", "docker-compose up page"): "tests/containers/test_page.py",

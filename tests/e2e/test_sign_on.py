@@ -53,7 +53,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         admin = CommandLine(cluster.base / "admin")
         as_root = ("--admin-socket", str(cluster.managers[0].admin_socket))
         admin.ok("operator", "renew", "admin", *as_root)
-        _, *words = commands_of("teams#single-sign-on")[0].split()
+        _, *words = commands_of("sign-on")[0].split()
         words[words.index("--issuer") + 1] = provider.issuer
         words += ["--ca-file", str(provider.ca_file), "--admin-group", "platform"]
         printed = admin.ok(*words, "--device-codes")

@@ -6,6 +6,7 @@ import msgspec
 
 from strongroom.cluster.protocol.ids import Incarnation, TokenId
 from strongroom.cluster.protocol.service_ids import FIRST, LAST, IdRange
+from strongroom.cluster.store.records.directory import Directory
 from strongroom.cluster.store.records.kinds import FORMAT, Kind, Record
 
 CLUSTER_ID = "cluster"
@@ -234,7 +235,22 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     port: int = 0
     """The port on loopback to which browsers return; 0: any."""
     created_by: str = ""
-    """Who set it. Format 3."""
+    """Who set it. Format 3, like the fields below."""
+    required_groups: tuple[str, ...] = ()
+    """If set, only people in one of them, or in the admin group, sign on."""
+    required_domains: tuple[str, ...] = ()
+    """If set, only people with a verified email address in one of them sign on. Lower case."""
+    scopes: tuple[str, ...] = ()
+    """Requested besides `openid`; empty: chosen from those that the provider lists."""
+    client_secret: str = ""
+    """If set, managers call the token endpoint in place of people's machines. Never shown."""
+    proxy: str = ""
+    """The HTTP proxy through which managers reach the provider; "": that of their environment."""
+    directory: Directory | None = None
+    """Set if people sign on at an LDAP directory, and not at an OpenID Connect provider."""
+
+    def __repr__(self) -> str:
+        return f"SignOnRecord(issuer={self.issuer!r})"
 
 
 class ManagerState(StrEnum):

@@ -141,6 +141,19 @@ class Person(msgspec.Struct, frozen=True):
     subject: str
 
 
+class NameClaim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What an operator's name is made from; it recognises them when their subject changes."""
+
+    value: str
+    """Exactly as the provider stated it."""
+    verified: bool = False
+    """Whether it is an email address that the provider vouches for."""
+    client_id: str = ""
+    """The client for which the subject was issued."""
+    account: str = ""
+    """The provider's id of the person for all clients, where subjects differ by client."""
+
+
 class TakenIdToken(msgspec.Struct, frozen=True):
     """An ID token that cannot be used again."""
 
@@ -177,6 +190,8 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The ID tokens that gave them a certificate and are still valid."""
     created_by: str = ""
     """Who added them, or set the provider at which they first signed on. Format 3."""
+    claim: NameClaim | None = None
+    """As of their last sign-on. Format 3."""
 
     @property
     def waits(self) -> bool:

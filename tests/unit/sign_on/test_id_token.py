@@ -15,11 +15,11 @@ from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.sign_on.id_token import (
     LEEWAY_S,
     LONGEST_AGE_S,
-    SignedOn,
     UnknownKey,
     read_id_token,
     read_keys,
 )
+from strongroom.cluster.sign_on.identity import SignedOn
 from tests.support.id_tokens import claims_of, id_token, new_signer, sign_on_record
 
 NOW_S = 1_800_000_000.0

@@ -24,10 +24,11 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.sign_on import admission
 from strongroom.cluster.sign_on import id_token as id_token_module
-from strongroom.cluster.sign_on import operations
-from strongroom.cluster.sign_on.id_token import SignedOn
-from strongroom.cluster.sign_on.operations import MACHINES, MOST_TAKEN, SignOn
+from strongroom.cluster.sign_on.admission import MACHINES, MOST_TAKEN
+from strongroom.cluster.sign_on.identity import SignedOn
+from strongroom.cluster.sign_on.operations import SignOn
 from strongroom.cluster.sign_on.provider_keys import PAUSE_S
 from strongroom.cluster.store.records import OperatorRecord, OperatorRole, Person
 from strongroom.cluster.store.view import View
@@ -154,7 +155,7 @@ async def test_nobody_signs_for_the_provider(scene: Scene, monkeypatch: pytest.M
 
 
 @pytest.mark.threat("T-107")
-@pytest.mark.control("T-107", without="cluster/sign_on/operations.py::find_operator")
+@pytest.mark.control("T-107", without="cluster/sign_on/identity.py::find_operator")
 async def test_a_name_at_the_provider_takes_over_no_operator(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,7 +169,7 @@ async def test_a_name_at_the_provider_takes_over_no_operator(
     def by_name(view: View, who: SignedOn) -> object:
         return view.operators.get(who.name)
 
-    monkeypatch.setattr(operations, "find_operator", by_name)
+    monkeypatch.setattr(admission, "find_operator", by_name)
     assert (await scene.login("mallory", preferred_username="Ada"))["name"] == "ada"
 
 
@@ -213,15 +214,15 @@ async def test_who_left_the_provider_has_no_access_after_hours(
     assert (await cases.operators.renew(principal, csr))["name"] == "bob-example.org"
 
 
-async def test_a_new_provider_knows_the_same_people_by_their_names(
+async def test_a_new_provider_knows_the_same_people_by_their_verified_addresses(
     scene: Scene, tmp_path: Path
 ) -> None:
     await scene.connect()
-    await scene.login("bob")
+    await scene.login("bob", email_verified=True)
     (tmp_path / "new").mkdir()
     with signing_provider(tmp_path / "new") as scene.provider:
         await scene.connect()
-        await scene.login("bob", sub="7")
+        await scene.login("bob", sub="7", email_verified=True)
         assert scene.operator("bob-example.org").person == Person(scene.provider.issuer, "7")
         assert scene.sign_on.show(ADMIN)["issuer"] == scene.provider.issuer
         await scene.sign_on.remove(scene.context())

@@ -1,0 +1,159 @@
+"""Decides which operator a person who signed on is. Pure.
+
+A person is an issuer and a subject. A name is only made from a claim, and several claims may
+shorten to the same name, so a name alone never leads to an operator:
+
+    the operator has                                        the person
+    the same issuer and subject                             is that operator
+    another issuer or client, and the same verified claim   takes it over
+    been opened by `operator admit`, and has their name     takes it over
+    their name, made from a different claim                 gets a name with a suffix
+    their name or claim otherwise                           is refused
+
+Source: ADR 0025.
+"""
+
+import hashlib
+import re
+import shlex
+from dataclasses import dataclass
+from typing import Final
+
+from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.store.records import NameClaim, OperatorRecord, Person
+from strongroom.cluster.store.view import Stored, View
+
+ANY_SUBJECT: Final = ""
+"""The subject of an operator whom `operator admit` has opened for a hand-over."""
+_NOT_IN_NAMES: Final = re.compile(r"[^a-z0-9._-]+")
+_NOT_AT_ENDS: Final = "-._"
+_NAME_LENGTH: Final = 64
+_SUFFIX_LENGTH: Final = 8
+
+
+@dataclass(frozen=True, slots=True)
+class SignedOn:
+    """What a provider or a directory has proven of a person."""
+
+    person: Person
+    claim: NameClaim
+    groups: tuple[str, ...]
+    digest: str
+    """Hex SHA-256 that identifies the proof, so that it is taken once. Never from a password."""
+    until_s: float
+    """When the proof is too old for every manager's clock."""
+    domain: str = ""
+    """The domain of their verified email address, in lower case; "": none is proven."""
+
+    @property
+    def name(self) -> str:
+        """The operator's name, if it is free: `Ada@example.org` becomes `ada-example.org`."""
+        return _shorten(self.claim.value, _NAME_LENGTH) or _name_with_suffix(self)
+
+
+def find_operator(view: View, who: SignedOn) -> Stored[OperatorRecord] | None:
+    """Return the record of a person, or None for a new one.
+
+    Raises PermissionDenied for a person who was removed, or who may or may not be an operator.
+    """
+    operators = list(view.operators.values())
+    for stored in operators:
+        if stored.record.person == who.person:
+            return _unless_removed(stored)
+    former = [stored for stored in operators if _is_from_former_provider(stored.record, who)]
+    proven = [stored for stored in former if _is_proven(stored.record, who)]
+    if len(proven) == 1:
+        return _unless_removed(proven[0])
+    names = {who.name, _name_with_suffix(who)}
+    named = [stored for stored in operators if stored.record.id.lower() in names]
+    for stored in (*former, *named):
+        if _is_opened_for(stored.record, who):
+            return _unless_removed(stored)
+    alike = [stored for stored in former if _has_claim_like(stored.record, who)]
+    unclear = [one for one in named if one.record.claim is None or _has_claim_like(one.record, who)]
+    if doubtful := [*proven, *alike, *unclear]:
+        raise _refusal(_unless_removed(doubtful[0]).record, who)
+    return None
+
+
+def choose_name(view: View, who: SignedOn) -> str:
+    """Return the name for a person of whom `find_operator` found no record."""
+    local_part = who.claim.value.partition("@")[0]
+    is_taken = any(stored.record.id.lower() == who.name for stored in view.operators.values())
+    # An address in another script would be named after its domain alone.
+    return _name_with_suffix(who) if is_taken or not _shorten(local_part, 1) else who.name
+
+
+def _shorten(text: str, length: int) -> str:
+    return _NOT_IN_NAMES.sub("-", text.lower()).strip(_NOT_AT_ENDS)[:length].strip(_NOT_AT_ENDS)
+
+
+def _name_with_suffix(who: SignedOn) -> str:
+    stem = _shorten(who.claim.value, _NAME_LENGTH - _SUFFIX_LENGTH - 1) or "person"
+    return f"{stem}-{hashlib.sha256(who.claim.value.encode()).hexdigest()[:_SUFFIX_LENGTH]}"
+
+
+def _is_from_former_provider(operator: OperatorRecord, who: SignedOn) -> bool:
+    """Return whether the person may have had another subject when this operator last signed on.
+
+    Some providers give a person a different subject for each client.
+    """
+    if operator.person is None:
+        return False
+    return (
+        operator.person.issuer != who.person.issuer
+        or operator.person.subject == ANY_SUBJECT
+        or (operator.claim is not None and operator.claim.client_id != who.claim.client_id)
+    )
+
+
+def _is_proven(operator: OperatorRecord, who: SignedOn) -> bool:
+    known, given = operator.claim, who.claim
+    if known is None or operator.person is None:
+        return False
+    if known.account and given.account and operator.person.issuer == who.person.issuer:
+        return known.account == given.account
+    return known.verified and given.verified and known.value == given.value
+
+
+def _is_opened_for(operator: OperatorRecord, who: SignedOn) -> bool:
+    if operator.person != Person(who.person.issuer, ANY_SUBJECT):
+        return False
+    if operator.claim is None:
+        return operator.id.lower() == who.name
+    return operator.claim.value == who.claim.value
+
+
+def _has_claim_like(operator: OperatorRecord, who: SignedOn) -> bool:
+    return operator.claim is not None and operator.claim.value.lower() == who.claim.value.lower()
+
+
+def _unless_removed(stored: Stored[OperatorRecord]) -> Stored[OperatorRecord]:
+    name = stored.record.id
+    if stored.record.removed_at is not None:
+        raise PermissionDenied(
+            f"operator {name} was removed; an admin lets them sign on again with `strongroom "
+            f"operator admit {name}`"
+        )
+    return stored
+
+
+def _refusal(operator: OperatorRecord, who: SignedOn) -> PermissionDenied:
+    name = operator.id
+    start_anew = f"`strongroom operator rm {name}`, then `strongroom operator admit {name}`"
+    if operator.person is None:
+        return PermissionDenied(
+            f"operator {name} was added by an admin and has a certificate of their own; to let "
+            f"them sign on instead, an admin runs {start_anew}"
+        )
+    hand_over = f"`strongroom operator admit {name} --subject={shlex.quote(who.person.subject)}`"
+    if _is_from_former_provider(operator, who):
+        return PermissionDenied(
+            f"operator {name} signed on at another provider or client, and no verified claim "
+            f"proves that you are the same person; if you are, an admin runs {hand_over}; if they "
+            f"have left, {start_anew}"
+        )
+    return PermissionDenied(
+        f"the name {name} belongs to another person at the provider; if they have left, an admin "
+        f"runs {start_anew}; if it is you with a new account or client id, {hand_over}"
+    )
