@@ -35,6 +35,7 @@ from strongroom.cluster.control.policy import (
     in_reach,
     refusal,
 )
+from strongroom.cluster.control.rules.right_changes import describe_changes
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     InvalidRequest,
@@ -475,8 +476,9 @@ class _Attempt:
         record = self._record(decision, expires_at)
         touched = {_target(step) for step in decision.steps}
         still = [step for step in standing if _target(step) not in touched]
+        details = (decision.detail, describe_changes(decision.steps, entries[0].resource))
         entry = msgspec.structs.replace(
-            entries[0], request_id=self._context.request_id, detail=decision.detail
+            entries[0], request_id=self._context.request_id, detail="; ".join(filter(None, details))
         )
         return Write(steps=(*decision.steps, *charged, *still, Create(record)), audit=(entry,))
 

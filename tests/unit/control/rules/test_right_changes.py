@@ -1,0 +1,42 @@
+"""The audit says what changed in teams, projects and labels."""
+
+from strongroom.cluster.control.operations.teams import Projects, TeamChange, Teams
+from strongroom.cluster.store.audit_chain import read_chain
+from strongroom.cluster.store.records import Level, audit_stream
+from tests.unit.control.lab import ControlLab
+
+
+async def test_rights_can_be_reconstructed_from_the_audit(lab: ControlLab) -> None:
+    teams, projects = Teams(lab.requests), Projects(lab.requests)
+    first = TeamChange({"dan": Level.CONTROL}, {"a, b": Level.VIEW}, {"env=prod": Level.CONTROL})
+    await teams.create(lab.context(), "red", first)
+    await teams.update(lab.context(), "red", TeamChange(grants={"env=prod": Level.USE}))
+    await lab.operators.remove(lab.context(), "dan")
+    await teams.remove(lab.context(), "red")
+    await projects.create(lab.context(), "p", {"team": "red"}, {"secrets": 2})
+    await projects.update(lab.context(), "p", {"secrets": None, "bytes": 0})
+    await projects.remove(lab.context(), "p")
+    await lab.secret("db", env="prod")
+    await lab.secrets.set_labels(lab.context(), "db", {"team": "red"}, ["env"])
+    group = "group 'a, b': none -> view"
+    entries = [
+        entry
+        for lane in range(4)
+        async for link in read_chain(
+            lab.store.engine, lab.store.keyring, audit_stream("m1", "b1", lane)
+        )
+        for entry in link.entries
+    ]
+    assert {(one.action, one.detail) for one in entries if one.detail} == {
+        (
+            "team.create",
+            f"member dan: none -> control, {group}, grant env=prod: none -> control",
+        ),
+        ("team.update", "grant env=prod: control -> use"),
+        ("operator.remove", "team/red: member dan: control -> none"),
+        ("team.remove", "group 'a, b': view -> none, grant env=prod: use -> none"),
+        ("project.create", "label: none -> team=red, max-secrets: none -> 2"),
+        ("project.update", "max-secrets: 2 -> none, max-bytes: none -> 0"),
+        ("project.remove", "label: team=red -> none, max-bytes: 0 -> none"),
+        ("secret.label", "label env: 'prod' -> none, label team: none -> 'red'"),
+    }
