@@ -51,7 +51,8 @@ async def long_poll(
     """Return the result of `look` once `is_over` accepts it, or after `wait_s` seconds; 0: at once.
 
     Calls `look` after each change of the view, `rest_s` seconds later so that changes in quick
-    succession cost one call. `look` authorises, so a wait ends when the rights are revoked.
+    succession cost one call. `look` authorises the principal that `Edge.current` returns, so that
+    a wait ends when the rights are revoked.
     """
     changed = asyncio.Event()
 
@@ -100,6 +101,14 @@ class Edge:
             add_revision_header(request, self.revision)
             request.scope[RENEW] = must_renew(self.store.view, principal.identity)
         return principal
+
+    def current(self, principal: Principal) -> Principal:
+        """Return the caller of a waiting request with the rights that they have now.
+
+        Raises Unauthenticated if their certificate is no longer accepted.
+        """
+        caller = principal.caller
+        return principal if caller is None else principal_of(caller, self.store.view)
 
     def revision(self) -> str:
         """Return the newest revision that this manager has seen, as a header's value."""

@@ -254,7 +254,7 @@ def unlock_key_routes(edge: Edge, keys: UnlockKeys) -> Router:
     async def list_unlock_keys(principal: Principal, *, wait: float = 0.0) -> key_api.UnlockKeyList:
         with edge.waiting(principal, wait):
             return await long_poll(
-                edge.store.view, lambda: keys.list(principal), _is_everywhere, wait
+                edge.store.view, lambda: keys.list(edge.current(principal)), _is_everywhere, wait
             )
 
     @router.read(key_api.verify_unlock_key)

@@ -19,6 +19,7 @@ from strongroom.cluster.control.rules.rollouts import PolicyChange
 from strongroom.cluster.protocol.api import configs as configs_api
 from strongroom.cluster.protocol.api import hooks, rotations
 from strongroom.cluster.protocol.api import secrets as api
+from strongroom.cluster.protocol.api.access import SecretAccess, list_secret_access
 from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
 from strongroom.cluster.protocol.api.rollouts import FailureActionName
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -68,6 +69,10 @@ def routes(edge: Edge, secrets: Secrets) -> Router:
     @router.read(api.inspect_secret)
     async def inspect_secret(principal: Principal, name: str) -> api.Secret:
         return secrets.inspect(principal, name)
+
+    @router.read(list_secret_access)
+    async def list_access(principal: Principal, name: str) -> SecretAccess:
+        return secrets.access(principal, name)
 
     @router.write(api.rotate_secret)
     async def rotate_secret(
@@ -175,7 +180,7 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
         with edge.waiting(principal, wait):
             return await long_poll(
                 edge.store.view,
-                lambda: scheduled.inspect(principal, name, operation),
+                lambda: scheduled.inspect(edge.current(principal), name, operation),
                 _is_settled,
                 wait,
             )

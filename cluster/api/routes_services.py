@@ -146,7 +146,7 @@ def rollout_routes(edge: Edge, rollouts: RolloutStatus, actions: RolloutActions)
         with edge.waiting(principal, wait):
             return await long_poll(
                 edge.store.view,
-                lambda: rollouts.inspect(principal, rollout_id),
+                lambda: rollouts.inspect(edge.current(principal), rollout_id),
                 is_over,
                 wait,
                 _rest_s,

@@ -26,6 +26,7 @@ from strongroom.cluster.cli.bulk import (
     remove_each,
 )
 from strongroom.cluster.cli.exposure import add_where
+from strongroom.cluster.cli.secret_access import add_access
 from strongroom.cluster.cli.secret_versions import (
     SCHEDULE,
     add_generation,
@@ -109,6 +110,7 @@ def add_commands(parser: Parser) -> None:
     inspect.set_defaults(run=_inspect)
 
     add_where(verbs)
+    add_access(verbs)
 
     rotate = verbs.add_parser(
         "rotate",
@@ -193,7 +195,7 @@ def _add_import(verbs: Verbs) -> None:
         action="store_true",
         help="keep names such as DB_PASSWORD instead of converting them to db-password",
     )
-    add_labels(imported, help_text="set a label on new secrets")
+    add_labels(imported, help_text="set a label on new secrets; existing secrets must have it")
     add_connection(imported)
     imported.set_defaults(run=_import)
 

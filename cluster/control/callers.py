@@ -116,9 +116,19 @@ def _operator(caller: Caller, view: View) -> Principal:
     if stored is None or stored.record.removed_at is not None:
         raise Unauthenticated
     _check_serial(caller, stored.record.serials)
-    role = _OPERATOR_ROLES[stored.record.role]
-    grants = grants_of(view, stored.record)
-    return Principal(caller.identity, str(caller.identity), role, stored.record.labels, grants)
+    return operator_rights(view, stored.record, caller)
+
+
+def operator_rights(
+    view: View, operator: OperatorRecord, caller: Caller | None = None
+) -> Principal:
+    """Return an operator with the rights that their record and their teams give them.
+
+    `caller`: their certificate, if this is for a request of theirs.
+    """
+    identity = caller.identity if caller is not None else None
+    role, grants = _OPERATOR_ROLES[operator.role], grants_of(view, operator)
+    return Principal(identity, str(identity or ""), role, operator.labels, grants, caller)
 
 
 def _manager(caller: Caller, view: View) -> Principal:

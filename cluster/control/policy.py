@@ -12,7 +12,7 @@ from typing import Final
 
 from strongroom.cluster.control.rules.rotation import latest_rotation
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.protocol.identity import SpiffeId
+from strongroom.cluster.protocol.identity import Caller, SpiffeId
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.store.records import AuditEntry, Kind, Level, SecretRecord
 from strongroom.cluster.store.view import View
@@ -48,6 +48,8 @@ class Principal:
     """A deployer's scope: objects with all of these labels are in reach."""
     grants: Mapping[tuple[str, str], Level] = field(default_factory=dict)
     """What the teams of a deployer or member grant: by label, a pair of key and value."""
+    caller: Caller | None = field(default=None, compare=False, repr=False)
+    """An operator's certificate, with which a waiting request reads their rights again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +123,8 @@ class Action(StrEnum):
     SECRET_RETIRE = "secret.retire"  # noqa: S105  # an action's name
     SECRET_WARN = "secret.warn"  # noqa: S105  # an action's name
     SECRET_WHERE = "secret.where"  # noqa: S105  # an action's name
+    SECRET_ACCESS = "secret.access"  # noqa: S105  # an action's name
+    """To list who can get or change it; this names operators and teams."""
     SECRET_EXPOSE = "secret.mark-exposed"  # noqa: S105  # an action's name
     SECRET_ISSUE = "secret.issue"  # noqa: S105  # an action's name
     CONFIG_CREATE = "config.create"
@@ -267,6 +271,7 @@ _READS = (
     Action.SECRET_LIST,
     Action.SECRET_INSPECT,
     Action.SECRET_WHERE,
+    Action.SECRET_ACCESS,
     Action.CONFIG_LIST,
     Action.CONFIG_INSPECT,
     Action.SERVICE_LIST,
@@ -366,6 +371,7 @@ _DEPLOYER_LABELLED = (
     Action.SECRET_CREATE,
     Action.SECRET_INSPECT,
     Action.SECRET_WHERE,
+    Action.SECRET_ACCESS,
     Action.SECRET_ROTATE,
     Action.SECRET_REMOVE,
     Action.SECRET_LABEL,

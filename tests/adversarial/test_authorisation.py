@@ -195,6 +195,7 @@ TABLE = (
     Row("POST", "/v1/authorities/{role}/rotate", "admin", "/v1/authorities/none/rotate"),
     Row("GET", "/v1/nodes", READERS),
     Row("GET", "/v1/nodes/{name}", READERS, "/v1/nodes/n1"),
+    Row("GET", "/v1/secrets/{name}/access", f"{OPERATORS} auditor", "/v1/secrets/held/access"),
     Row("GET", "/v1/secrets/{name}/where", VIEWERS, "/v1/secrets/idle/where"),
     Row("GET", "/v1/deliveries", ALL),
     Row("GET", "/v1/nodes/{name}/exposure", READERS, "/v1/nodes/n1/exposure"),

@@ -59,7 +59,7 @@ def check_label_change(
 ) -> None:
     """Raise Conflict if new labels end the access of a deployer or team to a secret or config that
     one of their services still gets."""
-    holding = list(_holding(view, SecretId(source.id)))
+    holding = list(holding_services(view, SecretId(source.id)))
     lost = [
         party
         for party in (_parties(view) if holding else ())
@@ -114,7 +114,7 @@ def _held_by(view: View, team: TeamRecord) -> Iterable[tuple[ServiceRecord, Vers
     scopes = [{key: value} for key, value in map(label_of, team.grants)]
     for table in (view.secrets, view.configs):
         for source in table.by_name(scopes=scopes):
-            for service in _holding(view, SecretId(source.record.id)):
+            for service in holding_services(view, SecretId(source.record.id)):
                 yield service, source.record
     for stored in view.services.by_name(scopes=scopes):
         for reference in stored.record.spec.references:
@@ -162,7 +162,7 @@ def _rights(party: Principal) -> tuple[object, ...]:
     return party.role, frozenset(party.labels.items()), frozenset(party.grants.items())
 
 
-def _holding(view: View, secret_id: SecretId) -> Iterable[ServiceRecord]:
+def holding_services(view: View, secret_id: SecretId) -> Iterable[ServiceRecord]:
     """Yield the services that get a secret now, or would again after a rollback of an update."""
     held = view.holds.services_holding(secret_id)
     for stored in view.services_referring_to(secret_id):

@@ -66,6 +66,7 @@ def test_auditor_changes_nothing_but_his_certificate() -> None:
         "secret.list",
         "secret.inspect",
         "secret.where",
+        "secret.access",
         "config.list",
         "config.inspect",
         "service.list",

@@ -1,0 +1,186 @@
+"""Lists who can get or change a secret, and by which grant. Pure.
+
+It has no rules of its own. It splits each operator's rights into their sources (role, scope, each
+grant by each membership) and asks `policy.level_on`, which authorises requests, about each source.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Literal
+
+from msgspec.structs import replace
+
+from strongroom.cluster.control import policy
+from strongroom.cluster.control.callers import TEAM_ROLES, granted, operator_rights, teams_of
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.rules.holders import holding_services, services_in_reach
+from strongroom.cluster.protocol.api.access import Access, HoldingService, SecretAccess
+from strongroom.cluster.protocol.ids import SecretId, ServiceId
+from strongroom.cluster.store.indexes import label_of
+from strongroom.cluster.store.records import (
+    SIGN_ON_ID,
+    WAITING_SIGN_ON_ID,
+    Level,
+    OperatorRecord,
+    OperatorRole,
+    SecretRecord,
+    ServiceRecord,
+    TeamRecord,
+)
+from strongroom.cluster.store.view import View
+
+
+@dataclass(frozen=True, slots=True)
+class _Source:
+    """One source of rights, as a principal that has only this one."""
+
+    rights: Principal
+    by: Literal["role", "scope", "team"]
+    labels: Mapping[str, str] = field(default_factory=dict)
+    team: str = ""
+    group: str = ""
+    is_suspended: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Subject:
+    """An operator or a sign-on group."""
+
+    kind: Literal["operator", "group"]
+    name: str
+    waits_for: str
+    sources: Sequence[_Source]
+
+
+def secret_access(
+    view: View, caller: Principal, secret: SecretRecord, now_s: float
+) -> SecretAccess:
+    """Return the access to a secret; services outside the caller's reach are not named."""
+    holding = list(holding_services(view, SecretId(secret.id)))
+    visible, others = services_in_reach(caller, holding)
+    names = {service.id: service.name for service in visible}
+    services = [(names.get(one.id, ""), one.spec.labels) for one in holding]
+    services.sort(key=lambda one: one[0])
+    subjects = (*_operators(view, now_s), *_groups(view))
+    return {
+        "name": secret.name,
+        "labels": secret.labels,
+        "access": [way for one in subjects for way in _ways(one, secret.labels, services)],
+        "services": [_show_service(view, service) for service in visible],
+        "other_services": others,
+    }
+
+
+def _ways(
+    subject: _Subject, labels: Mapping[str, str], services: Sequence[tuple[str, Mapping[str, str]]]
+) -> list[Access]:
+    ways: list[Access] = []
+    is_in_force = False
+    for source in subject.sources:
+        level = policy.level_on(source.rights, labels)
+        if level >= Level.USE:
+            way = _show(subject, source)
+            ways.append({**way, "can": "change"} if level is Level.CONTROL else way)
+            is_in_force |= not source.is_suspended
+    if is_in_force:
+        return ways
+    # A service that kept the secret still runs their commands, and they read its log.
+    for source in subject.sources:
+        controlled = dict.fromkeys(
+            name for name, own in services if policy.level_on(source.rights, own) is Level.CONTROL
+        )
+        if not (source.is_suspended and ways):
+            way = _show(subject, source)
+            ways.extend({**way, "by": "service", "service": name} for name in controlled)
+    return ways
+
+
+def _show(subject: _Subject, source: _Source) -> Access:
+    return {
+        "kind": subject.kind,
+        "name": subject.name,
+        "can": "get",
+        "by": source.by,
+        "team": source.team,
+        "group": source.group,
+        "labels": dict(source.labels),
+        "service": "",
+        "waits_for": "admission" if source.is_suspended else subject.waits_for,
+    }
+
+
+def _operators(view: View, now_s: float) -> Iterator[_Subject]:
+    waiting = _waiting_teams(view)
+    for operator in sorted((one.record for one in view.operators.values()), key=lambda o: o.id):
+        if operator.removed_at is not None and not operator.waits:
+            continue
+        rights = operator_rights(view, operator)
+        own = Principal(None, "", rights.role, rights.labels)
+        sources = [_Source(own, "scope" if own.role is Role.DEPLOYER else "role", own.labels)]
+        if operator.role in TEAM_ROLES:
+            sources += _grants((one.record for one in teams_of(view, operator)), operator)
+            sources += _grants(waiting, operator, is_suspended=True)
+        yield _Subject("operator", operator.id, _obstacle(operator, now_s), sources)
+
+
+def _obstacle(operator: OperatorRecord, now_s: float) -> str:
+    if operator.waits:
+        return "admission"
+    if operator.person is not None:
+        return "" if operator.serials and operator.not_after > now_s else "login"
+    return "" if operator.serials else "enrolment"
+
+
+def _groups(view: View) -> Iterator[_Subject]:
+    """Yield the groups of the provider: whoever is in one has access from their next login on."""
+    teams = [stored.record for stored in view.teams.values()]
+    waiting = _waiting_teams(view)
+    active = view.sign_on.get(SIGN_ON_ID)
+    provider = active or view.sign_on.get(WAITING_SIGN_ON_ID)
+    admins = provider.record.admin_group if provider is not None else ""
+    obstacle = "" if active is not None else "provider" if provider is None else "admission"
+    names = {name for team in (*teams, *waiting) for name in team.groups}
+    for name in sorted({*names, admins} - {""}):
+        anybody = OperatorRecord(id="", role=OperatorRole.MEMBER, created_at=0.0, groups=(name,))
+        sources = [*_grants(teams, anybody), *_grants(waiting, anybody, is_suspended=True)]
+        if name == admins:
+            sources = [_Source(Principal(None, "", Role.ADMIN), "role")]
+        yield _Subject("group", name, obstacle, sources)
+
+
+def _waiting_teams(view: View) -> list[TeamRecord]:
+    """Return teams that have just the members and groups which wait for admission."""
+    return [
+        replace(team, members=team.waiting_members, groups=team.waiting_groups)
+        for team in (stored.record for stored in view.teams.values())
+        if team.waiting_members or team.waiting_groups
+    ]
+
+
+def _grants(
+    teams: Iterable[TeamRecord], operator: OperatorRecord, *, is_suspended: bool = False
+) -> Iterator[_Source]:
+    """Yield each grant that an operator has, once for each way in which they are in its team."""
+    for team in teams:
+        memberships = {
+            name: replace(team, members={}, groups={name: team.groups[name]})
+            for name in operator.groups
+            if name in team.groups
+        }
+        if operator.id in team.members:
+            memberships[""] = replace(team, groups={})
+        for group, membership in sorted(memberships.items()):
+            for text, level in team.grants.items():
+                grant = granted([replace(membership, grants={text: level})], operator)
+                rights = Principal(None, "", Role.MEMBER, {}, grant)
+                yield _Source(rights, "team", dict([label_of(text)]), team.id, group, is_suspended)
+
+
+def _show_service(view: View, service: ServiceRecord) -> HoldingService:
+    tasks = view.tasks_of_service(ServiceId(service.id))
+    nodes = (view.nodes.get(task.record.node_id) for task in tasks)
+    return {
+        "name": service.name,
+        "labels": service.spec.labels,
+        "nodes": sorted(node.record.name for node in nodes if node is not None),
+    }

@@ -1,0 +1,54 @@
+"""Who can get or change a secret."""
+
+from typing import Literal, TypedDict
+
+from strongroom.cluster.protocol.api.declaration import operation
+
+
+class Access(TypedDict):
+    """One way in which an operator or a sign-on group has access; fields that do not apply are
+    empty."""
+
+    kind: Literal["operator", "group"]
+    name: str
+    can: Literal["get", "change"]
+    """`change` includes `get`. Whoever can give the secret to a service can get its value."""
+    by: Literal["role", "scope", "team", "service"]
+    """The role admin, a deployer's own labels, a team's grant, or control of a service that has the
+    secret."""
+    team: str
+    group: str
+    """The sign-on group that puts the operator into the team."""
+    labels: dict[str, str]
+    """The label of the grant, or the deployer's scope."""
+    service: str
+    """Empty if the caller may not see the service."""
+    waits_for: str
+    """What must happen first: `admission` after a restore, `enrolment`, `login`, or a sign-on
+    `provider`. Empty: the access is in force."""
+
+
+class HoldingService(TypedDict):
+    """A service that gets the secret, or would again if its update were rolled back."""
+
+    name: str
+    labels: dict[str, str]
+    nodes: list[str]
+    """The nodes of its tasks; root there can read the value."""
+
+
+class SecretAccess(TypedDict):
+    """Who can get or change a secret, and the services that have it."""
+
+    name: str
+    labels: dict[str, str]
+    access: list[Access]
+    services: list[HoldingService]
+    other_services: int
+    """The number of further services, which the caller may not see."""
+
+
+@operation("GET", "/v1/secrets/{name}/access")
+def list_secret_access(name: str) -> SecretAccess:
+    """List who can get or change a secret, and by which grant. For admins, auditors and those who
+    control the secret."""

@@ -1,0 +1,32 @@
+"""A request that waits gets no response that its caller may no longer have."""
+
+import asyncio
+
+import pytest
+
+from strongroom.cluster.control.operations.teams import TeamChange, Teams
+from strongroom.cluster.store.records import Level, OperatorRecord, OperatorRole
+from tests.unit.api.lab import ApiLab
+
+
+@pytest.mark.parametrize("awaited", ["rollout", "rotation"])
+@pytest.mark.parametrize(("ended", "status"), [("grant", 403), ("operator", 401)])
+async def test_a_wait_ends_with_the_right(lab: ApiLab, awaited, ended, status) -> None:
+    control, red = lab.control, {"team": "red"}
+    teams = Teams(control.requests)
+    ann = OperatorRecord(id="ann", role=OperatorRole.MEMBER, created_at=0.0, serials=("1",))
+    await control.write(ann)
+    change = TeamChange({"ann": Level.VIEW}, {}, {"team=red": Level.VIEW})
+    await teams.create(control.context(), "red", change)
+    await control.secret("db", **red)
+    await lab.ask("POST", "/v1/secrets/db/rotation", {"generator": "hex"})
+    created = await lab.ask("POST", "/v1/services", {"name": "web", "labels": red})
+    paths = {"rollout": f"rollouts/{created.body['rollout']}", "rotation": "secrets/db/rotation"}
+    waiting = asyncio.create_task(lab.ask("GET", f"/v1/{paths[awaited]}?wait=10", as_="ann"))
+    await asyncio.sleep(0.05)
+    assert not waiting.done()
+    if ended == "grant":
+        await teams.update(control.context(), "red", TeamChange(grants={"team=red": Level.NONE}))
+    else:
+        await control.operators.remove(control.context(), "ann")
+    assert (await waiting).status == status

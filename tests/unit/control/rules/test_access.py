@@ -1,0 +1,107 @@
+"""`secret access` says what the requests of each operator then find."""
+
+import pytest
+
+from strongroom.cluster.control.operations.teams import TeamChange, Teams
+from strongroom.cluster.control.rules.waiting_rights import suspend_rights
+from strongroom.cluster.protocol.errors import InvalidReference, PermissionDenied
+from strongroom.cluster.protocol.identity import Kind
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records import (
+    SIGN_ON_ID,
+    Level,
+    OperatorRecord,
+    OperatorRole,
+    SignOnRecord,
+)
+from strongroom.cluster.store.steps import Write
+from tests.unit.control.lab import ADMIN, ControlLab, drafted
+
+CONTROL, USE, VIEW = Level.CONTROL, Level.USE, Level.VIEW
+PEOPLE = {
+    "owner": {},
+    "capped": {},
+    "user": {},
+    "viewer": {},
+    "stranger": {},
+    "grouped": {"groups": ("devs",)},
+    "ci": {"role": OperatorRole.DEPLOYER, "labels": {"env": "prod"}},
+    "other-ci": {"role": OperatorRole.DEPLOYER, "labels": {"env": "prod", "app": "x"}},
+}
+
+
+@pytest.fixture
+async def teams(lab: ControlLab) -> Teams:
+    for name, fields in PEOPLE.items():
+        fields = {"role": OperatorRole.MEMBER, **fields}  # noqa: PLW2901
+        await lab.write(OperatorRecord(id=name, created_at=0.0, serials=("1",), **fields))
+    await lab.write(OperatorRecord(id="left", role=OperatorRole.ADMIN, created_at=0, removed_at=1))
+    claims = {"name_claim": "email", "groups_claim": "groups", "admin_group": "ops"}
+    await lab.write(SignOnRecord(id=SIGN_ON_ID, issuer="i", client_id="c", ttl_s=1, **claims))
+    teams = Teams(lab.requests)
+    for name, change in {
+        "blue": TeamChange({"owner": CONTROL, "capped": VIEW}, {}, {"team=blue": CONTROL}),
+        "red": TeamChange(
+            {"user": CONTROL}, {"devs": CONTROL}, {"team=red": CONTROL, "env=prod": USE}
+        ),
+        "rest": TeamChange(
+            dict.fromkeys(("capped", "viewer", "stranger"), CONTROL), {}, {"team=red": CONTROL}
+        ),
+        "watch": TeamChange({"viewer": CONTROL}, {}, {"env=prod": VIEW}),
+    }.items():
+        await teams.create(lab.context(), name, change)
+    await lab.secret("db", team="blue", env="prod")
+    return teams
+
+
+def ways(lab, *fields, caller=ADMIN):
+    found = lab.secrets.access(caller, "db")["access"]
+    return [tuple(way[field] for field in ("name", *fields)) for way in found]
+
+
+@pytest.mark.usefixtures("teams")
+async def test_the_list_agrees_with_what_each_operator_can_do(lab: ControlLab) -> None:
+    listed = dict(ways(lab, "can"))
+    for name, fields in PEOPLE.items():
+        who, can = lab.principal(Kind.OPERATOR, name, "1"), None
+        labels = fields.get("labels") or {"team": "blue" if name == "owner" else "red"}
+        try:
+            draft = drafted(name, "db", labels=labels, uid=None)
+            await lab.services.create(lab.context(who), draft)
+            can = "get"
+            await lab.secrets.rotate(lab.context(who), "db", SecretBytes(b"new"))
+            can = "change"
+        except (InvalidReference, PermissionDenied):
+            pass
+        assert listed.get(name) == can, name
+
+
+@pytest.mark.usefixtures("teams")
+async def test_each_way_names_its_grant(lab: ControlLab) -> None:
+    assert ways(lab, "kind", "by", "team", "group", "labels", "waits_for") == [
+        ("ada", "operator", "role", "", "", {}, "enrolment"),
+        ("ci", "operator", "scope", "", "", {"env": "prod"}, ""),
+        ("grouped", "operator", "team", "red", "devs", {"env": "prod"}, ""),
+        ("owner", "operator", "team", "blue", "", {"team": "blue"}, ""),
+        ("user", "operator", "team", "red", "", {"env": "prod"}, ""),
+        ("devs", "group", "team", "red", "devs", {"env": "prod"}, ""),
+        ("ops", "group", "role", "", "", {}, ""),
+    ]
+
+
+async def test_a_service_that_kept_the_secret_is_a_way_to_it(lab: ControlLab, teams) -> None:
+    await lab.service("shop", "db", labels={"team": "red"})
+    withdrawal = TeamChange(grants={"env=prod": Level.NONE})
+    await teams.update(lab.context(), "red", withdrawal, keep_services=True)
+    assert ("user", "get", "service", "shop") in ways(lab, "can", "by", "service")
+    assert [one["name"] for one in lab.secrets.access(ADMIN, "db")["services"]] == ["shop"]
+    told = lab.secrets.access(lab.principal(Kind.OPERATOR, "owner", "1"), "db")
+    assert told["other_services"] == 1
+    assert "shop" not in str(told)
+
+
+@pytest.mark.usefixtures("teams")
+async def test_suspended_rights_are_listed_as_waiting(lab: ControlLab) -> None:
+    await lab.store.commit(Write(tuple(suspend_rights(lab.view, 1.0, None).steps)))
+    waiting = [name for name, what in ways(lab, "waits_for") if what == "admission"]
+    assert waiting == ["grouped", "owner", "user", "devs", "ops"]
