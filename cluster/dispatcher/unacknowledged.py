@@ -12,6 +12,8 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.rules.findings import about, unhealthy
+from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import NodeState, NodeStatusRecord
@@ -100,20 +102,22 @@ class AckWatch:
         return Write(steps=(Replace(stored, changed),))
 
 
-def findings(view: View, watch: AckWatch) -> Iterator[str]:
+def findings(view: View, watch: AckWatch) -> Iterator[Finding]:
     """Yield what `status` says of nodes that acknowledge nothing."""
-    overdue: list[str] = []
+    overdue: dict[str, str] = {}
     for status in view.node_statuses.values():
         since = watch.overdue_since(status.record)
         node = view.nodes.get(status.record.id) if since else None
         if node is not None and node.record.revoked_at is None:
-            overdue.append(f"{node.record.name} (since {iso_time(since)})")
+            overdue[node.record.name] = f"{node.record.name} (since {iso_time(since)})"
     if overdue:
         more = f" and {len(overdue) - NAMED} more" if len(overdue) > NAMED else ""
         step = "read the agent's log there, or restart it"
         if DELIVERIES in view.suspensions.reasons:
             step = "deliveries are suspended by damaged data, see docs/how-to/audit.md#integrity"
-        yield (
+        named = sorted(overdue)[:NAMED]
+        yield unhealthy(
             "nodes that are ready but acknowledge nothing, so their files may be outdated: "
-            f"{', '.join(sorted(overdue)[:NAMED])}{more}; {step}"
+            f"{', '.join(overdue[name] for name in named)}{more}; {step}",
+            *(about("node", name) for name in named),
         )

@@ -4,20 +4,29 @@ An object is named, with a command that can be copied, only to a caller who may 
 and those after the first `MAX_NAMED`, are counted.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.control.operations.rollouts import rollout_resource
 from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
+from strongroom.cluster.control.rules.findings import about, fix, unhealthy
 from strongroom.cluster.control.rules.receipts import must_rotate
-from strongroom.cluster.control.rules.responses import failure_of, notification_failure_of
+from strongroom.cluster.control.rules.responses import (
+    failure_of,
+    notification_failure_of,
+    secrets_failing_rotation,
+)
 from strongroom.cluster.control.rules.restored import has_former_certificate
+from strongroom.cluster.control.rules.rollout_steps import can_go_back
+from strongroom.cluster.protocol.api.status import Finding, Fix
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
+    Level,
     NodeRecord,
     NodeState,
     RolloutState,
     SecretRecord,
+    ServiceRecord,
     TaskStatusRecord,
     VersionState,
 )
@@ -29,44 +38,63 @@ MAX_NODES: Final = 3
 """Nodes that are named for each service."""
 _ADMIT: Final = "read docs/how-to/backup.md#restore, then run `strongroom node admit NAME`"
 _TRUST: Final = "read docs/how-to/theft.md, then run `strongroom node trust NAME --output FILE`"
+_START_AGENT: Final[Fix] = {
+    "when": "If the agent is not running, start it on the node",
+    "command": "systemctl start strongroom-agent",
+}
 
 
-def failing_services(view: View, principal: Principal) -> Iterator[str]:
+def failing_services(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield the services with tasks that lack their files or fail their health check."""
     counted = "tasks whose files or health check failed"
     return _task_findings(view, principal, failure_of, "fails", counted)
 
 
-def services_not_notified(view: View, principal: Principal) -> Iterator[str]:
+def services_not_notified(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield the services whose programs were not notified of new files."""
     counted = "tasks that run on with old files because on-change failed"
     return _task_findings(view, principal, notification_failure_of, "lacks current files", counted)
 
 
-def services_without_room(view: View, principal: Principal) -> Iterator[str]:
+def services_without_room(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield the services whose next versions will not fit beside the present ones."""
     counted = "tasks whose tmpfs is too small for the next versions"
     named = "has no room for its next versions"
     return _task_findings(view, principal, lambda status: status.warning, named, counted)
 
 
-def exposed_secrets(view: View, principal: Principal) -> Iterator[str]:
+def exposed_secrets(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield the secrets with a version in use that is exposed."""
     exposed = [stored.record for stored in view.secrets_exposed() if must_rotate(stored.record)]
     visible = [secret for secret in exposed if in_reach(principal, secret.labels)]
     named = sorted(visible, key=lambda secret: secret.name)[:MAX_NAMED]
-    yield from map(_describe_exposure, named)
+    yield from (_exposure_finding(principal, secret) for secret in named)
     why = "a node that held them was evicted"
     if view.cluster[CLUSTER_ID].record.former_authorities:
         why = f"the cluster's old keys can decrypt them, or {why}"
     yield from _count_rest(
         f"secrets to rotate because {why}",
         (len(exposed), len(visible), len(named)),
-        "secret ls",
+        "secret",
     )
 
 
-def paused_rollouts(view: View, principal: Principal) -> Iterator[str]:
+def failed_rotations(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield one finding for the secrets whose latest rotation failed or is refused."""
+    failing = secrets_failing_rotation(view)
+    if not failing:
+        return
+    secrets = (stored.record for stored in view.secrets.intact(failing))
+    names = sorted(secret.name for secret in secrets if in_reach(principal, secret.labels))
+    which = f" ({_join(names, MAX_NAMED)})" if names else ""
+    yield unhealthy(
+        f"secrets whose rotation failed or is refused: {len(failing)}{which}; their old versions "
+        "stay; see `strongroom secret ls`",
+        *(about("secret", name) for name in names[:MAX_NAMED]),
+    )
+
+
+def paused_rollouts(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield the rollouts that wait for an operator's decision."""
     paused = [
         (stored.record, rollout_resource(view, stored.record))
@@ -77,15 +105,21 @@ def paused_rollouts(view: View, principal: Principal) -> Iterator[str]:
     named = sorted(visible, key=lambda one: (one[0].name, one[0].id))[:MAX_NAMED]
     for rollout, changed in named:
         # Without its reason, which may name a service of another team.
-        yield (
+        finding = unhealthy(
             f"the rollout of {changed.kind} {changed.name} is paused and waits for a decision; see "
-            f"`strongroom rollout inspect {rollout.id}`"
+            f"`strongroom rollout inspect {rollout.id}`",
+            about("rollout", rollout.id),
+            about(changed.kind, changed.name),
         )
+        fixes = [fix("When the cause is fixed, resume it", "rollout", "resume", rollout.id)]
+        if rollout.policy is not None and can_go_back(rollout):
+            fixes.append(fix("If the change is wrong, undo it", "rollout", "rollback", rollout.id))
+        yield _with_fixes(finding, principal, changed.labels, fixes)
     counts = len(paused), len(visible), len(named)
-    yield from _count_rest("rollouts that wait for a decision", counts, "rollout ls")
+    yield from _count_rest("rollouts that wait for a decision", counts, "rollout")
 
 
-def nodes_down(view: View, principal: Principal) -> Iterator[str]:
+def nodes_down(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield one finding for the nodes that are down, and one for those that are not admitted."""
     nodes = (stored.record for stored in view.nodes.values() if stored.record.revoked_at is None)
     down = [node for node in nodes if _is_absent(view, node)]
@@ -96,9 +130,13 @@ def nodes_down(view: View, principal: Principal) -> Iterator[str]:
     ):
         names = sorted(node.name for node in down if node.waits is waits)
         if names and (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
-            yield f"{what}: {len(names)} ({_join(names, MAX_NAMED)}); {step}"
+            finding = unhealthy(
+                f"{what}: {len(names)} ({_join(names, MAX_NAMED)}); {step}",
+                *(about("node", name) for name in names[:MAX_NAMED]),
+            )
+            yield finding if waits else {**finding, "fixes": [_START_AGENT]}
         elif names:
-            yield f"{what}: {len(names)}; an admin sees which"
+            yield unhealthy(f"{what}: {len(names)}; an admin sees which")
 
 
 def _is_absent(view: View, node: NodeRecord) -> bool:
@@ -113,13 +151,14 @@ def _task_findings(
     problem_of: Callable[[TaskStatusRecord], str],
     named_as: str,
     counted_as: str,
-) -> Iterator[str]:
+) -> Iterator[Finding]:
     """Yield a finding for each service that has tasks with a problem, then the count of the rest.
 
     `problem_of` returns a task's problem, or "".
     """
     total = 0
     visible: dict[str, dict[str, str]] = {}  # service -> node -> problem
+    services: dict[str, ServiceRecord] = {}
     for status in view.task_statuses.values():
         problem = problem_of(status.record)
         task = view.tasks.get(status.record.id) if problem else None
@@ -131,6 +170,7 @@ def _task_findings(
             node = view.nodes.get(task.record.node_id)
             node_name = task.record.node_id if node is None else node.record.name
             visible.setdefault(service.record.name, {})[node_name] = problem
+            services[service.record.name] = service.record
     named = sorted(visible)[:MAX_NAMED]
     for name in named:
         nodes = sorted(visible[name])
@@ -139,29 +179,54 @@ def _task_findings(
         where = f"node {nodes[0]}"
         if len(nodes) > 1:
             where = f"nodes {_join(nodes, MAX_NODES)}; on {nodes[0]}"
-        yield f"service {name} {named_as} on {where}: {problem}; see `strongroom service ps {name}`"
+        finding = unhealthy(
+            f"service {name} {named_as} on {where}: {problem}; see `strongroom service ps {name}`",
+            about("service", name),
+            *(about("node", node) for node in nodes[:MAX_NODES] if sees_all(principal)),
+        )
+        undo = fix("If its last update caused this, undo it", "service", "rollback", name)
+        fixes = [undo] if services[name].previous_spec is not None else []
+        yield _with_fixes(finding, principal, services[name].spec.labels, fixes)
     counts = total, sum(map(len, visible.values())), sum(len(visible[name]) for name in named)
-    yield from _count_rest(counted_as, counts, "service ls")
+    yield from _count_rest(counted_as, counts, "service")
 
 
-def _describe_exposure(secret: SecretRecord) -> str:
+def _exposure_finding(principal: Principal, secret: SecretRecord) -> Finding:
     is_primary_exposed = any(
         version.state is VersionState.PRIMARY and version.exposed_at is not None
         for version in secret.versions
     )
     separator = " " if is_primary_exposed else ": "
-    return (
+    finding = unhealthy(
         f"secret {secret.name}{separator}{must_rotate(secret)}; see "
-        f"`strongroom secret versions {secret.name}`"
+        f"`strongroom secret versions {secret.name}`",
+        about("secret", secret.name),
     )
+    # A generated value for a secret without a schedule would be one that no third party knows.
+    when, source = "Replace the credential where it is checked, then store the new value", "FILE"
+    if secret.schedule is not None:
+        when, source = "Rotate it as its schedule would", "--generate"
+    fixes = [fix(when, "secret", "rotate", secret.name, source)] if is_primary_exposed else []
+    return _with_fixes(finding, principal, secret.labels, fixes)
 
 
-def _count_rest(what: str, counts: tuple[int, int, int], list_command: str) -> Iterator[str]:
+def _with_fixes(
+    finding: Finding, principal: Principal, labels: Mapping[str, str], fixes: list[Fix]
+) -> Finding:
+    """Return the finding with its fixes, if the caller may change an object with these labels."""
+    may_fix = fixes and in_reach(principal, labels, Level.CONTROL)
+    return {**finding, "fixes": fixes} if may_fix else finding
+
+
+def _count_rest(what: str, counts: tuple[int, int, int], kind: str) -> Iterator[Finding]:
     """Yield the number of objects that were not named; `counts`: all, visible and named ones."""
     total, visible, named = counts
     if total > named:
-        where = f"see `strongroom {list_command}`" if visible > named else "an admin sees which"
-        yield f"{what}: {total - named}{' more' if named else ''}; {where}"
+        counted = f"{what}: {total - named}{' more' if named else ''}"
+        if visible > named:
+            yield unhealthy(f"{counted}; see `strongroom {kind} ls`", about(kind))
+        else:
+            yield unhealthy(f"{counted}; an admin sees which")
 
 
 def _join(names: Sequence[str], limit: int) -> str:

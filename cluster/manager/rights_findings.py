@@ -9,11 +9,13 @@ from collections.abc import Iterator
 
 from strongroom.cluster.control.operations.keys import list_self_unlocking
 from strongroom.cluster.control.policy import Principal, Role, sees_all
+from strongroom.cluster.control.rules.findings import about, unhealthy
 from strongroom.cluster.control.rules.leftovers import get_operator_name, list_leftovers
 from strongroom.cluster.control.rules.waiting_rights import list_waiting_rights
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.manager.object_findings import MAX_NAMED
 from strongroom.cluster.protocol.api.rights import Leftover
+from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.store.view import View
 
 
@@ -52,20 +54,22 @@ def leftovers(view: View, principal: Principal, now_s: float) -> Iterator[str]:
             )
 
 
-def lost_policies(principal: Principal, reports: LostReports) -> Iterator[str]:
+def lost_policies(principal: Principal, reports: LostReports) -> Iterator[Finding]:
     """Yield the signing policies that only nodes still have."""
     nodes = defaultdict[tuple[str, tuple[str, ...]], list[str]](list)
     for node, policy in reports.collect_policies() if _sees_rights(principal) else ():
         nodes[policy.service, policy.teams].append(node)
     for (service, teams), names in sorted(nodes.items())[:MAX_NAMED]:
         flags = " ".join(f"--signed-by {team}" for team in teams)
-        yield (
+        yield unhealthy(
             f"service {service} has a signing policy that this restored store lacks, which holds "
             f"only on {', '.join(sorted(names)[:MAX_NAMED])}; set it again with `strongroom "
-            f"service update {service} {flags}`, or on its secret"
+            f"service update {service} {flags}`, or on its secret",
+            about("service", service),
         )
     if len(nodes) > MAX_NAMED:
-        yield f"signing policies that this restored store lacks: {len(nodes) - MAX_NAMED} more"
+        why = f"signing policies that this restored store lacks: {len(nodes) - MAX_NAMED} more"
+        yield unhealthy(why, about("service"))
 
 
 def managers_that_would_stay_locked(view: View, principal: Principal) -> Iterator[str]:

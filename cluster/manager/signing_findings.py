@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from strongroom.cluster.control.policy import Principal, Role, sees_all
+from strongroom.cluster.control.rules.findings import about, weak
 from strongroom.cluster.control.rules.signatures import (
     sees_policy,
     subject_labels,
@@ -14,12 +15,13 @@ from strongroom.cluster.control.rules.signatures import (
     visible_teams,
 )
 from strongroom.cluster.manager.object_findings import MAX_NAMED
+from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.store.records import SigningPolicyRecord
 from strongroom.cluster.store.signing import teams_designated_since_restore
 from strongroom.cluster.store.view import View
 
 
-def signers_who_left(view: View, principal: Principal) -> Iterator[str]:
+def signers_who_left(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield the signers whose signatures count for a team that they are no longer in."""
     if not view.image_signatures.rows:
         return
@@ -35,15 +37,18 @@ def signers_who_left(view: View, principal: Principal) -> Iterator[str]:
             counts[signature.signer] += 1
             left.setdefault(signature.signer, set()).update(shown)
     findings = [
-        f"signer {signer} has left team {', '.join(sorted(left[signer]))}, and signatures of "
-        f"theirs count until they are withdrawn: {count}; see "
-        f"`strongroom image ls --signer {signer}`"
+        weak(
+            f"signer {signer} has left team {', '.join(sorted(left[signer]))}, and signatures of "
+            f"theirs count until they are withdrawn: {count}; see "
+            f"`strongroom image ls --signer {signer}`",
+            *(about("team", team) for team in sorted(left[signer])),
+        )
         for signer, count in sorted(counts.items())
     ]
     yield from _limit(findings, "signers who have left")
 
 
-def policies_to_review(view: View, principal: Principal) -> Iterator[str]:
+def policies_to_review(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield the policies that admit no image or no new one, or that are older than a restore."""
     policies = sorted((one.record for one in view.signing_policies.intact()), key=lambda p: p.id)
     in_use = [
@@ -53,36 +58,40 @@ def policies_to_review(view: View, principal: Principal) -> Iterator[str]:
     ]
     teams = {team for policy in in_use for team in policy.teams}
     signing = {t for t in teams if any(s.withdrawn_at is None for s in view.signatures_of_team(t))}
-    findings = [text for policy in in_use for text in _problems(view, policy, signing)]
+    findings = [one for policy in in_use for one in _problems(view, policy, signing)]
     yield from _limit(findings, "signing policies that admit no image, or no new one")
     if sees_all(principal):
-        restored = [text for policy in in_use for text in _unconfirmed(view, policy)]
+        restored = [one for policy in in_use for one in _unconfirmed(view, policy)]
         yield from _limit(restored, "signing policies that are older than the restore")
 
 
-def _problems(view: View, policy: SigningPolicyRecord, signing: set[str]) -> Iterator[str]:
+def _problems(view: View, policy: SigningPolicyRecord, signing: set[str]) -> Iterator[Finding]:
     needs = f"{policy.subject_kind} {policy.name} needs images signed by team"
+    subject = about(policy.subject_kind, policy.name)
     for team in policy.teams:
         if view.teams.get(team) is None:
-            yield (
+            yield weak(
                 f"{needs} {team}, which was removed; an admin creates it again, or runs "
-                f"`strongroom {policy.subject_kind} update {policy.name} --signed-by-rm {team}`"
+                f"`strongroom {policy.subject_kind} update {policy.name} --signed-by-rm {team}`",
+                subject,
             )
         elif team not in signing:
-            yield f"{needs} {team}, which has signed none; a member runs `strongroom image sign`"
+            why = f"{needs} {team}, which has signed none; a member runs `strongroom image sign`"
+            yield weak(why, subject)
 
 
-def _unconfirmed(view: View, policy: SigningPolicyRecord) -> Iterator[str]:
+def _unconfirmed(view: View, policy: SigningPolicyRecord) -> Iterator[Finding]:
     if teams := sorted(policy.teams.keys() - teams_designated_since_restore(view, policy)):
         flags = " ".join(f"--signed-by {team}" for team in teams)
-        yield (
+        yield weak(
             f"the signing policy of {policy.subject_kind} {policy.name} is older than the restore, "
             "which lost later signatures and withdrawals; repeat those, then confirm it with "
-            f"`strongroom {policy.subject_kind} update {policy.name} {flags}`"
+            f"`strongroom {policy.subject_kind} update {policy.name} {flags}`",
+            about(policy.subject_kind, policy.name),
         )
 
 
-def _limit(findings: Sequence[str], what: str) -> Iterator[str]:
+def _limit(findings: Sequence[Finding], what: str) -> Iterator[Finding]:
     yield from findings[:MAX_NAMED]
     if len(findings) > MAX_NAMED:
-        yield f"{what}: {len(findings) - MAX_NAMED} more"
+        yield weak(f"{what}: {len(findings) - MAX_NAMED} more")

@@ -34,8 +34,8 @@ from strongroom.cluster.control.rules.authorities import (
     WORKLOAD,
     find_rotation,
 )
+from strongroom.cluster.control.rules.findings import about, unhealthy, weak
 from strongroom.cluster.control.rules.placement import short_of_tasks, shortages
-from strongroom.cluster.control.rules.responses import failing_rotations
 from strongroom.cluster.control.rules.retention import expiring as expiring_of
 from strongroom.cluster.control.rules.retention import expiring_shown, findings
 from strongroom.cluster.dispatcher import unacknowledged
@@ -226,31 +226,36 @@ class ClusterStatus:
             self._engine_found(engine, etcd_version),
             self._unlocked_from_disk(),
             map(_unhealthy, rights_findings.managers_that_would_stay_locked(view, principal)),
-            map(_unhealthy, rights_findings.lost_policies(principal, self.presence.lost)),
-            map(_weak, rights_findings.rights_that_wait(view, principal)),
-            map(_weak, rights_findings.leftovers(view, principal, self.requests.clock.now_s())),
+            rights_findings.lost_policies(principal, self.presence.lost),
+            map(_weak_right, rights_findings.rights_that_wait(view, principal)),
+            map(
+                _weak_right, rights_findings.leftovers(view, principal, self.requests.clock.now_s())
+            ),
             self._continued_elsewhere(),
-            map(_unhealthy, object_findings.exposed_secrets(view, principal)),
-            self._rotating(),
+            object_findings.exposed_secrets(view, principal),
+            object_findings.failed_rotations(view, principal),
             rotation_report.findings(view, principal, self.requests.clock.now_s()),
             self._replacing_authority(),
             self._replacing_root_key(live_managers(holders)),
-            map(_unhealthy, object_findings.nodes_down(view, principal)),
-            map(_unhealthy, unacknowledged.findings(view, self.presence.acks)),
-            map(_unhealthy, object_findings.failing_services(view, principal)),
-            map(_unhealthy, held_containers.held_findings(view, principal, engines)),
-            map(_weak, held_containers.manual_start_findings(view, principal, engines)),
-            map(_unhealthy, object_findings.services_not_notified(view, principal)),
-            map(_unhealthy, object_findings.services_without_room(view, principal)),
+            object_findings.nodes_down(view, principal),
+            unacknowledged.findings(view, self.presence.acks),
+            object_findings.failing_services(view, principal),
+            held_containers.held_findings(view, principal, engines),
+            held_containers.manual_start_findings(view, principal, engines),
+            object_findings.services_not_notified(view, principal),
+            object_findings.services_without_room(view, principal),
             self._nodes_found(),
-            map(_unhealthy, object_findings.paused_rollouts(view, principal)),
+            object_findings.paused_rollouts(view, principal),
             self._upgrading(holders),
             self._short(principal),
             service_ids.findings(view, principal),
-            map(_unhealthy, lost.findings(view, principal, self.presence.lost)),
+            (
+                unhealthy(why, about("node"))
+                for why in lost.findings(view, principal, self.presence.lost)
+            ),
             map(_weak, lost.pause_findings(view)),
-            map(_weak, signing_findings.signers_who_left(view, principal)),
-            map(_weak, signing_findings.policies_to_review(view, principal)),
+            signing_findings.signers_who_left(view, principal),
+            signing_findings.policies_to_review(view, principal),
         )
         for source in sources:
             # A damaged record is a finding of its own, and must not hide the other sources.
@@ -352,14 +357,6 @@ class ClusterStatus:
             then = f"{', '.join(outdated)} do not run this release yet; afterwards {then}"
         yield _weak(f"an upgrade is not finished, so its new features are off: {then}")
 
-    def _rotating(self) -> Iterable[Finding]:
-        failing = failing_rotations(self.store.view)
-        if failing:
-            yield _unhealthy(
-                f"secrets whose rotation failed or is refused: {failing}; their old versions stay; "
-                "see `strongroom secret ls`"
-            )
-
     def _replacing_authority(self) -> Iterable[Finding]:
         for role in (CONTROL, WORKLOAD):
             if find_rotation(self.store.view, role) is not None:
@@ -382,9 +379,10 @@ class ClusterStatus:
         if principal.role is not Role.LOCAL_ROOT:
             stored = view.services.by_name(scopes=scopes_of(principal))
             visible = (one.record for one in stored if in_reach(principal, one.record.spec.labels))
-            yield from map(_unhealthy, shortages(view, visible))
+            yield from shortages(view, visible)
         elif short := sum(short_of_tasks(view, one.record) for one in view.services.values()):
-            yield _unhealthy(f"services that lack tasks: {short}; see `strongroom service ls`")
+            why = f"services that lack tasks: {short}; see `strongroom service ls`"
+            yield unhealthy(why, about("service"))
 
     def _nodes_found(self) -> Iterable[Finding]:
         for stored in self.store.view.node_statuses.values():
@@ -392,14 +390,16 @@ class ClusterStatus:
             if node is None or node.record.revoked_at is not None:
                 continue
             if stored.record.rival:
-                yield _unhealthy(
+                yield unhealthy(
                     f"two agents run as node {node.record.name}, as after cloning a machine, so "
-                    "deliveries to it stay unconfirmed; see `strongroom node ls`"
+                    "deliveries to it stay unconfirmed; see `strongroom node ls`",
+                    about("node", node.record.name),
                 )
             if stored.record.strength == "weak":
-                yield _weak(
+                yield weak(
                     f"the tmpfs mounts of node {node.record.name} are weakly protected; "
-                    "run `strongroom-agent doctor` there"
+                    "run `strongroom-agent doctor` there",
+                    about("node", node.record.name),
                 )
 
 
@@ -411,8 +411,12 @@ def _unless_damaged(read: Callable[[], T]) -> T | None:
 
 
 def _weak(why: str) -> Finding:
-    return {"level": "weak", "why": why}
+    return weak(why, about("cluster"))
+
+
+def _weak_right(why: str) -> Finding:
+    return weak(why, about("operator"))
 
 
 def _unhealthy(why: str) -> Finding:
-    return {"level": "unhealthy", "why": why}
+    return unhealthy(why, about("cluster"))

@@ -9,7 +9,9 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
+from strongroom.cluster.control.rules.findings import about, unhealthy, weak
 from strongroom.cluster.protocol.api.services import HeldContainer
+from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.store.records import EngineState, HeldStart, NodeRecord, NodeState
 from strongroom.cluster.store.view import View
 
@@ -54,7 +56,7 @@ def describe_missing_service(view: View, service: str) -> str:
     )
 
 
-def held_findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[str]:
+def held_findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[Finding]:
     """Yield a finding for each service with held containers, then the count of the rest."""
     held = _list_held(view, unstored)
     visible: dict[str, list[_Held]] = {}
@@ -69,14 +71,19 @@ def held_findings(view: View, principal: Principal, unstored: Unstored) -> Itera
         command = f"service ps {service}" if exists else "service ls"
         # A node wrote these texts, and the page offers what stands in backquotes as a command.
         text = f"{_name_containers(visible[service])} held: {first.reason}".replace("`", "'")
-        yield f"{text}; see `strongroom {command}`"
+        yield unhealthy(
+            f"{text}; see `strongroom {command}`", about("service", service if exists else "")
+        )
     shown = {_identify(one) for service in named for one in visible[service]}
     if rest := len({_identify(one) for one in held} - shown):
         where = "see `strongroom service ps`" if len(visible) > MAX_NAMED else "an admin sees which"
-        yield f"containers that are held: {rest}{' more' if named else ''}; {where}"
+        why = f"containers that are held: {rest}{' more' if named else ''}; {where}"
+        yield unhealthy(why, about("service"))
 
 
-def manual_start_findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[str]:
+def manual_start_findings(
+    view: View, principal: Principal, unstored: Unstored
+) -> Iterator[Finding]:
     """Yield the nodes whose agent cannot start held containers, before any is held."""
     nodes = [(node, one) for node, one in _list_engines(view, unstored) if one.cannot_start]
     may_name = sees_all(principal) or principal.role is Role.LOCAL_ROOT
@@ -87,9 +94,11 @@ def manual_start_findings(view: View, principal: Principal, unstored: Unstored) 
     )
     for node, engine in named:
         reason = engine.cannot_start.replace("`", "'")
-        yield f"node {node.name} cannot start containers ({reason}), so {then}"
+        why = f"node {node.name} cannot start containers ({reason}), so {then}"
+        yield weak(why, about("node", node.name))
     if rest := len(nodes) - len(named):
-        yield f"nodes that cannot start containers: {rest}{' more' if named else ''}; {then}"
+        why = f"nodes that cannot start containers: {rest}{' more' if named else ''}; {then}"
+        yield weak(why, about("node"))
 
 
 def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, EngineState]]:

@@ -29,7 +29,9 @@ from strongroom.cluster.control.rules.constraints import (
     unfit,
     worst_first,
 )
+from strongroom.cluster.control.rules.findings import about, unhealthy
 from strongroom.cluster.control.rules.task_history import MAX_NODES_TRIED, Ending
+from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.store.records import (
@@ -180,7 +182,7 @@ def short_of_tasks(view: View, service: ServiceRecord) -> bool:
     return up < (1 if service.spec.replicas is None else service.spec.replicas)
 
 
-def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[str]:
+def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding]:
     """Yield for `status` which services lack tasks and why; after `SHORT_NAMED`, their number."""
     short = [service for service in services if short_of_tasks(view, service)]
     for service in short[:SHORT_NAMED]:
@@ -191,9 +193,11 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[str]:
             reason = shortage_reason(view, service)
         if reason:  # else placement is about to place them
             see = "" if "`" in reason else f"; see `strongroom service inspect {service.name}`"
-            yield f"service {service.name} lacks tasks: {reason}{see}"
+            why = f"service {service.name} lacks tasks: {reason}{see}"
+            yield unhealthy(why, about("service", service.name))
     if len(short) > SHORT_NAMED:
-        yield f"{len(short) - SHORT_NAMED} more services lack tasks; see `strongroom service ls`"
+        why = f"{len(short) - SHORT_NAMED} more services lack tasks; see `strongroom service ls`"
+        yield unhealthy(why, about("service"))
 
 
 def _taken(

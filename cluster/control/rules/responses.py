@@ -94,9 +94,14 @@ def _rotation(rotation: RotationRecord | None) -> Rotation | None:
 
 def failing_rotations(view: View) -> int:
     """Return the number of secrets whose latest rotation failed or has errors."""
+    return len(secrets_failing_rotation(view))
+
+
+def secrets_failing_rotation(view: View) -> frozenset[str]:
+    """Return the ids of the secrets whose latest rotation failed or has errors."""
     rotated = {stored.record.secret_id for stored in view.rotations.values()}
     newest = (latest_rotation(view, secret_id) for secret_id in rotated)
-    return sum(rotation is not None and is_failing(rotation) for rotation in newest)
+    return frozenset(one.secret_id for one in newest if one is not None and is_failing(one))
 
 
 def is_failing(rotation: RotationRecord) -> bool:

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.rules.findings import about
 from strongroom.cluster.control.rules.revocations import owed_revocations
 from strongroom.cluster.control.rules.rotation import needed_by_rotations
 from strongroom.cluster.control.rules.versions import (
@@ -182,10 +183,12 @@ def findings(shown: Sequence[ExpiringVersion]) -> Iterator[Finding]:
             "level": "unhealthy" if one["expired"] else "weak",
             "why": f"version {one['version']} of secret {one['secret']} {word} at "
             f"{one['expires_at']}; run `strongroom secret rotate {one['secret']}`",
+            "objects": [about("secret", one["secret"])],
         }
     if len(shown) > NAMED:
         yield {
             "level": "weak",
             "why": f"{len(shown) - NAMED} more versions expire within a week or have expired; "
             "see `strongroom secret ls`",
+            "objects": [about("secret")],
         }

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Final, assert_never
 
 from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
+from strongroom.cluster.control.rules.findings import about
 from strongroom.cluster.control.rules.restored import explain_automatic_wait
 from strongroom.cluster.control.rules.revocations import (
     RevocationState,
@@ -120,7 +121,9 @@ def findings(view: View, principal: Principal, now_s: float) -> Iterator[Finding
     found: list[Finding] = []
     for name in sorted(secrets):
         with suppress(IntegrityError):  # a finding of its own
-            found += _findings_of(view, secrets[name], now_s)
+            for finding in _findings_of(view, secrets[name], now_s):
+                finding["objects"] = [about("secret", name)]
+                found.append(finding)
     found.sort(key=lambda one: one["level"] != "unhealthy")
     named = 0 if principal.role is Role.LOCAL_ROOT else MAX_NAMED
     yield from found[:named]
@@ -130,7 +133,13 @@ def findings(view: View, principal: Principal, now_s: float) -> Iterator[Finding
             "why": f"{'further ' if named else ''}rotations that are queued or overdue, and old "
             f"credentials that may still be accepted: {len(rest)}; see `strongroom secret rotation "
             "NAME`",
+            "objects": [about("secret")],
         }
+
+
+def has_findings(view: View, secret: SecretRecord, now_s: float) -> bool:
+    """Return whether `status` reports on the secret's rotations or revocations."""
+    return any(_findings_of(view, secret, now_s))
 
 
 def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[Finding]:

@@ -18,6 +18,7 @@ import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, in_reach
 from strongroom.cluster.control.rules.constraints import check_constraints
+from strongroom.cluster.control.rules.findings import about
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.api.status import Finding
@@ -274,6 +275,7 @@ def findings(view: View, principal: Principal) -> Iterator[Finding]:
             f"somebody has it, nor on agents of 0.1.0: {names}{more}; run `strongroom service "
             f"update {found[0].name} --uid {number} --gid {number}`, or have an admin name an "
             "account of the nodes with `--account`",
+            "objects": [about("service", service.name) for service in found[:_NAMED]],
         }
 
 

@@ -1,9 +1,26 @@
 """The status of the cluster."""
 
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import operation
 from strongroom.cluster.protocol.api.managers import Manager
+
+
+class FindingObject(TypedDict):
+    """An object that a finding is about."""
+
+    kind: str
+    """`secret`, `service`, `node`, `rollout`, `team`, `operator`, or `cluster` for managers, keys
+    and backups."""
+    name: str
+    """Of a rollout, its id; empty: several objects of the kind."""
+
+
+class Fix(TypedDict):
+    """A command that fixes a finding, and when it is the right one."""
+
+    when: str
+    command: str
 
 
 class Finding(TypedDict):
@@ -11,6 +28,9 @@ class Finding(TypedDict):
 
     level: Literal["weak", "unhealthy"]
     why: str
+    objects: NotRequired[list[FindingObject]]
+    fixes: NotRequired[list[Fix]]
+    """Beyond the commands in `why`; only for a caller who may run them."""
 
 
 class EngineSpace(TypedDict):

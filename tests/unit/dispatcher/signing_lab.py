@@ -83,10 +83,11 @@ class SigningLab:
         return self.signatures.check(ADMIN, digests, service)["service"]["missing"]
 
     def findings(self, principal=ADMIN):
-        return [
+        found = [
             *signing_findings.signers_who_left(self.lab.view, principal),
             *signing_findings.policies_to_review(self.lab.view, principal),
         ]
+        return [one["why"] for one in found]
 
     async def damage(self, kind, record_id):
         stores = self.lab.stores

@@ -194,7 +194,7 @@ async def test_agents_are_not_blamed_for_suspended_deliveries(
         await talk.heard()
         await wait_for_suspension(lab)
         lab.clock.advance(unacknowledged.OVERDUE_S)
-        (finding,) = unacknowledged.findings(lab.view, lab.presence.acks)
+        (finding,) = (one["why"] for one in unacknowledged.findings(lab.view, lab.presence.acks))
     assert "deliveries are suspended" in finding
     assert "restart" not in finding
 

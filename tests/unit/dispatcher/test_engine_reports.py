@@ -17,10 +17,11 @@ MISSPELT = HeldContainer("pay-web-1", "pay_web", "paymnets", "service paymnets d
 
 
 def findings(lab: DispatchLab, principal=ADMIN, unstored=None) -> list[str]:
-    return [
+    found = [
         *held_findings(lab.view, principal, unstored or {}),
         *manual_start_findings(lab.view, principal, unstored or {}),
     ]
+    return [one["why"] for one in found]
 
 
 async def test_held_containers_are_named_to_those_who_may_see_their_service(lab) -> None:

@@ -41,7 +41,7 @@ async def test_lost_policy_holds_and_is_reported_until_it_is_set_again(lab, sign
     async with reporting(signing, wire.HeldPolicy("db", ("release",), "lost")) as (talk, policy):
         release = wire.TeamSignatures("release", (OLD,), (), is_complete=False)
         assert policy == wire.SigningPolicy((release,), incarnation="lost")
-        (finding,) = lost_policies(ADMIN, lab.presence.lost)
+        (finding,) = (one["why"] for one in lost_policies(ADMIN, lab.presence.lost))
         assert "on n1; set it again with `strongroom service update db --signed-by rel" in finding
         assert list(lost_policies(DEPLOYER, lab.presence.lost)) == []
         await signing.require("secret", "password", "release")

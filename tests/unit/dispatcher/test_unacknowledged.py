@@ -14,7 +14,8 @@ async def found(lab: DispatchLab, *others: DispatchLab) -> list[bool]:
     for other in others:
         await other.store.barrier()
     return [
-        "node-of-red" in "".join(findings(one.view, one.presence.acks)) for one in (lab, *others)
+        any("node-of-red" in found["why"] for found in findings(one.view, one.presence.acks))
+        for one in (lab, *others)
     ]
 
 

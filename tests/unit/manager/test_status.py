@@ -255,6 +255,7 @@ async def test_a_store_that_takes_no_write_is_reported(founded: Founded) -> None
     shown = await status.read(operator("ada", Role.ADMIN))
     assert shown["findings"][0] == {
         "level": "unhealthy", "why": "nothing can be changed or issued: no quorum",
+        "objects": [{"kind": "cluster", "name": ""}],
     }  # fmt: skip
 
 
@@ -461,3 +462,32 @@ async def test_two_agents_of_one_identity_are_a_finding(founded: Founded) -> Non
     twice = msgspec.structs.replace(standing("n1", NodeState.READY), rival="m/s")
     await write(founded, node("n1"), twice)
     assert any("two agents run as node n1" in why for why in await findings(founded))
+
+
+async def test_findings_refer_to_what_they_name_and_to_nothing_else(founded: Founded) -> None:
+    await write(founded, node("n1"), standing("n1", NodeState.DOWN))
+    await run_service(founded, "shop", "blue", "n1", error="no room")
+
+    async def objects(principal: Principal) -> list[list[str]]:
+        found = (await status_of(founded).read(principal))["findings"]
+        return [[f"{one['kind']}/{one['name']}" for one in each["objects"]] for each in found]
+
+    shop = ["service/shop"]
+    assert await objects(ADMIN) == [["cluster/"], ["node/n1"], [*shop, "node/n1"], shop]
+    blue = operator("bo", Role.DEPLOYER, team="blue")
+    assert await objects(blue) == [["cluster/"], [], shop, shop]
+    assert await objects(RED) == [["cluster/"], [], []]
+
+
+async def test_fixes_are_for_those_who_may_run_them(founded: Founded) -> None:
+    """No generated value is suggested for a secret that was set by hand."""
+    kept = secret("db")
+    stolen = msgspec.structs.replace(kept.versions[0], exposed_at=1.0, exposed_by="n1")
+    await write(founded, msgspec.structs.replace(kept, versions=(stolen,)))
+
+    async def fixes(principal: Principal) -> list[str]:
+        found = (await status_of(founded).read(principal))["findings"]
+        return [one["command"] for each in found for one in each.get("fixes", [])]
+
+    assert await fixes(ADMIN) == ["strongroom secret rotate db FILE"]
+    assert await fixes(operator("aud", Role.AUDITOR)) == []
