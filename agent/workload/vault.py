@@ -1,11 +1,12 @@
 """Answers Vault's clients on a service's own socket: its files as a read-only KV store `secret/`.
 
-The socket identifies the service, so no token is needed and any is accepted. A value that is a JSON
-object is the secret's data; other text is in its field `value`. Source: Vault's HTTP API, KV
-secrets engine, versions 2 and 1.
+The socket identifies the service, so no token is needed, any is accepted, and every login gets a
+placeholder that opens nothing. A value that is a JSON object is the secret's data; other text is in
+its field `value`. Source: Vault's HTTP API, KV secrets engine, versions 2 and 1.
 """
 
 import json
+import re
 from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -28,6 +29,8 @@ MOUNT: Final = "secret"
 _TRUE: Final = frozenset({"1", "t", "T", "true", "TRUE", "True"})
 """What Vault takes for true, by Go's `strconv.ParseBool`."""
 _TOKEN_ROUTES: Final = frozenset({"auth/token/lookup-self", "auth/token/renew-self"})
+_LOGIN: Final = re.compile(r"auth/.+/login(/.+)?")
+"""The login of every method, below any mount; some have the user's name at the end."""
 _HEALTH: Final = {
     "initialized": True,
     "sealed": False,
@@ -51,6 +54,14 @@ _TOKEN: Final = {
     "type": "service",
     "path": "socket",
 }
+_AUTH: Final = {
+    **_TOKEN,
+    "client_token": "none",
+    "accessor": "none",
+    "token_policies": ["default"],
+    "metadata": {},
+    "lease_duration": 0,
+}
 
 
 Response = tuple[int, SecretBytes]
@@ -65,8 +76,8 @@ def answer(source: LocalApi, service: str, method: str, target: str) -> Response
         parts = urlsplit(target)
         path = unquote(parts.path).removeprefix("/v1/").strip("/")
         query = parse_qs(parts.query)
-        if path in _TOKEN_ROUTES:
-            return _data(_TOKEN, auth={"client_token": "none", **_TOKEN, "lease_duration": 0})
+        if path in _TOKEN_ROUTES or _LOGIN.fullmatch(path):
+            return _data(_TOKEN, auth=_AUTH)
         if method not in {"GET", "HEAD", "LIST"}:
             return _errors(403, "this socket only reads; see `strongroom secret --help`")
         if method == "LIST" or query.get("list", [""])[0] in _TRUE:
