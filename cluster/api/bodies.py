@@ -54,9 +54,9 @@ def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
     return body
 
 
-def convert_body(content: object, declared: type[T]) -> T:
+def convert_body(content: object, declared: type[T], reference: str = "") -> T:
     """Return parsed JSON as `declared`, or raise InvalidRequest."""
-    return decode_body(msgspec.json.encode(content), declared)
+    return decode_body(msgspec.json.encode(content), declared, reference)
 
 
 def body_fields(body: type) -> dict[str, Any]:

@@ -281,6 +281,7 @@ DOCKER_TABLE = (
     *(Row(method, "/_ping", ALL) for method in ("GET", "HEAD")),
     Row("GET", "/version", ALL),
     Row("GET", "/info", ALL),
+    Row("GET", "/swarm", ALL),
     Row("GET", "/secrets", ALL),
     Row("POST", "/secrets/create", OPERATORS, "", SPEC_OF_CONTENT),
     Row("GET", "/secrets/{name}", VIEWERS, "/secrets/docker-admin"),
@@ -288,16 +289,19 @@ DOCKER_TABLE = (
     Row("DELETE", "/secrets/{name}", OPERATORS, "/secrets/past-{caller}"),
     Row("GET", "/configs", ALL),
     Row("POST", "/configs/create", OPERATORS, "", SPEC_OF_CONTENT),
-    Row("GET", "/configs/{name}", OPERATORS, "/configs/docker-admin"),
+    Row("GET", "/configs/{name}", VIEWERS, "/configs/docker-admin"),
     Row("POST", "/configs/{name}/update", OPERATORS, "/configs/docker-admin/update", RED),
     Row("DELETE", "/configs/{name}", OPERATORS, "/configs/past-{caller}"),
-    Row("GET", "/nodes", READERS),
-    Row("GET", "/nodes/{name}", READERS, "/nodes/n1"),
+    Row("GET", "/nodes", f"{OPERATORS} auditor"),
+    Row("GET", "/nodes/{name}", f"{OPERATORS} auditor", "/nodes/n1"),
     Row("POST", "/nodes/{name}/update", "admin", "/nodes/other/update", {}),
     Row("DELETE", "/nodes/{name}", "admin", "/nodes/no-such-node"),
     Row("GET", "/services", ALL),
     Row("GET", "/services/{name}", VIEWERS, "/services/red"),
+    Row("POST", "/services/{name}/update", OPERATORS, "/services/idle/update", RED),
+    Row("DELETE", "/services/{name}", OPERATORS, "/services/past-{caller}"),
     Row("GET", "/tasks", ALL),
+    Row("GET", "/tasks/{name}", ALL, "/tasks/no-such-task"),
     Row("GET", "/events", ALL, "/events?until=1"),
 )
 """Docker's API, without a version in the path."""
@@ -395,6 +399,7 @@ def stage() -> Iterator[Stage]:
         for name in OPERATORS.split():  # for each to remove
             cluster.ok("POST", f"/v1/configs?name=old-{name}&label=team=red", b"old")
             cluster.ok("POST", "/v1/services", {"name": f"old-{name}", **SPEC})
+            cluster.ok("POST", "/v1/services", {"name": f"past-{name}", **SPEC})
             for kind in ("secrets", "configs"):
                 cluster.ok("POST", f"/v1/{kind}?name=past-{name}&label=team=red", b"past")
         with KeptOpen(cluster.managers[0].api) as kept_open:

@@ -105,6 +105,13 @@ def change_secrets_and_rollouts(cluster: RunningCluster) -> None:
     for kind in ("secrets", "configs"):
         version = index({"team": "red"})
         cluster.ok("POST", f"/{kind}/docker-admin/update?version={version}", {"Labels": {}})
+    task = cluster.call("GET", "/tasks").body[0]
+    cluster.ok("GET", f"/tasks/{task['ID']}")
+    service = cluster.ok("GET", "/services/slow")
+    cluster.ok(
+        "POST", f"/services/slow/update?version={service['Version']['Index']}", service["Spec"]
+    )
+    cluster.ok("DELETE", "/services/slow")
 
 
 def change_members_and_keys(cluster: RunningCluster) -> None:

@@ -19,7 +19,7 @@ from strongroom.agent.identity import check_leaf
 from strongroom.agent.local_http import read_request, server_side
 from strongroom.agent.plugin import server as plugin_server
 from strongroom.agent.workload import call, server, vault
-from strongroom.cluster.api.docker.shapes import Filters
+from strongroom.cluster.api.docker.filters import Filters
 from strongroom.cluster.hook.mariadb_account import format_rules, parse_definition, parse_privileges
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.csr import OldLeaf, check_received

@@ -39,7 +39,7 @@ WITHOUT: Final = {
     "agent/joining.py::_with_renewed_authorities": "bundles that `TrustBundle.verify` took",
     "cluster/backup/authorities.py::_has_expired": STORE,
     "cluster/control/operations/node_trust.py::NodeTrust.spend_token": STORE,
-    "cluster/api/docker/routes.py::_Reading.encoded": "the time of an event of our own",
+    "cluster/api/docker/routes_events.py::_Reading.encoded": "the time of an event of our own",
     "cluster/api/routes_audit.py::checkpoint_routes": "signed here",
     "cluster/backup/export_copies.py::_Peer.list_exports": MANAGER,
     "cluster/cli/audit.py::_prove": "what `context` took",

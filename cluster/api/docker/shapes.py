@@ -1,29 +1,36 @@
-"""Shows secrets, configs, nodes, managers, services and tasks as Docker's engine does, and reads
-the `filters` of its lists. Pure.
+"""Shows secrets, configs, nodes, managers, services and tasks as Docker's engine does. Pure.
 
 Source: the Docker Engine API, version 1.47.
 """
 
 import hashlib
-from collections.abc import Collection
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 
+from strongroom.cluster.api.docker.service_specs import SourceIds, show_spec
 from strongroom.cluster.protocol.api import docker as api
 from strongroom.cluster.protocol.api.checked import present
 from strongroom.cluster.protocol.api.configs import Config
 from strongroom.cluster.protocol.api.events import EventLine
 from strongroom.cluster.protocol.api.managers import Manager
 from strongroom.cluster.protocol.api.nodes import Node
+from strongroom.cluster.protocol.api.rollouts import Rollout
 from strongroom.cluster.protocol.api.secrets import Secret
-from strongroom.cluster.protocol.api.service_specs import Reference, ServiceSpec
 from strongroom.cluster.protocol.api.services import Service, Task
 from strongroom.cluster.protocol.api.status import Status
-from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.undecodable import UNDECODABLE
+from strongroom.cluster.protocol.ids import ID_SIZE, format_id
 
 _ENGINE: Final = "strongroom"
+_UPDATE_STATES: Final = {
+    "running": "updating",
+    "paused": "paused",
+    "failed": "paused",
+    "finished": "completed",
+    "rolling_back": "rollback_started",
+    "rolled_back": "rollback_completed",
+}
 
 
 def index(*parts: object) -> int:
@@ -76,7 +83,7 @@ def manager(response: Manager, version: str) -> api.DockerNode:
     is_ready = response["state"] == "ready"
     return {
         "ID": response["id"],
-        "Version": {"Index": 0},
+        "Version": {"Index": 1},  # nothing of it can be changed here
         "CreatedAt": response["joined_at"],
         "UpdatedAt": response["joined_at"],
         "Spec": {"Labels": {}, "Role": "manager", "Availability": "drain"},
@@ -93,39 +100,27 @@ def manager(response: Manager, version: str) -> api.DockerNode:
     }
 
 
-def service(response: Service) -> api.DockerService:
-    """Return a service with its secrets and configs. It runs no image."""
-    spec = response["spec"]
-    references = spec["references"]
-    container: api.DockerContainerSpec = {
-        "Image": "",
-        "User": f"{spec['uid']}:{spec['gid']}",
-        "Secrets": [
-            {"File": _file(one, spec), "SecretName": one["source"]}
-            for one in references
-            if not one["config"]
-        ],
-        "Configs": [
-            {"File": _file(one, spec), "ConfigName": one["source"]}
-            for one in references
-            if one["config"]
-        ],
-    }
-    replicated: api.DockerMode = {"Replicated": {"Replicas": spec["replicas"]}}
+def node_of_task(response: Task) -> api.DockerNode:
+    """Return as much of a node as a task shows."""
     return {
+        "ID": response["node_id"],
+        "Version": {"Index": 1},
+        "CreatedAt": None,
+        "UpdatedAt": None,
+        "Spec": {"Labels": {}, "Role": "worker", "Availability": ""},
+        "Description": _description(response["node"], ""),
+        "Status": {"State": response["node_state"], "Addr": ""},
+    }
+
+
+def service(response: Service, source_ids: SourceIds) -> api.DockerService:
+    """Return a service with its secrets and configs. It runs no image."""
+    found: api.DockerService = {
         "ID": response["id"],
         "Version": {"Index": response["spec_number"]},
         "CreatedAt": response["created_at"],
         "UpdatedAt": response["updated_at"],
-        "Spec": {
-            "Name": response["name"],
-            "Labels": spec["labels"],
-            "TaskTemplate": {
-                "ContainerSpec": container,
-                "Placement": {"Constraints": spec["constraints"]},
-            },
-            "Mode": {"Global": {}} if spec["global"] else replicated,
-        },
+        "Spec": show_spec(response["name"], response["spec"], source_ids),
         "Endpoint": {"Spec": {}},
         "ServiceStatus": {
             "RunningTasks": response["tasks_running"],
@@ -133,24 +128,65 @@ def service(response: Service) -> api.DockerService:
             "CompletedTasks": 0,
         },
     }
+    if response["previous_spec"] is not None:
+        found["PreviousSpec"] = show_spec(response["name"], response["previous_spec"], source_ids)
+    return found
 
 
-def _file(reference: Reference, spec: ServiceSpec) -> api.DockerFile:
+def update_status(
+    rollout: Rollout, of_service: Service, tasks: Sequence[Task]
+) -> api.DockerUpdateStatus | None:
+    """Return the state of the rollout that gave a service its spec.
+
+    Docker's command stops waiting at `completed`, and fails at `paused`. A rollout can finish
+    before new tasks have their files: the result is then None, and the command watches the tasks.
+    """
+    state, message = _UPDATE_STATES.get(rollout["state"]), rollout["reason"]
+    if state == "completed":
+        if waiting := of_service.get("waiting"):
+            state, message = "paused", waiting
+        elif not _has_converged(of_service, tasks):
+            return None
+    if state is None:
+        return None
     return {
-        "Name": reference["target"],
-        "UID": str(reference["uid"] if reference["uid"] is not None else spec["uid"]),
-        "GID": str(reference["gid"] if reference["gid"] is not None else spec["gid"]),
-        "Mode": int(reference["mode"], 8),
+        "State": state,
+        "StartedAt": rollout["started_at"],
+        "CompletedAt": rollout["finished_at"],
+        "Message": message or f"update {state.replace('_', ' ')}",
     }
+
+
+def _has_converged(of_service: Service, tasks: Sequence[Task]) -> bool:
+    return len(tasks) == of_service["tasks_desired"] and all(
+        _task_state(one) == "running" and is_up_to_date(one, of_service) for one in tasks
+    )
+
+
+def is_up_to_date(response: Task, of_service: Service) -> bool:
+    """Return whether a task has no earlier spec than its service."""
+    return response["spec_number"] in {None, of_service["spec_number"]}
+
+
+def _task_state(response: Task) -> str:
+    if response["error"]:
+        return "failed"
+    if response["spec_number"] is None or response["node_state"] != "ready":
+        return "pending"
+    is_unproven = response["desired_state"] == "running" and response["health"] not in {
+        "",
+        "healthy",
+    }
+    return "starting" if is_unproven else response["desired_state"]
 
 
 def task(response: Task, of_service: Service, slot: int) -> api.DockerTask:
     """Return the task of a service on a node; its files are its container."""
-    desired, error = response["desired_state"], response["error"]
-    is_there = response["spec_number"] is not None and response["node_state"] == "ready"
-    state = "failed" if error else desired if is_there else "pending"
+    # Docker's command shows the first 12 characters, so these must differ between tasks.
+    digest = hashlib.sha256(f"{of_service['id']}.{response['node_id']}".encode()).digest()
+    unhealthy = response["health_detail"] if response["health"] == "unhealthy" else ""
     return {
-        "ID": f"{of_service['id']}{response['node_id']}",
+        "ID": format_id(digest[:ID_SIZE]),
         "Version": {"Index": response["spec_number"] or 0},
         "CreatedAt": response["since"],
         "UpdatedAt": response["since"],
@@ -161,11 +197,11 @@ def task(response: Task, of_service: Service, slot: int) -> api.DockerTask:
         "NodeID": response["node_id"],
         "Status": {
             "Timestamp": response["since"],
-            "State": state,
+            "State": _task_state(response),
             "Message": response["reason"],
-            "Err": error,
+            "Err": response["error"] or unhealthy,
         },
-        "DesiredState": desired,
+        "DesiredState": response["desired_state"],
     }
 
 
@@ -202,8 +238,20 @@ def info(status: Status, version: str) -> api.DockerInfo:
             ],
             "Nodes": len(managers) + sum(present(status["nodes"], "nodes").values()),
             "Managers": len(managers),
-            "Cluster": {"ID": cluster_id},
+            "Cluster": cluster(status),
         },
+    }
+
+
+def cluster(status: Status) -> api.DockerCluster:
+    """Return the cluster. It is always locked: no manager opens its store without an unlock key."""
+    created_at = min(one["joined_at"] for one in status["managers"])
+    return {
+        "ID": present(status["cluster_id"], "cluster_id"),
+        "Version": {"Index": 1},
+        "CreatedAt": created_at,
+        "UpdatedAt": created_at,
+        "Spec": {"Name": "default", "Labels": {}, "EncryptionConfig": {"AutoLockManagers": True}},
     }
 
 
@@ -219,32 +267,3 @@ def _description(name: str, version: str) -> api.DockerNodeDescription:
 
 def _host(address: str) -> str:
     return address.rpartition(":")[0].strip("[]") or address
-
-
-class Filters:
-    """What a request wants, in either of the two forms that clients send."""
-
-    def __init__(self, text: str, known: Collection[str]) -> None:
-        """Raise InvalidRequest for text that is no filter, and for a filter that is not `known`."""
-        try:
-            sent = msgspec.json.decode(text or "{}", type=dict[str, dict[str, bool] | list[str]])
-        except UNDECODABLE:
-            raise InvalidRequest("the filters are not valid") from None
-        unknown = sent.keys() - set(known)
-        if unknown:
-            raise InvalidRequest(f"invalid filter {min(unknown)[:40]!r}")
-        self._wanted = {key: tuple(values) for key, values in sent.items()}
-
-    def of(self, key: str) -> tuple[str, ...]:
-        """Return the values of one filter."""
-        return self._wanted.get(key, ())
-
-    def begins(self, key: str, *values: object) -> bool:
-        """Return whether there is no such filter, or one of `values` begins with one of its."""
-        wanted = self.of(key)
-        return not wanted or any(str(value).startswith(wanted) for value in values)
-
-    def matches(self, key: str, *values: object) -> bool:
-        """Return whether there is no such filter, or one of `values` is one of its."""
-        wanted = self.of(key)
-        return not wanted or any(str(value) in wanted for value in values)

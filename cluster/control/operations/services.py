@@ -317,10 +317,13 @@ class Services:
         action = action_for(Action.SERVICE_UPDATE, body, before)
         return await self._requests.run_once(context, action, resources, decide)
 
-    async def rollback(self, context: RequestContext, name: str) -> Result[api.ServiceChanged]:
+    async def rollback(
+        self, context: RequestContext, name: str, expected_spec_number: int | None = None
+    ) -> Result[api.ServiceChanged]:
         """Swap a service's spec with the previous one.
 
         Raises Conflict if there is none, and InvalidReference if it needs a secret that is removed.
+        Raises StaleVersion if `expected_spec_number` is not the current one.
         """
 
         def resources(view: View) -> list[Resource]:
@@ -332,6 +335,8 @@ class Services:
 
         def decide(view: View) -> Decision[api.ServiceChanged]:
             stored = get_service(view, name)
+            if expected_spec_number not in {None, stored.record.spec_number}:
+                raise StaleVersion
             previous = stored.record.previous_spec
             if previous is None:
                 raise Conflict(f"service {name!r} has no previous spec; use `service update`")

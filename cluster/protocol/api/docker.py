@@ -4,7 +4,7 @@ Each path is also served below a version, as in `/v1.41/secrets`. Any other path
 responds with 501 and the reason.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import JSON_TYPE, Body, operation
@@ -30,6 +30,25 @@ class DockerNodeUpdate(Body):
     Labels: Mapping[str, str] | None = None
     Role: str = "worker"
     Availability: str = "active"
+
+
+class DockerServiceUpdate(Body):
+    """A service's new spec. A field that has no meaning here is refused unless it is empty."""
+
+    Name: str = ""
+    Labels: Mapping[str, str] | None = None
+    TaskTemplate: Mapping[str, object] | None = None
+    Mode: Mapping[str, object] | None = None
+    UpdateConfig: Mapping[str, object] | None = None
+    RollbackConfig: Mapping[str, object] | None = None
+    EndpointSpec: Mapping[str, object] | None = None
+    Networks: Sequence[object] | None = None
+
+
+class DockerWarnings(TypedDict):
+    """What an update did in another way than Docker's engine."""
+
+    Warnings: list[str]
 
 
 class DockerEmpty(TypedDict):
@@ -132,6 +151,7 @@ class DockerSecretReference(TypedDict):
     """A service's reference to a secret."""
 
     File: DockerFile
+    SecretID: str
     SecretName: str
 
 
@@ -139,6 +159,7 @@ class DockerConfigReference(TypedDict):
     """A service's reference to a config."""
 
     File: DockerFile
+    ConfigID: str
     ConfigName: str
 
 
@@ -155,6 +176,7 @@ class DockerPlacement(TypedDict):
     """The constraints on a service's nodes."""
 
     Constraints: list[str]
+    Preferences: list[dict[str, dict[str, str]]]
 
 
 class DockerTaskSpec(TypedDict):
@@ -177,6 +199,24 @@ class DockerMode(TypedDict):
     Replicated: NotRequired[DockerReplicas]
 
 
+class DockerUpdateConfig(TypedDict):
+    """How a rollout updates a service's tasks; times are in nanoseconds."""
+
+    Parallelism: int
+    Delay: int
+    Monitor: int
+    FailureAction: str
+
+
+class DockerUpdateStatus(TypedDict):
+    """The state of the rollout that gave a service its spec."""
+
+    State: str
+    StartedAt: str
+    CompletedAt: str | None
+    Message: str
+
+
 class DockerServiceSpec(TypedDict):
     """A service's spec."""
 
@@ -184,6 +224,7 @@ class DockerServiceSpec(TypedDict):
     Labels: dict[str, str]
     TaskTemplate: DockerTaskSpec
     Mode: DockerMode
+    UpdateConfig: DockerUpdateConfig
 
 
 class DockerServiceStatus(TypedDict):
@@ -198,6 +239,8 @@ class DockerService(DockerObject):
     """A service with its secrets and configs."""
 
     Spec: DockerServiceSpec
+    PreviousSpec: NotRequired[DockerServiceSpec]
+    UpdateStatus: NotRequired[DockerUpdateStatus]
     Endpoint: dict[str, DockerEmpty]
     ServiceStatus: DockerServiceStatus
 
@@ -247,6 +290,26 @@ class DockerPeer(TypedDict):
     Addr: str
 
 
+class DockerClusterSpec(TypedDict):
+    """The settings of a cluster that Docker's clients know."""
+
+    Name: str
+    Labels: dict[str, str]
+    EncryptionConfig: dict[str, bool]
+
+
+class DockerCluster(DockerObject):
+    """The cluster."""
+
+    Spec: DockerClusterSpec
+
+
+class DockerClusterDetails(DockerCluster):
+    """The cluster; in place of each join token is the command that creates one."""
+
+    JoinTokens: dict[str, str]
+
+
 class DockerSwarm(TypedDict):
     """The cluster, as the responding manager sees it."""
 
@@ -258,7 +321,7 @@ class DockerSwarm(TypedDict):
     RemoteManagers: list[DockerPeer]
     Nodes: int
     Managers: int
-    Cluster: DockerId
+    Cluster: DockerCluster
 
 
 class DockerInfo(DockerId):
@@ -294,6 +357,11 @@ def docker_version() -> DockerVersion:
 @operation("GET", "/info")
 def docker_info() -> DockerInfo:
     """Show the cluster."""
+
+
+@operation("GET", "/swarm")
+def docker_inspect_swarm() -> DockerClusterDetails:
+    """Show the cluster's id and settings."""
 
 
 @operation("GET", "/events", media_type=JSON_TYPE)
@@ -338,7 +406,7 @@ def docker_list_configs(*, filters: str = "") -> list[DockerContent]:
 
 @operation("GET", "/configs/{name}")
 def docker_inspect_config(name: str) -> DockerContent:
-    """Show a config with its content."""
+    """Show a config; with its content if the caller may read that."""
 
 
 @operation("POST", "/configs/{name}/update")
@@ -353,7 +421,7 @@ def docker_remove_config(name: str) -> None:
 
 @operation("GET", "/nodes")
 def docker_list_nodes(*, filters: str = "") -> list[DockerNode]:
-    """List managers and nodes."""
+    """List managers and nodes; for a deployer or member, the nodes of their services' tasks."""
 
 
 @operation("GET", "/nodes/{name}")
@@ -381,6 +449,23 @@ def docker_inspect_service(name: str) -> DockerService:
     """Show a service."""
 
 
+@operation("POST", "/services/{name}/update")
+def docker_update_service(
+    name: str, *, body: DockerServiceUpdate, version: int = 0, rollback: str = ""
+) -> DockerWarnings:
+    """Change what Docker's spec expresses of a service; `rollback=previous` rolls it back."""
+
+
+@operation("DELETE", "/services/{name}")
+def docker_remove_service(name: str) -> None:
+    """Remove a service."""
+
+
 @operation("GET", "/tasks")
 def docker_list_tasks(*, filters: str = "") -> list[DockerTask]:
     """List the tasks of services."""
+
+
+@operation("GET", "/tasks/{name}")
+def docker_inspect_task(name: str) -> DockerTask:
+    """Show a task."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.api.docker.shapes import Filters
+from strongroom.cluster.api.docker.filters import Filters
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 

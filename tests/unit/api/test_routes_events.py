@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from strongroom.cluster.api.application import application
-from strongroom.cluster.api.docker import routes as docker
+from strongroom.cluster.api.docker import routes_events as docker
 from strongroom.cluster.api.docker.router import DockerRouter
 from strongroom.cluster.api.routes_events import (
     RESERVED_STREAMS,

@@ -1,0 +1,326 @@
+"""Translates a service's spec into Docker's, and a changed one back. Pure.
+
+Docker's clients read a spec, change it and send all of it. What they send is laid over the present
+spec, so everything that Docker's cannot express stays. Any other field must be empty: nothing here
+would act on it. Source: `ServiceSpec` in the Docker Engine API, version 1.47.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, get_args
+
+from strongroom.cluster.api.bodies import body_fields, convert_body
+from strongroom.cluster.protocol.api import docker as api
+from strongroom.cluster.protocol.api.declaration import Body
+from strongroom.cluster.protocol.api.service_specs import Reference, ServiceDraft, ServiceSpec
+from strongroom.cluster.protocol.errors import InvalidReference, InvalidRequest
+
+SourceIds = Mapping[tuple[str, bool], str]
+"""The ids of secrets and configs, by name and whether it is a config."""
+FindId = Callable[[str, bool], str | None]
+"""Returns such an id; None if the caller sees no object of that name."""
+
+_NANOSECONDS: Final = 1_000_000_000
+_LONGEST_NS: Final = 2**63
+_SPREAD: Final = "spread="
+_DIRECTORY: Final = "/run/secrets/"
+_DOCKERS_MODE: Final = 0o444
+_OWN_MODE: Final = "0440"
+_ID_DIGITS: Final = 10
+_INSTEAD: Final = {
+    "ForceUpdate": "nodes restart nothing; `strongroom secret rotate` gives a service new values",
+    "Healthcheck": "see the --health flags of `strongroom service update --help`",
+    "User": "use `strongroom service update` with --uid and --gid",
+}
+_FILES_ONLY: Final = (
+    "a service gets files and runs no container; change its secrets, configs, labels, placement, "
+    "replicas or update policy"
+)
+
+
+def show_spec(name: str, spec: ServiceSpec, source_ids: SourceIds) -> api.DockerServiceSpec:
+    """Return as much of a spec as Docker's can express."""
+    references = spec["references"]
+    container: api.DockerContainerSpec = {
+        "Image": "",
+        "User": _user(spec),
+        "Secrets": [
+            {
+                "File": _show_file(one, spec),
+                "SecretID": source_ids[one["source"], False],
+                "SecretName": one["source"],
+            }
+            for one in references
+            if not one["config"]
+        ],
+        "Configs": [
+            {
+                "File": _show_file(one, spec),
+                "ConfigID": source_ids[one["source"], True],
+                "ConfigName": one["source"],
+            }
+            for one in references
+            if one["config"]
+        ],
+    }
+    placement: api.DockerPlacement = {
+        "Constraints": spec["constraints"],
+        "Preferences": [
+            {"Spread": {"SpreadDescriptor": one.removeprefix(_SPREAD)}}
+            for one in spec["placement_prefs"]
+        ],
+    }
+    replicated: api.DockerMode = {"Replicated": {"Replicas": spec["replicas"]}}
+    return {
+        "Name": name,
+        "Labels": spec["labels"],
+        "TaskTemplate": {"ContainerSpec": container, "Placement": placement},
+        "Mode": {"Global": {}} if spec["global"] else replicated,
+        "UpdateConfig": {
+            "Parallelism": spec["update"]["parallelism"],
+            "Delay": round(spec["update"]["delay_s"] * _NANOSECONDS),
+            "Monitor": round(spec["update"]["monitor_s"] * _NANOSECONDS),
+            "FailureAction": spec["update"]["on_failure"],
+        },
+    }
+
+
+def _user(spec: ServiceSpec) -> str:
+    return f"{spec['uid']}:{spec['gid']}"
+
+
+def _show_file(reference: Reference, spec: ServiceSpec) -> api.DockerFile:
+    return {
+        "Name": reference["target"],
+        "UID": str(reference["uid"] if reference["uid"] is not None else spec["uid"]),
+        "GID": str(reference["gid"] if reference["gid"] is not None else spec["gid"]),
+        "Mode": int(reference["mode"], 8),
+    }
+
+
+# The fields of Docker's spec that have a meaning here.
+
+
+class _File(Body):
+    Name: str = ""
+    UID: str = "0"
+    GID: str = "0"
+    Mode: int = _DOCKERS_MODE
+
+
+class _Secret(Body):
+    File: _File = _File()
+    SecretID: str = ""
+    SecretName: str
+
+
+class _Config(Body):
+    File: _File = _File()
+    ConfigID: str = ""
+    ConfigName: str
+
+
+class _Container(Body):
+    User: str = ""
+    Secrets: Sequence[_Secret] = ()
+    Configs: Sequence[_Config] = ()
+
+
+class _Spread(Body):
+    SpreadDescriptor: str
+
+
+class _Preference(Body):
+    Spread: _Spread
+
+
+class _Placement(Body):
+    Constraints: Sequence[str] = ()
+    Preferences: Sequence[_Preference] = ()
+
+
+class _Task(Body):
+    ContainerSpec: _Container
+    Placement: _Placement = _Placement()
+
+
+class _Replicated(Body):
+    Replicas: int = 1
+
+
+class _Global(Body):
+    pass
+
+
+class _Mode(Body):
+    Replicated: _Replicated | None = None
+    Global: _Global | None = None
+
+
+class _Update(Body):
+    Parallelism: int = 0
+    Delay: int = 0
+    Monitor: int = 0
+    FailureAction: str = ""
+
+
+class _Spec(Body):
+    Name: str = ""
+    Labels: Mapping[str, str] = {}
+    TaskTemplate: _Task
+    Mode: _Mode = _Mode()
+    UpdateConfig: _Update | None = None
+
+
+def changed_spec(
+    present: ServiceSpec, body: api.DockerServiceUpdate, find_id: FindId
+) -> tuple[ServiceDraft, list[str]]:
+    """Return the present spec with the changes of a request, and warnings for the client.
+
+    Raises InvalidRequest for a change that has no meaning here, and InvalidReference.
+    """
+    reference = "ServiceSpec in the reference of Docker's API"
+    sent = convert_body(_known_fields(vars(body), _Spec, ""), _Spec, reference)
+    container, placement = sent.TaskTemplate.ContainerSpec, sent.TaskTemplate.Placement
+    if container.User not in {"", _user(present)}:
+        raise _refusal("TaskTemplate.ContainerSpec.", "User")
+    references, warnings = _references(present, container, find_id)
+    # Docker's command sorts them, which is no change.
+    is_same = set(placement.Constraints) == set(present["constraints"])
+    changed = {
+        **present,
+        **_replicas(present, sent.Mode),
+        "name": sent.Name,
+        "labels": sent.Labels,
+        "references": references,
+        "constraints": present["constraints"] if is_same else placement.Constraints,
+        "placement_prefs": [_SPREAD + one.Spread.SpreadDescriptor for one in placement.Preferences],
+        "update": _update_policy(present, sent.UpdateConfig),
+    }
+    return convert_body(changed, ServiceDraft), warnings
+
+
+def _known_fields(sent: object, hint: object, path: str) -> object:
+    """Return `sent` with only the fields that `hint` declares, spelt as there.
+
+    Docker's engine ignores the case of fields, and clients vary. Raises InvalidRequest for another
+    field that is not empty.
+    """
+    bodies = [one for one in (hint, *get_args(hint)) if Body in getattr(one, "__mro__", ())]
+    if bodies and isinstance(sent, list):
+        return [
+            _known_fields(one, bodies[0], path) if isinstance(one, dict) else None for one in sent
+        ]
+    if not bodies or not isinstance(sent, dict):
+        return sent
+    fields = body_fields(bodies[0])  # type: ignore[arg-type]  # a class, as tested above
+    names = {name.lower(): name for name in fields}
+    known = {}
+    for key, value in sent.items():
+        name = names.get(key.lower())
+        if name is not None and value is not None:
+            known[name] = _known_fields(value, fields[name], f"{path}{name}.")
+        elif not _is_empty(value) or (path == "Mode." and value is not None):
+            raise _refusal(path, key)
+    return known
+
+
+def _is_empty(value: object) -> bool:
+    """Return whether a field has only zero values, as Go sends for what is not set."""
+    left = [value]
+    while left:
+        one = left.pop()
+        if isinstance(one, dict):
+            left.extend(one.values())
+        elif one:
+            return False
+    return True
+
+
+def _refusal(path: str, field: str) -> InvalidRequest:
+    """Return the error for a field; never with its value, which may be a password in `Env`."""
+    name = field[:40] if field.isascii() and field.isalpha() else "<unknown field>"
+    return InvalidRequest(f"{path}{name} cannot be set here: {_INSTEAD.get(field, _FILES_ONLY)}")
+
+
+def _replicas(present: ServiceSpec, mode: _Mode) -> Mapping[str, object]:
+    if (mode.Replicated if present["global"] else mode.Global) is not None:
+        raise InvalidRequest(
+            "a service's mode cannot be changed here; use `strongroom service update`"
+        )
+    return {} if mode.Replicated is None else {"replicas": mode.Replicated.Replicas}
+
+
+def _update_policy(present: ServiceSpec, sent: _Update | None) -> Mapping[str, object]:
+    if sent is None:
+        return present["update"]
+    if sent.FailureAction not in {"", "pause", "continue", "rollback"}:
+        raise InvalidRequest("the failure action of an update is pause, continue or rollback")
+    return {
+        **present["update"],
+        "parallelism": sent.Parallelism,
+        "delay_s": max(-1, min(sent.Delay, _LONGEST_NS)) / _NANOSECONDS,
+        "monitor_s": max(-1, min(sent.Monitor, _LONGEST_NS)) / _NANOSECONDS,
+        "on_failure": sent.FailureAction or present["update"]["on_failure"],
+    }
+
+
+def _references(
+    present: ServiceSpec, container: _Container, find_id: FindId
+) -> tuple[list[Mapping[str, object]], list[str]]:
+    """Return the references, those with a present target first and in their order; and warnings."""
+    before = {one["target"]: one for one in present["references"]}
+    sent = [(one.SecretName, False, one.SecretID, one.File) for one in container.Secrets]
+    sent += [(one.ConfigName, True, one.ConfigID, one.File) for one in container.Configs]
+    references: list[Mapping[str, object]] = []
+    warnings = []
+    for source, config, source_id, file in sent:
+        if source_id and find_id(source, config) not in {None, source_id}:
+            raise InvalidReference(f"{source!r} has another id than the one sent; look it up again")
+        target = file.Name.removeprefix(_DIRECTORY) or source
+        old = before.get(target)
+        access = _access(present, old, file)
+        references.append(
+            {
+                **_inherited(old, source, config),
+                **access,
+                "source": source,
+                "config": config,
+                "target": target,
+            }
+        )
+        if int(str(access["mode"]), 8) != file.Mode:
+            warnings.append(f"{target} has mode {access['mode']} instead of Docker's default 0444")
+    places = {target: place for place, target in enumerate(before)}
+    return sorted(references, key=lambda one: places.get(str(one["target"]), len(places))), warnings
+
+
+def _inherited(old: Reference | None, source: str, config: bool) -> Mapping[str, object]:
+    """Return what a file keeps of the one that had its target. A pin belongs to its secret."""
+    if old is None:
+        return {}
+    if (old["source"], old["config"]) == (source, config):
+        return old
+    return {**old, "version": "primary", "previous": old["previous"] and not config}
+
+
+def _access(present: ServiceSpec, old: Reference | None, file: _File) -> Mapping[str, object]:
+    """Return a file's owner and mode.
+
+    Where the user names none, clients send root and 0444. On a node that could open the file to
+    other accounts, so it means: as before, or as for any new file.
+    """
+    uid = _owner("uid", file.UID, present["uid"], old["uid"] if old is not None else None)
+    gid = _owner("gid", file.GID, present["gid"], old["gid"] if old is not None else None)
+    mode = f"{file.Mode:04o}"
+    if file.Mode == _DOCKERS_MODE and {file.UID, file.GID} <= {"", "0"}:
+        mode = old["mode"] if old is not None else _OWN_MODE
+    return {"uid": uid, "gid": gid, "mode": mode}
+
+
+def _owner(what: str, text: str, of_service: int, before: int | None) -> int | None:
+    """Return a file's uid or gid; None: it follows the service's."""
+    if text in {"", "0"}:
+        return before
+    if not (text.isascii() and text.isdigit() and len(text) <= _ID_DIGITS):
+        raise InvalidReference(f"the {what} of a file is a number; omit it for the service's own")
+    return None if int(text) == of_service and before != of_service else int(text)
