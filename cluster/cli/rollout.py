@@ -352,12 +352,13 @@ def _stopped(
     if args.format == "json":
         print_json({**change.output, "progress": progress})
     back = f", or roll it back with `strongroom rollout rollback {rollout}`"
+    is_back_safe = progress.get("can_go_back") and not progress.get("before_exposed")
     match progress.get("state"):
         case "paused":
             return complain(
                 f"{what} is paused on {_reached(progress)}: {reason}; continue it with "
                 f"`strongroom rollout resume {rollout}`"
-                f"{back if progress.get('can_go_back') else ''}",
+                f"{back if is_back_safe else ''}",
                 ExitCode.STOPPED,
             )
         case "rolled_back":

@@ -10,12 +10,9 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Final
 
-from strongroom.cluster.control.rules.rotation import latest_rotation
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Caller, SpiffeId
-from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.store.records import AuditEntry, Kind, Level, SecretRecord
-from strongroom.cluster.store.view import View
 
 LOCAL_ROOT_NAME: Final = "local-root"
 
@@ -96,16 +93,6 @@ def check_hook_right(principal: Principal, secret: SecretRecord, now: datetime) 
             "sets one by hand or ends the schedule; the manager makes one, through the hook, with "
             f"`strongroom secret rotate {secret.name} --generate`"
         ) from None
-
-
-def hook_knows_version(view: View, secret: SecretRecord, number: int) -> bool:
-    """Return whether the secret's hook received a version in the last rotation."""
-    last = latest_rotation(view, SecretId(secret.id))
-    return (
-        last is not None
-        and last.hook == hook_of(secret)
-        and number in {last.previous, last.version}
-    )
 
 
 class Action(StrEnum):

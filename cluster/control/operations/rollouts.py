@@ -16,7 +16,6 @@ from strongroom.cluster.control.policy import (
     Principal,
     Resource,
     check_hook_right,
-    hook_knows_version,
     in_reach,
     sees_all,
 )
@@ -26,6 +25,7 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
+from strongroom.cluster.control.rules.ownership import is_exposed
 from strongroom.cluster.control.rules.responses import policy_response
 from strongroom.cluster.control.rules.rollout_steps import (
     can_go_back,
@@ -35,6 +35,7 @@ from strongroom.cluster.control.rules.rollout_steps import (
     step,
 )
 from strongroom.cluster.control.rules.rollouts import NO_ROLLOUT, facts_of
+from strongroom.cluster.control.rules.rotation import hook_knows_version
 from strongroom.cluster.protocol.api import rollouts as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound
 from strongroom.cluster.protocol.ids import ServiceId
@@ -175,7 +176,13 @@ class RolloutStatus:
             rollout = step(rollout, facts_of(view), now_s)
         targets = [_target_response(one, view, principal) for one in rollout.targets]
         reason = _visible_reason(view, principal, rollout)
-        return {**_rollout_response(stored, rollout, now_s, reason), "targets": targets}
+        secret = view.secrets.get(rollout.secret_id or "")
+        return {
+            **_rollout_response(stored, rollout, now_s, reason),
+            "before_exposed": secret is not None
+            and is_exposed(secret.record, rollout.before_version),
+            "targets": targets,
+        }
 
     def list(self, principal: Principal) -> list[api.Rollout]:
         """Return the rollouts in the caller's reach, the newest first, without their tasks."""

@@ -24,7 +24,6 @@ from strongroom.cluster.control.policy import (
     Principal,
     Resource,
     check_hook_right,
-    hook_knows_version,
     hook_of,
 )
 from strongroom.cluster.control.requests import (
@@ -34,6 +33,7 @@ from strongroom.cluster.control.requests import (
     Result,
 )
 from strongroom.cluster.control.rules.access import secret_access
+from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.responses import (
     ListedSecrets,
     secret_response,
@@ -52,7 +52,11 @@ from strongroom.cluster.control.rules.rollouts import (
     PolicyChange,
     new_primary,
 )
-from strongroom.cluster.control.rules.rotation import open_rotation, rotation_removals
+from strongroom.cluster.control.rules.rotation import (
+    hook_knows_version,
+    open_rotation,
+    rotation_removals,
+)
 from strongroom.cluster.control.rules.signatures import signed_by_field
 from strongroom.cluster.control.rules.versions import (
     NO_TERMS,
@@ -167,8 +171,9 @@ class SecretVersions:
 
         def decide(view: View) -> Decision[api.SecretUpdated]:
             stored = SECRETS.get(view, name)
-            after = changed_terms(stored.record, terms, self._requests.clock.now_s())
-            return Decision([Replace(stored, after)], {"name": name})
+            after = _with_terms(view, stored.record, terms, self._requests.clock.now_s())
+            detail = "" if terms.owner_decides is None else f"owner decides: {after.owner_decides}"
+            return Decision([Replace(stored, after)], {"name": name}, detail=detail.lower())
 
         return await self._requests.run_once(
             context, Action.SECRET_UPDATE, lambda view: [SECRETS.resource(view, name)], decide
@@ -300,7 +305,7 @@ class Secrets(Contents[SecretRecord, api.Secret]):
                 updated_at=now_s,
             )
             if terms != NO_TERMS:
-                record = changed_terms(record, terms, now_s)
+                record = _with_terms(view, record, terms, now_s)
             record, digests = self._exposed.inherit_mark(context.principal, record, value)
             response: api.SecretCreated = {
                 "id": record.id,
@@ -398,6 +403,14 @@ class Secrets(Contents[SecretRecord, api.Secret]):
         return await self._requests.run_once(
             context, Action.SECRET_REMOVE, lambda view: [SECRETS.resource(view, name)], decide
         )
+
+
+def _with_terms(
+    view: View, secret: SecretRecord, terms: VersionTerms, now_s: float
+) -> SecretRecord:
+    if terms.owner_decides:
+        require_format(view, FORMAT_3, "--owner-decides")
+    return changed_terms(secret, terms, now_s)
 
 
 def _describe_rotation(rotation: RotationRecord) -> str:

@@ -26,7 +26,7 @@ from strongroom.cluster.control.rules.rotation import (
     candidate_removal,
     is_rolling_out,
     open_rotation,
-    pinned_now,
+    pinned_against_revocation,
     rotations_of,
     with_new_version,
 )
@@ -83,7 +83,7 @@ def revocation_state(
     running = stored.record if stored is not None else None
     is_own = running is not None and running.id == owed.operation
     version = find_version(secret, owed.version)
-    if owed.version in pinned_now(view, secret_id):
+    if owed.version in pinned_against_revocation(view, secret):
         return RevocationState.PINNED
     if owed.successor is None or not (is_own or _has_usable_successor(secret, owed)):
         return _state_without_successor(secret, owed, running)
@@ -98,7 +98,7 @@ def revocation_state(
 
 def active_versions(view: View, secret: SecretRecord, hook: str, now_s: float) -> list[int]:
     """Return the versions that the third party must go on accepting when `hook` is called."""
-    pinned = pinned_now(view, SecretId(secret.id))
+    pinned = pinned_against_revocation(view, secret)
     not_begun = {
         owed.version
         for owed in owed_revocations(view, secret)

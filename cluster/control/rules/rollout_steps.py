@@ -10,16 +10,21 @@ A group is released only when all tasks released before are complete: first the 
 many at once as the policy allows. A rollout without a policy releases all tasks at its start. The
 record holds all state, so any manager can take the next step.
 
+Followers (`ownership`) are released last and together. Only their files are judged, and their
+failure stops nothing.
+
 A rollback restores the previous version or spec in the same transaction. The failed version is
 retired, so it is never issued again automatically. Its value is kept, and an operator can still
-make it primary. Source: docs/how-to/roll-out-safely.md#how-a-rollout-proceeds.
+make it primary. Only an operator rolls back to an exposed version. Source:
+docs/how-to/roll-out-safely.md#how-a-rollout-proceeds.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.rules.ownership import describe_overruling, is_exposed
 from strongroom.cluster.control.rules.retention import retire_unneeded, value_removals
 from strongroom.cluster.control.rules.revocations import with_primary_replaced
 from strongroom.cluster.control.rules.rollouts import (
@@ -32,7 +37,7 @@ from strongroom.cluster.control.rules.service_ids import restored_spec
 from strongroom.cluster.control.rules.service_spec import check_usable
 from strongroom.cluster.control.rules.versions import made_primary, rollback_target
 from strongroom.cluster.protocol.errors import Conflict, InvariantViolation, VersionNotFound
-from strongroom.cluster.protocol.ids import SecretId, TaskId, VersionNumber
+from strongroom.cluster.protocol.ids import SecretId, ServiceId, TaskId, VersionNumber
 from strongroom.cluster.store.indexes import includes_new_tasks, is_holding
 from strongroom.cluster.store.records import (
     FailureAction,
@@ -40,6 +45,7 @@ from strongroom.cluster.store.records import (
     RolloutRecord,
     RolloutState,
     RolloutTarget,
+    SecretRecord,
     ServiceRecord,
     ServiceSpec,
     TargetState,
@@ -69,7 +75,11 @@ NOTHING_BEFORE: Final = "there is nothing before this change to go back to"
 
 
 def with_current_state(
-    rollout: RolloutRecord, target: RolloutTarget, facts: Facts, now_s: float
+    rollout: RolloutRecord,
+    target: RolloutTarget,
+    facts: Facts,
+    now_s: float,
+    followers: Collection[ServiceId] = (),
 ) -> RolloutTarget:
     """Return a target with its current state; `at` changes only with state or error."""
     task = facts.running.get(task_id(target.service_id, target.node_id))
@@ -80,6 +90,8 @@ def with_current_state(
         return _moved(target, TargetState.PENDING if ready else TargetState.UNREACHABLE, now_s)
     if rollout.policy is None:
         return _files_judged(rollout, target, task, facts, now_s)
+    if target.service_id in followers:
+        return _followed(rollout, target, task, facts, now_s)
     return _proven(rollout, target, task, facts, now_s)
 
 
@@ -135,6 +147,16 @@ def _files_judged(
     if status.error:
         return _moved(target, TargetState.FAILED, now_s, status.error)
     return _moved(target, TargetState.RELEASED, now_s)
+
+
+def _followed(
+    rollout: RolloutRecord, target: RolloutTarget, task: TaskRecord, facts: Facts, now_s: float
+) -> RolloutTarget:
+    """Return the target of a follower: its health check does not count."""
+    status = facts.status.get(TaskId(task.id))
+    if status is not None and _in_place(rollout, task, status, facts):
+        return _moved(target, TargetState.DONE, now_s)
+    return _unanswered(target, status, now_s, late=_is_late(rollout, target, facts, now_s))
 
 
 def _proven(
@@ -268,20 +290,21 @@ def step(rollout: RolloutRecord, facts: Facts, now_s: float) -> RolloutRecord:
     """
     if rollout.state is RolloutState.ROLLING_BACK:
         return _rollback_step(rollout, facts, now_s)
+    rollout = msgspec.structs.replace(rollout, targets=_all_targets(rollout, facts, now_s))
+    followers = facts.followers(rollout)
     targets = tuple(
-        with_current_state(rollout, target, facts, now_s)
-        for target in _all_targets(rollout, facts, now_s)
+        with_current_state(rollout, target, facts, now_s, followers) for target in rollout.targets
     )
     rollout = msgspec.structs.replace(rollout, targets=targets)
+    own = [target for target in targets if target.service_id not in followers]
     if rollout.policy is None or rollout.state is RolloutState.PAUSED:
-        complete = all(target.state in _OVER for target in targets)
-        return _finished(rollout, now_s) if complete and _settled(rollout, facts) else rollout
-    failed = [target for target in targets if target.state is TargetState.FAILED]
+        return _finished_if_complete(rollout, facts, followers, now_s)
+    failed = [target for target in own if target.state is TargetState.FAILED]
     if failed and rollout.policy.on_failure is not FailureAction.CONTINUE:
-        return _stopped(rollout, rollout.policy, _failures(failed, facts), now_s)
-    if any(target.state is TargetState.RELEASED for target in targets):
+        return _stopped(rollout, rollout.policy, _why_stopped(rollout, failed, facts), now_s)
+    if any(target.state is TargetState.RELEASED for target in own):
         return msgspec.structs.replace(rollout, rested_since=None)
-    return _next_group(rollout, rollout.policy, facts, now_s)
+    return _next_group(rollout, rollout.policy, own, facts, now_s)
 
 
 def begin_rollback(rollout: RolloutRecord, reason: str, now_s: float) -> RolloutRecord:
@@ -333,14 +356,16 @@ def due_s(rollout: RolloutRecord, now_s: float) -> float | None:
 
 
 def _next_group(
-    rollout: RolloutRecord, policy: UpdatePolicy, facts: Facts, now_s: float
+    rollout: RolloutRecord,
+    policy: UpdatePolicy,
+    own: list[RolloutTarget],
+    facts: Facts,
+    now_s: float,
 ) -> RolloutRecord:
-    """Release the next group; no released target is left incomplete."""
-    started = [
-        t for t in rollout.targets if t.released_at is not None and t.state is not TargetState.GONE
-    ]
-    waiting = [t for t in rollout.targets if t.state is TargetState.PENDING]
-    unreachable = (t for t in rollout.targets if t.state is TargetState.UNREACHABLE)
+    """Release the next group of `own`, the targets that are no followers; none is in progress."""
+    started = [t for t in own if t.released_at is not None and t.state is not TargetState.GONE]
+    waiting = [t for t in own if t.state is TargetState.PENDING]
+    unreachable = (t for t in own if t.state is TargetState.UNREACHABLE)
     down = [t for t in unreachable if not facts.is_awaited(t.node_id)]
     if not rollout.canary_passed:
         lacking = policy.canary - len(started)
@@ -349,15 +374,28 @@ def _next_group(
         if canaries:
             return _released(rollout, canaries, now_s)
         if not started:
-            return _over(rollout, facts, now_s)
+            return rollout if _is_awaited(own, facts) else _last_group(rollout, facts, now_s)
         rollout = msgspec.structs.replace(rollout, canary_passed=True)
     rested_since = now_s if rollout.rested_since is None else rollout.rested_since
     rollout = msgspec.structs.replace(rollout, rested_since=rested_since)
     if not waiting:
-        return _over(rollout, facts, now_s)
+        return rollout if _is_awaited(own, facts) else _last_group(rollout, facts, now_s)
     if started and now_s - rested_since < policy.delay_s:
         return rollout
     return _released(rollout, waiting[: policy.parallelism or None], now_s)
+
+
+def _is_awaited(targets: Iterable[RolloutTarget], facts: Facts) -> bool:
+    return any(t.state is TargetState.UNREACHABLE and facts.is_awaited(t.node_id) for t in targets)
+
+
+def _last_group(rollout: RolloutRecord, facts: Facts, now_s: float) -> RolloutRecord:
+    """Release the followers; finish once each of them has a result."""
+    if waiting := [t for t in rollout.targets if t.state is TargetState.PENDING]:
+        return _released(rollout, waiting, now_s)
+    if any(target.state is TargetState.RELEASED for target in rollout.targets):
+        return rollout
+    return _over(rollout, facts, now_s)
 
 
 def _released(
@@ -375,13 +413,28 @@ def _over(rollout: RolloutRecord, facts: Facts, now_s: float) -> RolloutRecord:
     left = [t for t in rollout.targets if t.state is TargetState.UNREACHABLE]
     failed = [t for t in rollout.targets if t.state is TargetState.FAILED]
     done = any(target.state is TargetState.DONE for target in rollout.targets)
-    has_awaited = any(facts.is_awaited(target.node_id) for target in left)
-    if has_awaited or not _settled(rollout, facts) or (left and not done and not failed):
+    if (
+        _is_awaited(left, facts)
+        or not _settled(rollout, facts)
+        or (left and not done and not failed)
+    ):
         return rollout
     said = [_failures(failed, facts)] if failed else []
     said += [f"left behind: {_names(left, facts)}"] if left else []
     state = RolloutState.FAILED if failed else RolloutState.FINISHED
     return msgspec.structs.replace(rollout, state=state, reason="; ".join(said), finished_at=now_s)
+
+
+def _why_stopped(rollout: RolloutRecord, failed: list[RolloutTarget], facts: Facts) -> str:
+    """Return the failures; if all are of foreign services, also how the owner overrules them."""
+    reason = _failures(failed, facts)
+    secret = facts.secret.get(rollout.secret_id or "")
+    if facts.ownership is None or not isinstance(secret, SecretRecord):
+        return reason
+    services = {target.service_id for target in failed}
+    if facts.ownership.foreign(secret, services) != services:
+        return reason
+    return f"{reason}; {describe_overruling(secret.name)}"
 
 
 def _stopped(
@@ -410,9 +463,18 @@ def _rollback_step(rollout: RolloutRecord, facts: Facts, now_s: float) -> Rollou
     return msgspec.structs.replace(rollout, state=state, reason=reason, finished_at=now_s)
 
 
-def _finished(rollout: RolloutRecord, now_s: float) -> RolloutRecord:
+def _finished_if_complete(
+    rollout: RolloutRecord, facts: Facts, followers: Collection[ServiceId], now_s: float
+) -> RolloutRecord:
+    """Finish a rollout that releases no group, once nothing is left but failed followers."""
+    left = [target for target in rollout.targets if target.state not in _OVER]
+    if not all(t.state is TargetState.FAILED and t.service_id in followers for t in left):
+        return rollout
+    if not _settled(rollout, facts):
+        return rollout
+    state = RolloutState.FAILED if left else RolloutState.FINISHED
     return msgspec.structs.replace(
-        rollout, state=RolloutState.FINISHED, reason="", finished_at=now_s
+        rollout, state=state, reason=_failures(left, facts), finished_at=now_s
     )
 
 
@@ -476,10 +538,33 @@ def rollback_steps(
     rollout = stored.record
     if not can_go_back(rollout):
         raise Conflict(NOTHING_BEFORE)
+    if not request_id and _restores_exposed(view, rollout):
+        raise Conflict("that would return to a version that an evicted node had")
     after = begin_rollback(rollout, reason, now_s)
     if rollout.what is RolloutKind.ROTATE:
         return [Replace(stored, after), *_version_back(view, rollout, now_s, request_id)]
     return _spec_back(view, stored, after, now_s, request_id)
+
+
+def _restores_exposed(view: View, rollout: RolloutRecord) -> bool:
+    """Return whether a rollback would give tasks an exposed version that the change took away."""
+    if rollout.what is RolloutKind.ROTATE:
+        secret = view.secrets.get(rollout.secret_id or "")
+        return secret is not None and is_exposed(secret.record, rollout.before_version)
+    service = view.services.get(rollout.service_id or "")
+    if service is None:
+        return False
+    return bool(_exposed_in(view, spec_before(rollout)) - _exposed_in(view, service.record.spec))
+
+
+def _exposed_in(view: View, spec: ServiceSpec) -> set[tuple[SecretId, VersionNumber | None]]:
+    """Return the exposed versions that a spec's files have."""
+    return {
+        (reference.secret_id, number)
+        for reference in spec.references
+        if (secret := view.secrets.get(reference.secret_id)) is not None
+        if is_exposed(secret.record, number := desired_version(reference, secret.record))
+    }
 
 
 def _version_back(view: View, rollout: RolloutRecord, now_s: float, request_id: str) -> list[Step]:

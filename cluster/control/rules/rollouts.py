@@ -18,6 +18,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from strongroom.cluster.control.policy import hook_of
+from strongroom.cluster.control.rules.ownership import Ownership, owner_decides
 from strongroom.cluster.control.rules.restored import is_awaited, is_inherited
 from strongroom.cluster.control.rules.revocations import with_primary_replaced
 from strongroom.cluster.control.rules.service_spec import checked_update
@@ -53,7 +54,7 @@ from strongroom.cluster.store.view import Stored, View
 V = TypeVar("V")
 # The policy of a rollout. A new secret version affects every service that follows the secret, so
 # the strictest of their policies applies to all, unless the operator overrides it for this change
-# (docs/how-to/roll-out-safely.md#change-in-groups).
+# (docs/how-to/roll-out-safely.md#change-in-groups), or the owner decides (`ownership`).
 
 _STRICTNESS: Final = (FailureAction.CONTINUE, FailureAction.PAUSE, FailureAction.ROLLBACK)
 
@@ -112,6 +113,14 @@ class Facts:
     """Returns whether a node has yet to return after a restore or recovery."""
     returned_at: Callable[[RolloutTarget], float] = lambda _target: 0.0
     """Returns when the node of a target that an earlier incarnation released returned, else 0."""
+    ownership: Ownership | None = None
+    """None: every service is the owner's."""
+
+    def followers(self, rollout: RolloutRecord) -> frozenset[ServiceId]:
+        """Return the services of a rollout that have no say in it."""
+        if self.ownership is None:
+            return frozenset()
+        return self.ownership.followers(rollout, (one.service_id for one in rollout.targets))
 
     def candidate_tasks(self, rollout: RolloutRecord) -> Iterable[TaskRecord]:
         """Return every running task that a rollout affects, and perhaps others."""
@@ -145,6 +154,7 @@ def facts_of(view: View, settled: Container[str] = frozenset()) -> Facts:
         near=partial(_near, view),
         is_awaited=partial(is_awaited, view),
         returned_at=partial(_find_return_time, view),
+        ownership=Ownership(view),
     )
 
 
@@ -372,8 +382,11 @@ def rotation_rollout(
     secret_id = SecretId(after.id)
     version, left = after.primary.number, before.primary.number
     tasks = affected_tasks(view, secret_id)
-    policy = policy_for((spec for _, spec in tasks), change)
     good = _good_version(view, secret_id, left)
+    followers: frozenset[ServiceId] = frozenset()
+    if owner_decides(after, good):
+        followers = Ownership(view).foreign(after, (task.service_id for task, _ in tasks))
+    policy = policy_for((spec for task, spec in tasks if task.service_id not in followers), change)
     now_s = after.updated_at
     targets = [
         _target(

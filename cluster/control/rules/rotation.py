@@ -7,18 +7,26 @@
 
 The hook is called in prepare, confirm, retire and rollback; a rotation without a hook skips these
 steps. Until push, the old version is primary and the new one is not issued. A rotation that fails
-later makes the old version primary again. Each call is recorded before it is made, so if the holder
-of the duty fails, the next one repeats the call with the same operation id. A revocation that a
-rotation ends without stays owed (`revocations`). Source: docs/how-to/scheduled-rotation.md#steps.
+later makes the old version primary again, unless that is exposed. Each call is recorded before it
+is made, so if the holder of the duty fails, the next one repeats the call with the same operation
+id. A revocation that a rotation ends without stays owed (`revocations`). Source:
+docs/how-to/scheduled-rotation.md#steps.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Final, assert_never
 
 import msgspec
 
+from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.generators import Recipe
+from strongroom.cluster.control.rules.ownership import (
+    STOPPED_BY_OTHERS,
+    Ownership,
+    describe_overruling,
+    is_exposed,
+)
 from strongroom.cluster.control.rules.restored import explain_rotation_wait, is_awaited
 from strongroom.cluster.control.rules.versions import (
     find_version,
@@ -67,6 +75,16 @@ def latest_rotation(view: View, secret_id: SecretId) -> RotationRecord | None:
         return None
     running = (s.record for s in found if s.record.finished_at is None)
     return next(running, found[-1].record)
+
+
+def hook_knows_version(view: View, secret: SecretRecord, number: int) -> bool:
+    """Return whether the secret's hook received a version in the last rotation."""
+    last = latest_rotation(view, SecretId(secret.id))
+    return (
+        last is not None
+        and last.hook == hook_of(secret)
+        and number in {last.previous, last.version}
+    )
 
 
 def needed_by_rotations(view: View, secret_id: SecretId) -> frozenset[int]:
@@ -149,6 +167,7 @@ BY_HAND: Final = "the secret was rotated or rolled back by hand meanwhile"
 GIVEN_UP: Final = "given up by an operator"
 SUPERSEDED: Final = "an urgent rotation took over before the new version was confirmed"
 _REPLACED: Final = "the new version is not primary any more: it was rolled back, or replaced"
+_NOT_BACK: Final = "the previous version is exposed, so the new one stays primary"
 _STAYS: Final = "the third party may still accept the new credential"
 
 
@@ -162,11 +181,13 @@ class Facts:
     reached: bool
     """Whether every node that is up has the new version in place."""
     pinned: Collection[int]
-    """Versions that specs pin."""
+    """Versions that may not be revoked, because specs pin them."""
     stores_revocations: bool = True
     """Whether a revocation stays owed after the rotation's end."""
     waits_for_restore: str = ""
     """Why it makes no move after a restore or recovery; see `rules.restored`."""
+    is_stopped_by_others: bool = False
+    """Whether a service of another team made its rollout fail."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,7 +261,7 @@ def _move_of_step(
         case RotationStep.RETIRE:
             return _retire(rotation, secret, facts, now_s)
         case RotationStep.REVERT:
-            return _revert(rotation, secret)
+            return _revert(rotation, secret, now_s)
         case RotationStep.ROLLBACK:
             return _rollback(rotation, secret, facts, now_s)
         case RotationStep.DONE | RotationStep.FAILED:
@@ -352,7 +373,10 @@ def _prepare(rotation: RotationRecord, secret: SecretRecord, now_s: float) -> Mo
 
 def _confirm(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s: float) -> Move:
     if secret.primary.number != rotation.version:
-        return WriteState(_at(rotation, RotationStep.ROLLBACK, _REPLACED))
+        why = _REPLACED
+        if facts.is_stopped_by_others:
+            why = f"the new version was rolled back: {describe_overruling(secret.name)}"
+        return WriteState(_at(rotation, RotationStep.ROLLBACK, why))
     if not facts.reached:
         return _NOT_REACHED
     if rotation.hook:
@@ -379,10 +403,12 @@ def _retire(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s:
     return _NOT_REACHED
 
 
-def _revert(rotation: RotationRecord, secret: SecretRecord) -> Move:
+def _revert(rotation: RotationRecord, secret: SecretRecord, now_s: float) -> Move:
     previous = find_version(secret, rotation.previous)
     if secret.primary.number != rotation.version or previous is None or previous.destroyed:
         return WriteState(_at(rotation, RotationStep.ROLLBACK, rotation.error))
+    if is_exposed(secret, previous.number) and rotation.error != GIVEN_UP:
+        return WriteState(_failed(rotation, f"{rotation.error}; {_NOT_BACK}", now_s))
     return Revert()
 
 
@@ -448,20 +474,43 @@ def facts_for(view: View, rotation: RotationRecord) -> Facts:
         secret=stored.record if stored is not None else None,
         moving=is_rolling_out(view, rotation.secret_id),
         reached=rollout is None or _has_reached(view, rollout),
-        pinned=pinned_now(view, rotation.secret_id),
+        pinned=frozenset() if stored is None else pinned_against_revocation(view, stored.record),
         stores_revocations=view.format >= FORMAT_3,
         waits_for_restore=""
         if stored is None
         else explain_rotation_wait(view, stored.record, rotation),
+        is_stopped_by_others=rollout is not None and STOPPED_BY_OTHERS in rollout.reason,
     )
 
 
 def pinned_now(view: View, secret_id: SecretId) -> frozenset[int]:
     """Return the versions that services pin, also by a spec that an open rollout retains."""
-    services = [stored.record for stored in view.services_referring_to(secret_id)]
-    rollouts = (one.record for one in view.rollouts.values() if one.record.finished_at is None)
-    held = (one.spec for rollout in rollouts for one in rollout.held_specs)
-    return pinned_versions(secret_id, services) | pinned_by(secret_id, held)
+    return frozenset(number for _, number in _pins(view, secret_id))
+
+
+def pinned_against_revocation(view: View, secret: SecretRecord) -> frozenset[int]:
+    """Return the pinned versions whose revocation waits for the pin.
+
+    The pin of a foreign service does not count if the owner decides, or the version is exposed.
+    """
+    ownership = Ownership(view)
+    return frozenset(
+        number
+        for service_id, number in _pins(view, SecretId(secret.id))
+        if not (secret.owner_decides or is_exposed(secret, number))
+        or not ownership.is_foreign(secret, service_id)
+    )
+
+
+def _pins(view: View, secret_id: SecretId) -> Iterator[tuple[str, int]]:
+    """Yield the id of each service that pins a version, with that version."""
+    for stored in view.services_referring_to(secret_id):
+        for number in pinned_versions(secret_id, [stored.record]):
+            yield stored.record.id, number
+    for rollout in (one.record for one in view.rollouts.values()):
+        if rollout.finished_at is None:
+            for number in pinned_by(secret_id, (one.spec for one in rollout.held_specs)):
+                yield rollout.service_id or "", number
 
 
 def is_rolling_out(view: View, secret_id: SecretId) -> bool:
@@ -476,7 +525,13 @@ def _has_reached(view: View, rollout: RolloutRecord) -> bool:
     """Return whether every node that is up or awaited has the change; others get it later."""
     if rollout.finished_at is not None:
         return True
-    return not any(_is_waited_for(view, target) for target in rollout.targets)
+    failed = (one.service_id for one in rollout.targets if one.state is TargetState.FAILED)
+    followers = Ownership(view).followers(rollout, failed)
+    return not any(
+        _is_waited_for(view, target)
+        for target in rollout.targets
+        if target.state is not TargetState.FAILED or target.service_id not in followers
+    )
 
 
 def _is_waited_for(view: View, target: RolloutTarget) -> bool:

@@ -103,6 +103,7 @@ def changed_terms(secret: SecretRecord, terms: VersionTerms, now_s: float) -> Se
         versions=versions,
         keep=secret.keep if terms.keep is None else terms.keep,
         overlap_s=overlap_s,
+        owner_decides=secret.owner_decides if terms.owner_decides is None else terms.owner_decides,
         updated_at=now_s,
     )
 

@@ -69,6 +69,8 @@ class RolloutTarget(TypedDict):
 class RolloutProgress(Rollout):
     """A rollout with each of its tasks."""
 
+    before_exposed: NotRequired[bool]
+    """Whether a rollback would return to a version that an evicted node had."""
     targets: list[RolloutTarget]
 
 

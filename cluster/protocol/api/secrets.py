@@ -22,6 +22,8 @@ class VersionTerms(Body):
     expires_at: str | None = None
     """ISO 8601; a date means its start, a time without a zone is UTC."""
     never_expires: bool = False
+    owner_decides: bool | None = None
+    """Whether services that have the secret by `use` alone cannot pause or undo its rotations."""
 
 
 class GeneratedSecret(Body):
@@ -96,6 +98,7 @@ class Secret(SignedBy):
     versions: list[Version]
     keep: int
     overlap_s: float
+    owner_decides: NotRequired[bool]
     expires_at: str | None
     schedule: Schedule | None
     rotation: Rotation | None
@@ -250,4 +253,5 @@ def prune_secret(name: str, *, body: Prune) -> SecretPruned:
 
 @operation("PATCH", "/v1/secrets/{name}")
 def update_secret(name: str, *, body: VersionTerms) -> SecretUpdated:
-    """Change how many versions are retained, the overlap of rotations, the primary's expiry."""
+    """Change how many versions are retained, the overlap of rotations, who decides them, the
+    primary's expiry."""

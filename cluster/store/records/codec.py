@@ -185,6 +185,7 @@ NEW_IN_3: Final = frozenset(
         "rotation.overlap_s",
         "rotation.public_key",
         "secret.other_passwords",
+        "secret.owner_decides",
         "secret.queued",
         "secret.revocations",
         "secret.versions.public_key",
