@@ -168,6 +168,7 @@ def _secret(
         "versions": [_version(version) for version in secret.versions],
         "keep": secret.keep,
         "overlap_s": secret.overlap_s,
+        "owner_decides": secret.owner_decides,
         "expires_at": iso_time(secret.primary.expires_at),
         "schedule": schedule_response(secret.schedule),
         "rotation": _rotation(rotation),
