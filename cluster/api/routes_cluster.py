@@ -4,6 +4,7 @@ authorities, upgrades.
 No unlock key is ever sent here, only what the cluster needs to seal to it.
 """
 
+from collections.abc import Sequence
 from datetime import timedelta
 
 from strongroom.cluster.api.edge import Edge, long_poll
@@ -79,11 +80,19 @@ def exposure_routes(edge: Edge, exposure: Exposure, evictions: Evictions) -> Rou
         limit: int = 20,
         after: str = "",
         prefix: str = "",
+        contains: str = "",
+        label: Sequence[str] = (),
         node: str = "",
         nodes_after: str = "",
     ) -> exposure_api.DeliveryMatrix:
         return exposure.matrix(
-            principal, Paging(limit, after), prefix=prefix, node=node, nodes_after=nodes_after
+            principal,
+            Paging(limit, after),
+            prefix=prefix,
+            contains=contains,
+            labels=label,
+            node=node,
+            nodes_after=nodes_after,
         )
 
     @router.read(topology.show_topology)

@@ -16,6 +16,7 @@ from strongroom.cluster.api import (
     routes_lost,
     routes_metrics,
     routes_rights,
+    routes_search,
     routes_secrets,
     routes_services,
     routes_sign_on,
@@ -38,6 +39,7 @@ from strongroom.cluster.control.operations.audit import AuditStatements
 from strongroom.cluster.control.operations.image_signatures import ImageSignatures
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.operations.leftovers import Leftovers
+from strongroom.cluster.control.operations.search import Search
 from strongroom.cluster.control.operations.signing_keys import SigningKeys
 from strongroom.cluster.control.operations.signing_policies import SigningPolicies
 from strongroom.cluster.control.operations.teams import Projects, Teams
@@ -94,6 +96,7 @@ class Applications:
             routes_metrics.routes(edge, cases.requests, self.read_metrics),
             routes_teams.team_routes(edge, Teams(cases.requests)),
             routes_teams.project_routes(edge, Projects(cases.requests)),
+            routes_search.routes(edge, Search(cases.requests)),
             routes_signing.key_routes(edge, SigningKeys(cases.requests)),
             routes_signing.signature_routes(edge, ImageSignatures(cases.requests)),
             routes_signing.policy_routes(edge, SigningPolicies(cases.requests)),

@@ -198,6 +198,7 @@ TABLE = (
     Row("GET", "/v1/secrets/{name}/access", f"{OPERATORS} auditor", "/v1/secrets/held/access"),
     Row("GET", "/v1/secrets/{name}/where", VIEWERS, "/v1/secrets/idle/where"),
     Row("GET", "/v1/deliveries", ALL),
+    Row("GET", "/v1/search", ALL),
     Row("GET", "/v1/nodes/{name}/exposure", READERS, "/v1/nodes/n1/exposure"),
     Row("GET", "/v1/topology", READERS),
     Row(

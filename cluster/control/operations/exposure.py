@@ -8,7 +8,7 @@ no response has a field that could hold a secret value.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -44,6 +44,7 @@ from strongroom.cluster.protocol.api.topology import (
     TopologyNode,
 )
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
+from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.store.records import (
     Kind,
     NodeRecord,
@@ -280,22 +281,30 @@ class Exposure:
         paging: Paging,
         *,
         prefix: str = "",
+        contains: str = "",
+        labels: Sequence[str] = (),
         node: str = "",
         nodes_after: str = "",
     ) -> api.DeliveryMatrix:
         """Return a page of secrets, with their receipts for a page of the nodes that had any of
         them.
 
-        `prefix`: of the secrets' names; `node`: a part of the nodes' names; `nodes_after`: the last
-        node of the page before. Raises InvalidRequest for an invalid page.
+        `prefix` and `contains`: of the secrets' names; `labels`: filters `KEY` or `KEY=VALUE`;
+        `node`: a part of the nodes' names; `nodes_after`: the last node of the page before.
+        Raises InvalidRequest for an invalid page.
         """
         self._requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
         view = self._requests.store.view
+        part = contains.lower()
         page = page_of(
             view.secrets,
             paging,
             prefix,
-            lambda secret: in_reach(principal, secret.labels),
+            lambda secret: (
+                part in secret.name.lower()
+                and carries(secret.labels, labels)
+                and in_reach(principal, secret.labels)
+            ),
             lambda stored: _without_receipts(stored.record),
             scopes_of(principal),
         )
@@ -324,6 +333,7 @@ class Exposure:
             ],
             "next": page.next,
             "nodes": list(names),
+            "searched": True,
             "nodes_found": len(found),
             "nodes_next": names[-1] if names and names[-1] != found[-1] else None,
         }

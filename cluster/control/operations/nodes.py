@@ -94,7 +94,7 @@ class Nodes:
         node = get_node(view, name).record
         issued = [one.record.issued_at for one in view.receipts_waiting(NodeId(node.id))]
         return {
-            **_node_response(view, node),
+            **node_response(view, node),
             "unacknowledged": len(issued),
             "unacknowledged_since": iso_time(min(issued)) if issued else None,
         }
@@ -182,7 +182,7 @@ class Nodes:
             paging,
             "",
             lambda node: node.revoked_at is None and part in node.name,
-            lambda stored: _node_response(view, stored.record),
+            lambda stored: node_response(view, stored.record),
         )
 
 
@@ -207,7 +207,8 @@ def _resource(name: str) -> Resource:
     return Resource(Kind.NODE.value, name[:64])
 
 
-def _node_response(view: View, node: NodeRecord) -> api.Node:
+def node_response(view: View, node: NodeRecord) -> api.Node:
+    """Return a node for a response."""
     stored = view.node_statuses.get(node.id)
     status = stored.record if stored is not None else None
     return {

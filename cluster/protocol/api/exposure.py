@@ -1,5 +1,6 @@
 """Which nodes may have received which secrets, and evictions of nodes."""
 
+from collections.abc import Sequence
 from typing import Annotated, NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body, Bounds, operation
@@ -87,6 +88,8 @@ class DeliveryMatrix(TypedDict):
     nodes: list[str]
     nodes_found: int
     nodes_next: str | None
+    searched: NotRequired[bool]
+    """Absent if the manager is of a release that ignores `contains` and `label`."""
 
 
 class EvictionPreview(TypedDict):
@@ -163,11 +166,14 @@ def list_deliveries(
     limit: Annotated[int, Bounds(ge=1, le=100)] = 20,
     after: str = "",
     prefix: str = "",
+    contains: str = "",
+    label: Sequence[str] = (),
     node: str = "",
     nodes_after: str = "",
 ) -> DeliveryMatrix:
     """Show a page of secrets with a page of the nodes that may have had any of them. `node` is a
-    part of the nodes' names; `nodes_next` is the `nodes_after` of the next nodes, or null."""
+    part of the nodes' names; `nodes_next` is the `nodes_after` of the next nodes, or null.
+    `contains` and `label` select secrets as in `GET /v1/search`."""
 
 
 @operation("GET", "/v1/nodes/{name}/exposure")

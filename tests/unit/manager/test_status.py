@@ -481,7 +481,7 @@ async def test_findings_refer_to_what_they_name_and_to_nothing_else(founded: Fou
 
 async def test_fixes_are_for_those_who_may_run_them(founded: Founded) -> None:
     """No generated value is suggested for a secret that was set by hand."""
-    kept = secret("db")
+    kept = secret("db", 1)
     stolen = msgspec.structs.replace(kept.versions[0], exposed_at=1.0, exposed_by="n1")
     await write(founded, msgspec.structs.replace(kept, versions=(stolen,)))
 

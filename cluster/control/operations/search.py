@@ -1,0 +1,193 @@
+"""Searches, filters and sorts all objects of a kind, for the lists of the web page.
+
+A search reads every record in the caller's scopes, without yielding to other requests. So the work
+per record is one cheap expression, and responses are built only for the requested page. Objects out
+of the caller's reach are neither returned nor counted.
+"""
+
+import math
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, Generic, TypeVar, assert_never
+
+from strongroom.cluster.control.operations.configs import CONFIGS
+from strongroom.cluster.control.operations.nodes import node_response
+from strongroom.cluster.control.policy import (
+    Action,
+    Principal,
+    Resource,
+    in_reach,
+    scopes_of,
+    sees_all,
+)
+from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.control.rules import responses, rotation_report
+from strongroom.cluster.control.rules.placement import short_of_tasks
+from strongroom.cluster.control.rules.receipts import must_rotate
+from strongroom.cluster.control.rules.retention import expiring
+from strongroom.cluster.protocol.api import search as api
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.labels import carries
+from strongroom.cluster.store.records import (
+    ConfigRecord,
+    NodeRecord,
+    NodeState,
+    SecretRecord,
+    ServiceRecord,
+)
+from strongroom.cluster.store.view import Table, View
+
+R = TypeVar("R", SecretRecord, ConfigRecord, ServiceRecord, NodeRecord)
+
+_ACTIONS: Final[Mapping[api.SearchKind, Action]] = {
+    "secret": Action.SECRET_LIST,
+    "config": Action.CONFIG_LIST,
+    "service": Action.SERVICE_LIST,
+    "node": Action.NODE_LIST,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """The parameters of `search_objects`."""
+
+    contains: str = ""
+    labels: Sequence[str] = ()
+    only_attention: bool = False
+    sort: api.SearchOrder = "name"
+    is_reversed: bool = False
+    skip: int = 0
+    limit: int = api.MAX_RESULTS
+
+
+@dataclass(frozen=True, slots=True)
+class _Searched(Generic[R]):
+    """The records of a kind that the caller may see, sorted by name."""
+
+    records: Sequence[R]
+    labels_of: Callable[[R], Mapping[str, str]]
+    troubled: Collection[str]
+    """The ids of those that need attention."""
+    times: Mapping[api.SearchOrder, Callable[[R], float]]
+
+    def select(self, query: Query) -> tuple[Sequence[R], api.SearchResult]:
+        """Return the requested page, and the fields of a response that every kind has."""
+        found, troubled = self.records, self.troubled
+        if part := query.contains.lower():
+            found = [one for one in found if part in one.name.lower()]
+        if query.only_attention:
+            found = [one for one in found if one.id in troubled]
+        if query.labels:
+            found = [one for one in found if carries(self.labels_of(one), query.labels)]
+        # The sorts are stable, so equal ones stay sorted by name.
+        if query.sort == "name":
+            found = found[::-1] if query.is_reversed else found
+        elif query.sort == "state":
+            if troubled:
+                found = sorted(found, key=lambda one: (one.id in troubled) == query.is_reversed)
+        elif query.sort in self.times:
+            found = sorted(found, key=self.times[query.sort], reverse=query.is_reversed)
+        else:
+            raise InvalidRequest(f"only secrets are sorted by `{query.sort}`; choose another order")
+        page = found[query.skip : query.skip + query.limit]
+        names = [one.name for one in page if one.id in troubled]
+        return page, {"found": len(found), "attention": names}
+
+
+class Search:
+    """Operators' searches."""
+
+    def __init__(self, requests: Requests) -> None:
+        self._requests = requests
+
+    def find(self, principal: Principal, kind: api.SearchKind, query: Query) -> api.SearchResult:
+        """Return a page of the objects that match. Raises InvalidRequest for a wrong order."""
+        self._requests.check(principal, _ACTIONS[kind], Resource(kind))
+        view = self._requests.store.view
+        match kind:
+            case "secret":
+                now_s = self._requests.clock.now_s()
+                secrets, result = _secrets(view, principal, now_s).select(query)
+                result["secrets"] = [responses.secret_response(view, principal, s) for s in secrets]
+            case "config":
+                configs, result = _configs(view, principal).select(query)
+                stored = (view.configs[one.id] for one in configs)
+                result["configs"] = [CONFIGS.metadata(view, principal, one) for one in stored]
+            case "service":
+                services, result = _services(view, principal).select(query)
+                result["services"] = [responses.service_response(view, one) for one in services]
+            case "node":
+                nodes, result = _nodes(view, principal).select(query)
+                result["nodes"] = [node_response(view, one) for one in nodes]
+            case _:
+                assert_never(kind)
+        return result
+
+
+def _visible(
+    table: Table[R], principal: Principal, labels_of: Callable[[R], Mapping[str, str]]
+) -> list[R]:
+    records = [stored.record for stored in table.by_name(scopes=scopes_of(principal))]
+    if sees_all(principal):
+        return records
+    return [one for one in records if in_reach(principal, labels_of(one))]
+
+
+def _labels(record: SecretRecord | ConfigRecord | NodeRecord) -> Mapping[str, str]:
+    return record.labels
+
+
+def _service_labels(service: ServiceRecord) -> Mapping[str, str]:
+    return service.spec.labels
+
+
+def _secrets(view: View, principal: Principal, now_s: float) -> _Searched[SecretRecord]:
+    with_deadlines = (stored.record for stored in view.secrets_with_deadlines())
+    rotating = (stored.record for stored in (*view.secrets_scheduled(), *view.secrets_owing()))
+    troubled = {
+        *(stored.record.id for stored in view.secrets_exposed() if must_rotate(stored.record)),
+        *responses.secrets_failing_rotation(view),
+        *(one.secret.id for one in expiring(with_deadlines, now_s)),
+        *(one.id for one in rotating if rotation_report.has_findings(view, one, now_s)),
+    }
+    # Only these secrets can expire, and finding the primary version of all would take long.
+    expiries = {
+        stored.record.id: stored.record.primary.expires_at or math.inf
+        for stored in view.secrets_with_deadlines()
+    }
+    return _Searched(
+        _visible(view.secrets, principal, _labels),
+        _labels,
+        troubled,
+        {
+            "changed": lambda secret: secret.updated_at,
+            "expires": lambda secret: expiries.get(secret.id, math.inf),
+        },
+    )
+
+
+def _configs(view: View, principal: Principal) -> _Searched[ConfigRecord]:
+    configs = _visible(view.configs, principal, _labels)
+    return _Searched(configs, _labels, (), {"changed": lambda config: config.updated_at})
+
+
+def _services(view: View, principal: Principal) -> _Searched[ServiceRecord]:
+    services = _visible(view.services, principal, _service_labels)
+    troubled = {service.id for service in services if short_of_tasks(view, service)}
+    for status in (stored.record for stored in view.task_statuses.intact()):
+        problem = responses.failure_of(status) or responses.notification_failure_of(status)
+        if (problem or status.warning) and (task := view.tasks.get(status.id)) is not None:
+            troubled.add(task.record.service_id)
+    return _Searched(services, _service_labels, troubled, {"changed": lambda one: one.updated_at})
+
+
+def _nodes(view: View, principal: Principal) -> _Searched[NodeRecord]:
+    nodes = [one for one in _visible(view.nodes, principal, _labels) if one.revoked_at is None]
+    statuses = {stored.record.id: stored.record for stored in view.node_statuses.values()}
+    fine = {one.id for one in statuses.values() if one.state is NodeState.READY and not one.rival}
+
+    def changed_at(node: NodeRecord) -> float:
+        return statuses[node.id].since if node.id in statuses else node.created_at
+
+    troubled = {node.id for node in nodes if node.waits or node.id not in fine}
+    return _Searched(nodes, _labels, troubled, {"changed": changed_at})
