@@ -16,6 +16,7 @@ from strongroom.cluster.cli.arguments import (
     add_waiting,
     positive,
 )
+from strongroom.cluster.client import cautions
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import (
     Columns,
@@ -51,7 +52,7 @@ def _in_use(receipt: api.Receipt) -> str:
         return "yes"
     if receipt.get("revocation_owed"):
         return "unrevoked"
-    return "unknown" if _is_removed_secret(receipt) else "no"
+    return "unknown" if cautions.is_removed_secret(receipt) else "no"
 
 
 _VERSION: Final[Columns[api.Receipt]] = (
@@ -222,19 +223,6 @@ def _exposure(args: Namespace) -> int:
     return ExitCode.DONE
 
 
-def _is_removed_secret(row: api.Receipt) -> bool:
-    return row.get("version_state") == "removed" and not row.get("config")
-
-
-def _warn_of_removed(exposure: api.NodeExposure) -> None:
-    rows = exposure["receipts"]
-    if names := sorted({cell(row.get("secret")) for row in rows if _is_removed_secret(row)}):
-        warn(
-            f"the node had secrets that have since been removed: {', '.join(names)}; removing a "
-            "secret does not revoke it, so check that the external systems refuse these values"
-        )
-
-
 def _evict(args: Namespace) -> int:
     connection = connect(args)
     response = connection.send(
@@ -249,13 +237,10 @@ def _evict(args: Namespace) -> int:
         code = complain(f"the eviction's progress is not known: {error.message}")
     _print_eviction(args, response, exposure)
     if exposure is not None:
-        _warn_of_removed(exposure)
-    if response.get("damaged"):
-        return complain(
-            f"a record of kind {', '.join(response['damaged'])} is damaged, so "
-            "secrets of the node may still work; repeat this command after the repair, see "
-            "docs/how-to/audit.md#integrity"
-        )
+        for line in cautions.of_removed_secrets(exposure):
+            warn(line)
+    for line in cautions.of_damage(response):
+        code = complain(line)
     return code
 
 
@@ -357,8 +342,7 @@ def _print_eviction(
         return
     say(f"node {name} is evicted: it gets no more secrets and cannot reconnect")
     if exposure is not None:
-        held = exposure.get("held", 0)
-        say(_wiped(held))
+        say(cautions.describe_wipe(exposure))
     if args.rotate:
         _print_report(response)
     elif exposure is not None and exposure.get("live", 0):
@@ -367,15 +351,6 @@ def _print_eviction(
             f"it may have received {live} still in use; see `strongroom "
             f"node exposure {name}`, or rotate them with `strongroom node evict {name} --rotate`"
         )
-
-
-def _wiped(held: int) -> str:
-    if held == 0:
-        return "its agent reported that it wiped all files"
-    return (
-        f"its agent has not reported a wipe: it may keep {_plural(held, 'file')} until it contacts "
-        "a manager, or until their lease ends"
-    )
 
 
 def _print_report(response: api.EvictionReport) -> None:

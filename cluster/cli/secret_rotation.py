@@ -7,7 +7,7 @@ rotation that carries out its own request, never on the one that it is queued be
 
 import time
 from argparse import Namespace
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
@@ -23,6 +23,16 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
+from strongroom.cluster.client.rotation_report import (
+    QUEUED,
+    describe_queue,
+    describe_remains,
+    describe_result,
+    is_over,
+    is_still_queued,
+    own_rotation,
+    revoked_since,
+)
 from strongroom.cluster.protocol.api import rotations as api
 from strongroom.cluster.protocol.api.rollouts import inspect_rollout
 from strongroom.cluster.protocol.api.secrets import inspect_secret
@@ -30,9 +40,6 @@ from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 
 POLL_S: Final = 10.0
 POLL_MARGIN_S: Final = 10.0
-_QUEUED: Final = "queued"
-_UNDER_WAY: Final = frozenset({"due", "failing", "waiting"})
-"""The states of revocations that end without an operator and without an overlap."""
 
 
 def start(
@@ -49,7 +56,7 @@ def start(
     output = {**(created or {}), **started}
     is_queued = started.get("queued") is True
     if is_queued:
-        warn(f"the rotation of {args.name} is queued {_describe_queue(args, started)}")
+        warn(f"the rotation of {args.name} is queued {describe_queue(args.name, started)}")
     if args.detach:
         state = "is queued" if is_queued else "has started"
         print_result(
@@ -65,7 +72,7 @@ def start(
         why = f"interrupted; the rotation continues, {_see(args)}"
         return complain(why, ExitCode.INTERRUPTED)
     clear_progress()
-    rotation = _own_rotation(progress, started)
+    rotation = own_rotation(progress, started)
     if rotation is not None and _waits_for_rollout(args, connection, rotation):
         return _follow_rollout(args, connection, started, output, rotation)
     if args.format == "json":
@@ -113,15 +120,6 @@ def _see(args: Namespace) -> str:
     return f"see `strongroom secret rotation {args.name}`"
 
 
-def _describe_queue(args: Namespace, started: api.RotationStarted) -> str:
-    step = started.get("step")
-    behind = "the overlap of the last one" if step == "retire" else f"one in step {step}"
-    return (
-        f"behind {behind}; to rotate now and end every overlap, run `strongroom secret rotate "
-        f"{args.name} --generate --overlap 0s`"
-    )
-
-
 def _wait(
     args: Namespace, connection: Connection, started: api.RotationStarted
 ) -> api.RotationStatus | None:
@@ -138,53 +136,14 @@ def _wait(
         except Unavailable:
             pass
         else:
-            if _is_over(progress, started):
+            if is_over(progress, started):
                 return progress
         if clock.monotonic_s() >= end_s:
             return progress
-        own = _own_rotation(progress, started)
-        step, error = (_QUEUED, "") if own is None else (own.get("step"), own.get("error", ""))
+        own = own_rotation(progress, started)
+        step, error = (QUEUED, "") if own is None else (own.get("step"), own.get("error", ""))
         show_progress(f"{args.name}: {step} {error}")
         time.sleep(PAUSE_S)
-
-
-def _own_rotation(
-    progress: api.RotationStatus | None, started: api.RotationStarted
-) -> api.Rotation | None:
-    """Return the rotation in `progress` if it carries out the request and has started."""
-    rotation = progress.get("rotation") if progress is not None else None
-    if rotation is None:
-        return None
-    is_named = rotation.get("operation") == started.get("operation")
-    # A queued request gets the id of the rotation before it.
-    is_own = is_named is not (started.get("queued") is True)
-    return rotation if is_own and rotation.get("step") != _QUEUED else None
-
-
-def _is_queued(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
-    if (rotation := progress.get("rotation")) is None:
-        return False
-    is_behind = started.get("queued") is True and _own_rotation(progress, started) is None
-    return is_behind or rotation.get("step") == _QUEUED
-
-
-def _is_over(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
-    """Return whether there is nothing left that the command waits for."""
-    rotation = _own_rotation(progress, started)
-    if rotation is None:
-        return not _is_queued(progress, started)
-    if rotation.get("settled") is not True:
-        return False
-    if rotation.get("step") == "failed":
-        return True
-    awaited = _UNDER_WAY if started.get("urgent") else {"due"}
-    return not any(one.get("state") in awaited for one in _owed(progress, rotation))
-
-
-def _owed(progress: api.RotationStatus, rotation: api.Rotation) -> list[api.OwedRevocation]:
-    """Return the revocations of versions before the rotation's."""
-    version = rotation.get("version") or 0
-    return [one for one in progress.get("revocations", []) if one["version"] < version]
 
 
 def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBacklog:
@@ -203,8 +162,8 @@ def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBackl
 def _waits_for_rollout(args: Namespace, connection: Connection, rotation: api.Rotation) -> bool:
     """Return whether the rotation's rollout goes out in groups or has stopped: the rollout tells
     why, and what to do."""
-    is_over = rotation.get("settled") is True and rotation.get("step") != "failed"
-    if is_over or (rollout := rotation.get("rollout")) is None:
+    is_settled = rotation.get("settled") is True and rotation.get("step") != "failed"
+    if is_settled or (rollout := rotation.get("rollout")) is None:
         return False
     try:
         found = connection.send(inspect_rollout(rollout))
@@ -235,7 +194,7 @@ def _complain_of_absence(
     if progress is None:
         why = f"no manager reports the state of the rotation; it continues, {_see(args)}"
         return complain(why, ExitCode.STILL_WAITING)
-    if _is_queued(progress, started):
+    if is_still_queued(progress, started):
         why = (
             f"the rotation of {args.name} is still queued after {args.timeout:g} s, and the value "
             f"is not replaced; it starts after the one before it, {_see(args)}"
@@ -267,17 +226,17 @@ def _report(
         )
     # Revocations can be done between the request and the start of its rotation.
     since = str(started.get("requested_at") or rotation.get("started_at"))
-    revoked = _revoked_since(progress, since)
+    revoked = revoked_since(progress, since)
     failure = _describe_rollout_failure(connection, rotation)
     if args.format != "json":
         where = "primary" if failure else _describe_delivery(connection, args.name)
-        lines = _describe_result(where, progress, rotation, revoked)
+        lines = describe_result(where, progress, rotation, revoked)
         for line in [args.name] if args.quiet else lines:
             say(line)
-    for line in _describe_remains(progress, rotation, revoked):
+    for line in describe_remains(progress, rotation, revoked):
         warn(line)
     code = complain(failure, ExitCode.STOPPED) if failure else ExitCode.DONE
-    if started.get("urgent") and not _is_over(progress, started):
+    if started.get("urgent") and not is_over(progress, started):
         why = f"an old version is not revoked after {args.timeout:g} s; the attempts continue"
         return complain(f"{why}, {_see(args)}", ExitCode.STILL_WAITING)
     return code
@@ -303,59 +262,6 @@ def _describe_rollout_failure(connection: Connection, rotation: api.Rotation) ->
 def _describe_delivery(connection: Connection, name: str) -> str:
     is_used = _is_used(connection, name)
     return "in place on every node that is up" if is_used else "stored; no service uses it yet"
-
-
-def _describe_result(
-    where: str,
-    progress: api.RotationStatus,
-    rotation: api.Rotation,
-    revoked: list[api.RevokedVersion],
-) -> Iterator[str]:
-    yield f"version {rotation['version']} is {where}{_describe_login(rotation)}"
-    for one in revoked:
-        seen = "the server refuses it" if one.get("checked") else _not_checked(one)
-        yield f"version {one.get('version')} is revoked; {seen}"
-    for owed in _owed(progress, rotation):
-        if owed.get("state") == "overlap":
-            yield f"version {owed.get('version')} is in its overlap until {owed.get('due_at')}"
-
-
-def _describe_login(rotation: api.Rotation) -> str:
-    if not rotation.get("hook"):
-        return ""
-    login = rotation.get("login") or {
-        "checked": False,
-        "reason": "managers record logins only after `strongroom upgrade finish`",
-    }
-    if login.get("checked"):
-        return ", and a login with it succeeded"
-    return f", and hook {rotation['hook']} confirmed it; {_not_checked(login)}"
-
-
-def _not_checked(check: api.LoginCheck) -> str:
-    return f"login not checked: {check.get('reason')}"
-
-
-def _describe_remains(
-    progress: api.RotationStatus, rotation: api.Rotation, revoked: list[api.RevokedVersion]
-) -> Iterator[str]:
-    """Yield what can still get into the account besides the new version and an overlap."""
-    for owed in _owed(progress, rotation):
-        if owed.get("state") != "overlap":
-            yield f"version {owed.get('version')} must still be revoked: {owed.get('reason')}"
-    for one in revoked:
-        if one.get("open_sessions"):
-            yield (
-                f"open sessions that may have logged in with version {one.get('version')}: "
-                f"{one['open_sessions']}; a revocation does not close them"
-            )
-    for other in progress.get("other_passwords", []):
-        yield f"the account accepts other passwords: {other}"
-
-
-def _revoked_since(progress: api.RotationStatus, since: str) -> list[api.RevokedVersion]:
-    """Return the revocations that were done since a time."""
-    return [one for one in progress.get("revoked", []) if one["at"] >= since]
 
 
 def _is_used(connection: Connection, name: str) -> bool:

@@ -22,6 +22,7 @@ from strongroom.cluster.cli.arguments import (
 )
 from strongroom.cluster.cli.bulk import names_cell
 from strongroom.cluster.cli.update_flags import has_step_flags
+from strongroom.cluster.client import cautions
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
     Columns,
@@ -37,7 +38,6 @@ from strongroom.cluster.client.output import (
 from strongroom.cluster.protocol.api import rotations
 from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, SecretNotFound
-from strongroom.cluster.protocol.ids import FORMER_MANAGER
 
 # Generated values: flags.
 
@@ -205,32 +205,14 @@ def _describe_remaining_hook(args: Namespace, scheduled: rotations.ScheduleChang
 
 def warn_if_exposed(response: api.PrimarySet) -> None:
     """Warn if the version that became primary has a value that an evicted node had."""
-    if holder := response.get("exposed_by"):
-        known = f"node {holder} had when it was evicted"
-        if holder == FORMER_MANAGER:
-            known = "the cluster's old keys can decrypt"
-        warn(
-            f"secret {response.get('name')} must still be rotated: this is the same value that "
-            f"{known}; give it a new one"
-        )
+    for line in cautions.of_exposed_value(response):
+        warn(line)
 
 
 def warn_of_hook(response: api.SecretRotated) -> None:
     """Warn if a version was set by hand, which does not call the secret's hook."""
-    if hook := response.get("hook_not_called"):
-        warn(
-            f"hook {hook} was not called: check that the third party accepts this version; the "
-            "one that it replaced is not revoked"
-        )
-
-
-def _warn_if_revoked(response: api.SecretRolledBack) -> None:
-    if response.get("was_revoked"):
-        warn(
-            f"version {response.get('version')} was revoked, so logins with it fail unless you set "
-            f"it again at the third party; `strongroom secret rotate {response.get('name')} "
-            "--generate` makes a new one"
-        )
+    for line in cautions.of_skipped_hook(response):
+        warn(line)
 
 
 def rotate(args: Namespace) -> ExitCode:
@@ -407,9 +389,8 @@ def _roll_back(args: Namespace) -> int:
     connection = connect(args)
     body = api.Rollback(version=args.to).without_nulls()
     response = connection.send(api.roll_back_secret(args.name, body=body))
-    warn_of_hook(response)
-    _warn_if_revoked(response)
-    warn_if_exposed(response)
+    for line in cautions.of_rollback(response):
+        warn(line)
     version, left = response["version"], response["from_version"]
     return follow(
         args, connection, change_of(response), f"version {version}, rolled back from {left},"

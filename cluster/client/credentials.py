@@ -9,7 +9,7 @@ import codecs
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self, TypeVar
 
@@ -108,14 +108,20 @@ def read_secret_value(source: str | None) -> SecretBytes:
 
 def warn_of_additions(value: SecretBytes, what: str) -> None:
     """Warn of a line end after a single line, and of a byte-order mark; `what` names the value."""
+    for line in describe_additions(value, what):
+        warn(line)
+
+
+def describe_additions(value: SecretBytes, what: str) -> Iterator[str]:
+    """Yield the warnings of `warn_of_additions`."""
     line = value.reveal()
     if line.endswith(b"\n") and line.count(b"\n") == 1:
-        warn(
+        yield (
             f"{what} ends with a newline, which services will read as part of the value; `printf` "
             "does not add one"
         )
     if line.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        warn(f"{what} starts with a byte-order mark, which services will read")
+        yield f"{what} starts with a byte-order mark, which services will read"
 
 
 def read_credential(source: str | None, what: str) -> SecretBytes:

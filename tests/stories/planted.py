@@ -35,7 +35,7 @@ BUGS: Final = {
                 "requested = None",
             ),
             (
-                "cluster/cli/secret_rotation.py",
+                "cluster/client/rotation_report.py",
                 'is_own = is_named is not (started.get("queued") is True)',
                 "is_own = is_named",
             ),

@@ -1,0 +1,79 @@
+"""The warnings after a change, for the commands and the web page. Pure.
+
+Each function yields nothing if there is nothing to warn of.
+"""
+
+from collections.abc import Iterator
+
+from strongroom.cluster.client.output import cell
+from strongroom.cluster.protocol.api.exposure import EvictionReport, NodeExposure, Receipt
+from strongroom.cluster.protocol.api.secrets import PrimarySet, SecretRolledBack, SecretRotated
+from strongroom.cluster.protocol.ids import FORMER_MANAGER
+
+
+def of_exposed_value(response: PrimarySet) -> Iterator[str]:
+    """Warn if the version that became primary has a value that an evicted node had."""
+    if holder := response.get("exposed_by"):
+        known = f"node {holder} had when it was evicted"
+        if holder == FORMER_MANAGER:
+            known = "the cluster's old keys can decrypt"
+        yield (
+            f"secret {response.get('name')} must still be rotated: this is the same value that "
+            f"{known}; give it a new one"
+        )
+
+
+def of_skipped_hook(response: SecretRotated) -> Iterator[str]:
+    """Warn if a version was set by hand, which does not call the secret's hook."""
+    if hook := response.get("hook_not_called"):
+        yield (
+            f"hook {hook} was not called: check that the third party accepts this version; the "
+            "one that it replaced is not revoked"
+        )
+
+
+def of_rollback(response: SecretRolledBack) -> Iterator[str]:
+    """Warn if the third party may refuse the earlier version, or a thief may have it."""
+    yield from of_skipped_hook(response)
+    if response.get("was_revoked"):
+        yield (
+            f"version {response.get('version')} was revoked, so logins with it fail unless you set "
+            f"it again at the third party; `strongroom secret rotate {response.get('name')} "
+            "--generate` makes a new one"
+        )
+    yield from of_exposed_value(response)
+
+
+def is_removed_secret(row: Receipt) -> bool:
+    """Return whether a receipt is of a secret that no longer exists."""
+    return row.get("version_state") == "removed" and not row.get("config")
+
+
+def of_removed_secrets(exposure: NodeExposure) -> Iterator[str]:
+    """Warn if a node had secrets that an eviction cannot rotate, because they were removed."""
+    rows = exposure["receipts"]
+    if names := sorted({cell(row.get("secret")) for row in rows if is_removed_secret(row)}):
+        yield (
+            f"the node had secrets that have since been removed: {', '.join(names)}; removing a "
+            "secret does not revoke it, so check that the external systems refuse these values"
+        )
+
+
+def of_damage(report: EvictionReport) -> Iterator[str]:
+    """Warn if damaged records may have left an eviction incomplete."""
+    if kinds := report.get("damaged"):
+        yield (
+            f"a record of kind {', '.join(kinds)} is damaged, so secrets of the node may still "
+            "work; repeat this command after the repair, see docs/how-to/audit.md#integrity"
+        )
+
+
+def describe_wipe(exposure: NodeExposure) -> str:
+    """Return whether an evicted node has reported that its files are gone."""
+    held = exposure.get("held", 0)
+    if held == 0:
+        return "its agent reported that it wiped all files"
+    return (
+        f"its agent has not reported a wipe: it may keep {held} {'file' if held == 1 else 'files'} "
+        "until it contacts a manager, or until their lease ends"
+    )

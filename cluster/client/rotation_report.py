@@ -1,0 +1,118 @@
+"""What was observed of a requested rotation, for the command and the web page. Pure.
+
+A report is only about the rotation that carries out its own request, never about the one that it
+is queued behind.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from strongroom.cluster.protocol.api import rotations as api
+
+QUEUED: Final = "queued"
+_UNDER_WAY: Final = frozenset({"due", "failing", "waiting"})
+"""The states of revocations that end without an operator and without an overlap."""
+
+
+def describe_queue(name: str, started: api.RotationStarted) -> str:
+    """Return what a queued rotation waits for, and how to rotate at once."""
+    step = started.get("step")
+    behind = "the overlap of the last one" if step == "retire" else f"one in step {step}"
+    return (
+        f"behind {behind}; to rotate now and end every overlap, run `strongroom secret rotate "
+        f"{name} --generate --overlap 0s`"
+    )
+
+
+def own_rotation(
+    progress: api.RotationStatus | None, started: api.RotationStarted
+) -> api.Rotation | None:
+    """Return the rotation in `progress` if it carries out the request and has started."""
+    rotation = progress.get("rotation") if progress is not None else None
+    if rotation is None:
+        return None
+    is_named = rotation.get("operation") == started.get("operation")
+    # A queued request gets the id of the rotation before it.
+    is_own = is_named is not (started.get("queued") is True)
+    return rotation if is_own and rotation.get("step") != QUEUED else None
+
+
+def is_still_queued(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
+    """Return whether the request still waits for the rotation before it."""
+    if (rotation := progress.get("rotation")) is None:
+        return False
+    is_behind = started.get("queued") is True and own_rotation(progress, started) is None
+    return is_behind or rotation.get("step") == QUEUED
+
+
+def is_over(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
+    """Return whether there is nothing left that the command waits for."""
+    rotation = own_rotation(progress, started)
+    if rotation is None:
+        return not is_still_queued(progress, started)
+    if rotation.get("settled") is not True:
+        return False
+    if rotation.get("step") == "failed":
+        return True
+    awaited = _UNDER_WAY if started.get("urgent") else {"due"}
+    return not any(one.get("state") in awaited for one in _owed(progress, rotation))
+
+
+def _owed(progress: api.RotationStatus, rotation: api.Rotation) -> list[api.OwedRevocation]:
+    """Return the revocations of versions before the rotation's."""
+    version = rotation.get("version") or 0
+    return [one for one in progress.get("revocations", []) if one["version"] < version]
+
+
+def describe_result(
+    where: str,
+    progress: api.RotationStatus,
+    rotation: api.Rotation,
+    revoked: list[api.RevokedVersion],
+) -> Iterator[str]:
+    """Yield what became of the new version and the old ones. `where`: the new one's state."""
+    yield f"version {rotation['version']} is {where}{_describe_login(rotation)}"
+    for one in revoked:
+        seen = "the server refuses it" if one.get("checked") else _not_checked(one)
+        yield f"version {one.get('version')} is revoked; {seen}"
+    for owed in _owed(progress, rotation):
+        if owed.get("state") == "overlap":
+            yield f"version {owed.get('version')} is in its overlap until {owed.get('due_at')}"
+
+
+def _describe_login(rotation: api.Rotation) -> str:
+    if not rotation.get("hook"):
+        return ""
+    login = rotation.get("login") or {
+        "checked": False,
+        "reason": "managers record logins only after `strongroom upgrade finish`",
+    }
+    if login.get("checked"):
+        return ", and a login with it succeeded"
+    return f", and hook {rotation['hook']} confirmed it; {_not_checked(login)}"
+
+
+def _not_checked(check: api.LoginCheck) -> str:
+    return f"login not checked: {check.get('reason')}"
+
+
+def describe_remains(
+    progress: api.RotationStatus, rotation: api.Rotation, revoked: list[api.RevokedVersion]
+) -> Iterator[str]:
+    """Yield what can still get into the account besides the new version and an overlap."""
+    for owed in _owed(progress, rotation):
+        if owed.get("state") != "overlap":
+            yield f"version {owed.get('version')} must still be revoked: {owed.get('reason')}"
+    for one in revoked:
+        if one.get("open_sessions"):
+            yield (
+                f"open sessions that may have logged in with version {one.get('version')}: "
+                f"{one['open_sessions']}; a revocation does not close them"
+            )
+    for other in progress.get("other_passwords", []):
+        yield f"the account accepts other passwords: {other}"
+
+
+def revoked_since(progress: api.RotationStatus, since: str) -> list[api.RevokedVersion]:
+    """Return the revocations that were done since a time."""
+    return [one for one in progress.get("revoked", []) if one["at"] >= since]
