@@ -26,9 +26,10 @@ from strongroom.cluster.cli.arguments import (
     label,
     verbs_of,
 )
-from strongroom.cluster.cli.service_spec import config_reference, reference, update_request
+from strongroom.cluster.cli.service_spec import config_reference, reference
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import ExitCode, complain, say
+from strongroom.cluster.client.service_changes import update_request
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.configs import inspect_config
 from strongroom.cluster.protocol.api.nodes import inspect_node

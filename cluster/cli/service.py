@@ -36,7 +36,6 @@ from strongroom.cluster.cli.service_spec import (
     new_service,
     refuse_changes,
     spec_changes,
-    update_request,
 )
 from strongroom.cluster.cli.service_tasks import show_tasks
 from strongroom.cluster.cli.signing_policy import policy_for_new, update_policy
@@ -52,6 +51,7 @@ from strongroom.cluster.client.output import (
     say,
     warn,
 )
+from strongroom.cluster.client.service_changes import update_request
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.dev_paths import get_dev_directory

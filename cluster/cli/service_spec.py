@@ -25,19 +25,13 @@ from strongroom.cluster.cli.update_flags import (
     given_update,
 )
 from strongroom.cluster.client.output import warn
-from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.client.service_changes import references_of
 from strongroom.cluster.protocol.api.service_specs import (
     OnChange,
     OnChangeDraft,
     ReferenceDraft,
     ServiceDraft,
     ServiceSpec,
-)
-from strongroom.cluster.protocol.api.services import (
-    Service,
-    ServiceChanged,
-    ServiceUpdate,
-    update_service,
 )
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.labels import without_labels
@@ -171,16 +165,6 @@ def contradiction(args: Namespace) -> str:
 def new_service(args: Namespace) -> ServiceDraft:
     """Return the request body for a new service."""
     return _given(args, None)
-
-
-def update_request(service: Service, changes: ServiceDraft) -> ApiRequest[ServiceChanged]:
-    """Return the request that applies changes to a service that was read; the rest stays."""
-    # A global spec shows null for its replicas, which managers of 0.1.0 refuse.
-    present = {
-        key: value for key, value in service["spec"].items() if (key, value) != ("replicas", None)
-    }
-    body = ServiceUpdate(spec=changes.over(present), expected_spec_number=service["spec_number"])
-    return update_service(changes.name, body=body, skip_same=True)
 
 
 def spec_changes(args: Namespace, spec: ServiceSpec) -> ServiceDraft:
@@ -397,11 +381,6 @@ def add_reference_changes(parser: Parser) -> None:
             help=f"remove all references to this {kind}, or the reference with this target (file "
             "name)",
         )
-
-
-def references_of(spec: ServiceSpec) -> list[ReferenceDraft]:
-    """Return the references of a spec that was read, to be sent back unchanged."""
-    return [ReferenceDraft(source=one["source"]).over(one) for one in spec["references"]]
 
 
 def _given_references(args: Namespace, present: ServiceSpec | None) -> list[ReferenceDraft]:

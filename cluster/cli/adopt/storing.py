@@ -14,8 +14,8 @@ from strongroom.cluster.cli.adopt.moves import Adoption, Move
 from strongroom.cluster.cli.adopt.planning import Plan
 from strongroom.cluster.cli.importing import has_value
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
-from strongroom.cluster.cli.service_spec import references_of, update_request
 from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.client.service_changes import references_of, update_request
 from strongroom.cluster.pki.value_mark import marked, salt_of
 from strongroom.cluster.protocol.api import configs, secrets, services
 from strongroom.cluster.protocol.api.declaration import ApiRequest

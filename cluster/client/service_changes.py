@@ -1,0 +1,25 @@
+"""Changes a service by sending back the spec that was read, for commands and the web page. Pure."""
+
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft, ServiceSpec
+from strongroom.cluster.protocol.api.services import (
+    Service,
+    ServiceChanged,
+    ServiceUpdate,
+    update_service,
+)
+
+
+def update_request(service: Service, changes: ServiceDraft) -> ApiRequest[ServiceChanged]:
+    """Return the request that applies changes to a service that was read; the rest stays."""
+    # A global spec shows null for its replicas, which managers of 0.1.0 refuse.
+    present = {
+        key: value for key, value in service["spec"].items() if (key, value) != ("replicas", None)
+    }
+    body = ServiceUpdate(spec=changes.over(present), expected_spec_number=service["spec_number"])
+    return update_service(changes.name, body=body, skip_same=True)
+
+
+def references_of(spec: ServiceSpec) -> list[ReferenceDraft]:
+    """Return the references of a spec that was read, to be sent back unchanged."""
+    return [ReferenceDraft(source=one["source"]).over(one) for one in spec["references"]]
