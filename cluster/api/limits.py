@@ -9,7 +9,6 @@ import sys
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from ipaddress import IPv6Address, IPv6Network
 from typing import Final
 
 from starlette.responses import Response
@@ -20,6 +19,7 @@ from strongroom.cluster.api.peer import caller_identity, caller_of
 from strongroom.cluster.api.refused import CountRefused, LimitedLog, Refused, ignore_refusal
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.protocol.errors import ClusterError, PayloadTooLarge, TooManyRequests
+from strongroom.cluster.protocol.networks import network_of
 from strongroom.cluster.system import Clock
 
 CALLERS_REMEMBERED: Final = 10_000
@@ -177,16 +177,7 @@ def _replayed(messages: list[Message], receive: Receive) -> Receive:
 
 def _address(scope: Scope) -> str:
     client = scope.get("client")
-    return _network(client[0]) if client else "local"
-
-
-def _network(host: str) -> str:
-    """Return the key for an unauthenticated host: with IPv6 its /64, which one host can use."""
-    try:
-        address = IPv6Address(host)
-    except ValueError:
-        return host
-    return str(IPv6Network((int(address), 64), strict=False))
+    return network_of(client[0]) if client else "local"
 
 
 def _declared_length(scope: Scope) -> int | None:

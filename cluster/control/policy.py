@@ -168,7 +168,9 @@ class Action(StrEnum):
     OPERATOR_ENROL = "operator.enrol"
     OPERATOR_RENEW = "operator.renew"
     OPERATOR_LOGIN = "operator.login"
-    """To get a certificate for an ID token."""
+    """To get a certificate for an ID token, or for a password at the directory."""
+    OPERATOR_CHECK = "operator.check"
+    """To change the groups, or end the access, of an operator as the directory says."""
     OPERATOR_ADMIT = "operator.admit"
     """To let a removed operator sign on again."""
     OPERATOR_ACCEPT = "operator.accept"
@@ -179,6 +181,8 @@ class Action(StrEnum):
     RIGHT_DISCARD = "waiting-right.discard"
     SIGN_ON_READ = "sign-on.read"
     SIGN_ON_SET = "sign-on.set"
+    SIGN_ON_TEST = "sign-on.test"
+    """To look a person up in the directory, with the rights of its reader."""
     SIGN_ON_REMOVE = "sign-on.remove"
     TEAM_CREATE = "team.create"
     TEAM_LIST = "team.list"
@@ -331,6 +335,7 @@ _OPERATOR_WRITES = (
     Action.RIGHT_ADMIT,
     Action.RIGHT_DISCARD,
     Action.SIGN_ON_SET,
+    Action.SIGN_ON_TEST,
     Action.SIGN_ON_REMOVE,
     Action.TEAM_CREATE,
     Action.TEAM_UPDATE,
@@ -453,6 +458,7 @@ _DUTIES = (
     Action.SECRET_RETIRE,
     Action.SECRET_WARN,
     Action.RECORD_SWEEP,
+    Action.OPERATOR_CHECK,
     Action.CLUSTER_ALIVE,
     Action.AUDIT_TRIM,
     Action.AUDIT_EXPIRE,

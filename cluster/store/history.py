@@ -36,6 +36,7 @@ RETURNING: Final = frozenset(
         Kind.TEAM,
         Kind.PROJECT,
         Kind.SIGN_ON,
+        Kind.FAILED_LOGINS,
         Kind.RECOVERY_KEY,
         Kind.SIGNING_KEY,
         Kind.IMAGE_SIGNATURE,

@@ -65,6 +65,7 @@ from strongroom.cluster.store.records import (
     name_id,
     task_id,
 )
+from strongroom.cluster.store.records.directory import FailedLoginsRecord
 from strongroom.cluster.store.suspensions import Suspensions
 from strongroom.cluster.store.tables import SealedRow, SealedValue, SealedValues, Stored, Table
 
@@ -271,6 +272,7 @@ class View:
         self.image_signatures = Table[ImageSignatureRecord](Kind.IMAGE_SIGNATURE)
         self.signing_policies = Table[SigningPolicyRecord](Kind.SIGNING_POLICY)
         self.departures = Table[DepartureRecord](Kind.DEPARTURE)
+        self.failed_logins = Table[FailedLoginsRecord](Kind.FAILED_LOGINS)
         self.secret_values = SealedValues(blind_value)
         tables = (table for table in vars(self).values() if isinstance(table, Table))
         self._tables: dict[Kind, Table[Record]] = {table.kind: table for table in tables}

@@ -30,6 +30,7 @@ from strongroom.cluster.store.records.cluster import (
     SignOnRecord,
 )
 from strongroom.cluster.store.records.deliveries import DeliveryRecord, ReceiptRecord, RolloutRecord
+from strongroom.cluster.store.records.directory import FailedLoginsRecord
 from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import (
@@ -96,6 +97,7 @@ RECORD_TYPES: dict[Kind, type[Record]] = {
         ImageSignatureRecord,
         SigningPolicyRecord,
         DepartureRecord,
+        FailedLoginsRecord,
     )
 }
 
@@ -166,6 +168,7 @@ NEW_IN_3: Final = frozenset(
         "config.versions.revoked",
         "departure",
         "exposed-value",
+        "failed-logins",
         "image-signature",
         "manager.created_by",
         "manager.source_key_id",

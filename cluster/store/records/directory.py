@@ -1,9 +1,44 @@
-"""The settings of an LDAP directory at which people sign on."""
+"""The settings of an LDAP directory at which people sign on, and the count of failed logins."""
 
 import msgspec
+
+from strongroom.cluster.store.records.kinds import Kind, Record
 
 
 class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """An LDAP directory; part of `SignOnRecord`. Format 3."""
 
     urls: tuple[str, ...]
+    preset: str
+    base: str
+    """The normalised DN below which people are searched."""
+    group_base: str
+    name_attribute: str
+    reader: str
+    """The name of the account as which managers search."""
+    reader_password: bytes
+    """Never shown."""
+    max_failures: int
+    """Wrong passwords for one entry that are passed on to the directory in a period."""
+    failure: str = ""
+    """Why the last periodic check could not use the directory."""
+    doubts: tuple[str, ...] = ()
+    """What the last periodic check could not decide."""
+
+    def __repr__(self) -> str:
+        return f"Directory(urls={self.urls!r})"
+
+    @property
+    def settings(self) -> "Directory":
+        """What an admin has set, without the results of the check."""
+        return msgspec.structs.replace(self, failure="", doubts=())
+
+
+class FailedLoginsRecord(Record, frozen=True, kw_only=True):
+    """The recent logins of one address or entry that have not succeeded. Format 3.
+
+    The id is formed by `sign_on.ldap.failures`.
+    """
+
+    kind = Kind.FAILED_LOGINS
+    times: tuple[float, ...]

@@ -45,6 +45,7 @@ class Kind(StrEnum):
     IMAGE_SIGNATURE = "image-signature"
     SIGNING_POLICY = "signing-policy"
     DEPARTURE = "departure"
+    FAILED_LOGINS = "failed-logins"
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):
