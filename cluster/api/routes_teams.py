@@ -32,7 +32,7 @@ def team_routes(edge: Edge, teams: Teams) -> Router:
     @router.write(api.update_team)
     async def update_team(
         context: RequestContext, name: str, *, body: api.TeamUpdate
-    ) -> Result[api.Team]:
+    ) -> Result[api.UpdatedTeam]:
         change = _team_change(body)
         return await teams.update(context, name, change, keep_services=body.keep_services)
 
@@ -53,7 +53,8 @@ def project_routes(edge: Edge, projects: Projects) -> Router:
     async def create_project(
         context: RequestContext, *, body: project_api.ProjectDraft
     ) -> Result[project_api.ProjectName]:
-        return await projects.create(context, body.name, body.label, _given_limits(body))
+        limits = _given_limits(body)
+        return await projects.create(context, body.name, body.label, limits, closed=body.closed)
 
     @router.read(project_api.list_projects)
     async def list_projects(principal: Principal) -> project_api.ProjectList:
@@ -63,7 +64,7 @@ def project_routes(edge: Edge, projects: Projects) -> Router:
     async def update_project(
         context: RequestContext, name: str, *, body: project_api.ProjectLimits
     ) -> Result[project_api.Project]:
-        return await projects.update(context, name, _given_limits(body))
+        return await projects.update(context, name, _given_limits(body), closed=body.closed)
 
     @router.write(project_api.remove_project)
     async def remove_project(context: RequestContext, name: str) -> Result[project_api.ProjectName]:

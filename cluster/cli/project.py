@@ -21,6 +21,7 @@ _COLUMNS: Columns[api.Project] = (
     ("SECRETS", lambda project: _usage(project["secrets"], project["max_secrets"])),
     ("BYTES", lambda project: _usage(project["bytes"], project["max_bytes"])),
     ("SERVICES", lambda project: _usage(project["services"], project["max_services"])),
+    ("CLOSED", lambda project: project.get("closed", False)),
 )
 
 
@@ -42,7 +43,7 @@ def add_commands(parser: Parser) -> None:
     ls = verbs.add_parser("ls", help="list projects with their limits and current usage")
     update = verbs.add_parser(
         "update",
-        help="change a project's limits",
+        help="change a project's limits, or close it to other teams' objects",
         description="If a new limit is below the current usage, nothing is removed, but further "
         "growth is refused.",
     )
@@ -55,6 +56,14 @@ def add_commands(parser: Parser) -> None:
                 default=UNSET,
                 metavar="N",
                 help=f"maximum number of {words}; `none` for no limit",
+            )
+        entry = verb.add_mutually_exclusive_group()
+        for flag, is_closed, words in (
+            ("--closed", True, "deployers of other labels may not add the project's label"),
+            ("--open", False, "any deployer may add the project's label (default for a new one)"),
+        ):
+            entry.add_argument(
+                flag, dest="closed", action="store_const", const=is_closed, help=words
             )
     rm = verbs.add_parser(
         "rm", help="remove projects; their secrets, configs and services are not removed"
@@ -81,6 +90,8 @@ def _create(args: Namespace) -> int:
         max_bytes=args.max_bytes,
         max_services=args.max_services,
     )
+    if args.closed:  # sent only if given: a manager of 0.2.0 refuses the field
+        draft = api.ProjectDraft(name=draft.name, label=draft.label, closed=True).over(draft)
     project = connect(args).send(api.create_project(body=draft))
     print_result(args, project, f"project {args.name} created", name=project.get("name"))
     return ExitCode.DONE
@@ -99,6 +110,8 @@ def _update(args: Namespace) -> int:
     limits = api.ProjectLimits(
         max_secrets=args.max_secrets, max_bytes=args.max_bytes, max_services=args.max_services
     )
+    if args.closed is not None:
+        limits = api.ProjectLimits(closed=args.closed).over(limits)
     project = connect(args).send(api.update_project(args.name, body=limits))
     print_result(args, project, f"project {args.name} updated", name=project.get("name"))
     return ExitCode.DONE

@@ -6,7 +6,7 @@ from typing import Final
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
 from strongroom.cluster.cli.bulk import for_each, inspect_each
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, warn
+from strongroom.cluster.client.output import Columns, ExitCode, cell, print_result, print_rows, warn
 from strongroom.cluster.protocol.api import teams as api
 
 LEVELS: Final = ("none", "view", "use", "control")
@@ -36,7 +36,8 @@ def add_commands(parser: Parser) -> None:
         "update",
         help="change a team's members and grants",
         description="A change that removes a team's access to a secret or config is refused while "
-        "one of the team's services uses it, unless you pass --keep-services.",
+        "one of the team's services uses it, unless you pass --keep-services. Objects of a lost "
+        "grant that the team still reaches through other labels are named.",
     )
     update.add_argument("name", metavar="NAME", help="the team's name")
     _add_changes(update)
@@ -118,7 +119,22 @@ def _update(args: Namespace) -> int:
     )
     team = connect(args).send(api.update_team(args.name, body=update))
     print_result(args, team, f"team {args.name} updated", name=team.get("name"))
+    _warn_of_remaining_reach(args.name, team)
     return ExitCode.DONE
+
+
+def _warn_of_remaining_reach(team: str, response: api.RemainingReach) -> None:
+    for one in response.get("still_reached", ()):
+        who = ", ".join(one["operators"]) or f"team {team}"
+        kind, name = one["kind"], one["name"]
+        verb = "update" if kind == "service" else "label"
+        flags = " ".join(f"--label-rm {key}" for key in one["through"])
+        warn(
+            f"{kind} {name} stays in reach of {who} ({one['level']}) through "
+            f"{cell(one['through'])}; to end that, run `strongroom {kind} {verb} {name} {flags}`"
+        )
+    if more := response.get("still_reached_more"):
+        warn(f"{more:,} more objects stay in reach through these or other labels")
 
 
 def _list(args: Namespace) -> int:
@@ -141,6 +157,7 @@ def _remove(args: Namespace) -> int:
     def remove(name: str) -> None:
         removed = connection.send(api.remove_team(name, keep_services=args.keep_services))
         print_result(args, removed, f"team {name} removed", name=removed.get("name"))
+        _warn_of_remaining_reach(name, removed)
         if count := removed.get("signing_policies"):
             warn(
                 f"signing policies that still require team {name}: {count}; they admit no new "

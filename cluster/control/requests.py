@@ -35,6 +35,8 @@ from strongroom.cluster.control.policy import (
     in_reach,
     refusal,
 )
+from strongroom.cluster.control.rules.closed_projects import check_projects_open
+from strongroom.cluster.control.rules.remaining_reach import record_former_labels
 from strongroom.cluster.control.rules.right_changes import describe_changes
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -108,6 +110,13 @@ def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step
             labels, use = use_of(record)
             for label in labels.items():
                 added[label] = added[label].plus(use, sign)
+    return charge_labels(view, principal, added)
+
+
+def charge_labels(
+    view: View, principal: Principal, added: Mapping[tuple[str, str], Use]
+) -> list[Step]:
+    """Do as `charge` does, for what is added to each label."""
     if any(amount > 0 for more in added.values() for amount in more):
         view.projects.check()  # a damaged project may have any label
     charged: list[Step] = []
@@ -168,11 +177,14 @@ def check_labels_of_others(view: View, principal: Principal, steps: Sequence[Ste
     """Raise PermissionDenied if a member sets or removes a label that others go by.
 
     An object with the label of another team would turn up in its lists and use up its project; one
-    without its own would leave its project. Deployers may, as ever.
+    without its own would leave its project. Deployers may, except in closed projects. Removing an
+    object changes no label: `control` is enough for it.
     """
     if principal.role is not Role.MEMBER:
         return
     for step in steps:
+        if isinstance(step, Remove):
+            continue
         changed: set[tuple[str, str]] = set()
         for record, _sign in changed_by(step):
             changed ^= set(use_of(record)[0].items())
@@ -470,17 +482,22 @@ class _Attempt:
         standing = _require_operator_unchanged(principal, view)
         decision = self._decide(view)
         check_labels_of_others(view, principal, decision.steps)
-        charged = charge(view, principal, decision.steps)
+        standing += check_projects_open(view, principal, decision.steps)
+        steps = (
+            *decision.steps,
+            *charge(view, principal, decision.steps),
+            *record_former_labels(view, principal, decision.steps),
+        )
         self._result = Result(decision.status, {**decision.response, **decision.shown_once})
         expires_at = (now + REQUEST_TTL).timestamp()
         record = self._record(decision, expires_at)
-        touched = {_target(step) for step in decision.steps}
+        touched = {_target(step) for step in steps}
         still = [step for step in standing if _target(step) not in touched]
         details = (decision.detail, describe_changes(decision.steps, entries[0].resource))
         entry = msgspec.structs.replace(
             entries[0], request_id=self._context.request_id, detail="; ".join(filter(None, details))
         )
-        return Write(steps=(*decision.steps, *charged, *still, Create(record)), audit=(entry,))
+        return Write(steps=(*steps, *still, Create(record)), audit=(entry,))
 
     def result(self, revision: int) -> Result[dict[str, object]]:
         """Return the response after the commit at `revision`, or the one of an earlier attempt."""

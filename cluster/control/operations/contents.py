@@ -18,7 +18,11 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
-from strongroom.cluster.control.rules.holders import check_label_change, removal_obstacle
+from strongroom.cluster.control.rules.holders import (
+    check_label_change,
+    is_handed_back,
+    removal_obstacle,
+)
 from strongroom.cluster.control.rules.retention import value_removals
 from strongroom.cluster.protocol.api.labels import LabelsChanged
 from strongroom.cluster.protocol.errors import (
@@ -121,13 +125,18 @@ class Contents(Generic[R, Metadata]):
         def resources(view: View) -> Sequence[Resource]:
             before = self._kind.resource(view, name)
             after = changed_labels(before.labels, add, remove)
+            if is_handed_back(view, context.principal, before.labels, after):
+                return [before]
             return [before, Resource(before.kind, name, after)]
 
         def decide(view: View) -> Decision[LabelsChanged]:
             stored = self._kind.get(view, name)
             only_if(stored.record.labels)
             labels = changed_labels(stored.record.labels, add, remove)
-            if not keep_services:
+            # A team whose services kept what it hands back would have it outside its project.
+            if not keep_services or is_handed_back(
+                view, context.principal, stored.record.labels, labels
+            ):
                 check_label_change(view, context.principal, stored.record, labels)
             after = msgspec.structs.replace(
                 stored.record, labels=labels, updated_at=self._requests.clock.now_s()
@@ -199,11 +208,21 @@ class Contents(Generic[R, Metadata]):
         if holds:
             raise self._kind.in_use(
                 f"{kind.value} {name!r} is in use by {holds}; update or remove these first"
+                + _advise_handing_back(view, principal, stored.record)
             )
         numbers = [version.number for version in stored.record.versions]
         claim = view.names.get(name_id(kind, name))
         claims = [Remove(claim)] if claim is not None else []
         return [Remove(stored), *value_removals(view, content_id, numbers), *claims]
+
+
+def _advise_handing_back(view: View, principal: Principal, record: VersionedRecord) -> str:
+    for key in record.labels:
+        others = without_labels(record.labels, [key])[0]
+        if is_handed_back(view, principal, record.labels, others):
+            command = f"strongroom {record.kind.value} label {record.name} --label-rm {key}"
+            return f", or take it out of your project with `{command}`"
+    return ""
 
 
 def creation(record: VersionedRecord, value: SecretBytes) -> list[Step]:

@@ -22,6 +22,7 @@ from strongroom.cluster.control.requests import (
     RequestContext,
     Requests,
     Result,
+    charge_labels,
 )
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.generators import Generator, is_format, recipe
@@ -34,7 +35,11 @@ from strongroom.cluster.control.rules.revocations import (
     without_revocation,
 )
 from strongroom.cluster.control.rules.rotation import new_rotation, next_time, open_rotation
-from strongroom.cluster.control.rules.rotation_queue import admit_request, end_on_request
+from strongroom.cluster.control.rules.rotation_queue import (
+    BEFORE_PUSH,
+    admit_request,
+    end_on_request,
+)
 from strongroom.cluster.control.rules.rotation_report import backlog_response
 from strongroom.cluster.control.rules.versions import check_terms, overlap_of
 from strongroom.cluster.hook.contract import OWN_HOOKS, Credential
@@ -47,12 +52,13 @@ from strongroom.cluster.protocol.errors import Conflict, HookFailed, InvalidRequ
 from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
+from strongroom.cluster.store.indexes import Use
 from strongroom.cluster.store.records import (
     FailureAction,
     RotationSchedule,
     SecretRecord,
 )
-from strongroom.cluster.store.steps import Replace
+from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy, iso_time
 
@@ -149,7 +155,8 @@ class Scheduled:
         It is urgent without an overlap, which is the default for an exposed primary version. If
         another one is open, `rules.rotation_queue` decides. In the response, `requested_operation`
         is the rotation that carries the request out; if that is `queued`, `operation` and `step`
-        are of the one before it. Raises InvalidRequest without a schedule and a generator.
+        are of the one before it. Raises InvalidRequest without a schedule and a generator, and
+        QuotaReached. `body` is None for the rotations that follow an eviction or a restore.
         """
         request = body or RotationDraft()
         if request.generator:
@@ -161,7 +168,12 @@ class Scheduled:
             self._check_format(view, request.generator, hook_of(stored.record))
             if is_format(request.generator):  # the hook would be given the caller's text
                 check_hook_right(context.principal, stored.record, self._requests.clock.now())
-            return self._admit(view, context, stored, request)
+            decision = self._admit(view, context, stored, request)
+            # A full project must not keep an exposed value in use.
+            if body is None or stored.record.primary.exposed_at is not None:
+                return decision
+            charged = _charge_rotation(view, context.principal, stored.record, request)
+            return Decision([*decision.steps, *charged], decision.response)
 
         return await self._requests.run_once(
             context, Action.SECRET_ROTATE, lambda view: [SECRETS.resource(view, name)], decide
@@ -388,6 +400,24 @@ class Scheduled:
             "urgent": is_urgent,
         }
         return Decision(admitted.steps, response)
+
+
+def _charge_rotation(
+    view: View, principal: Principal, secret: SecretRecord, request: RotationDraft
+) -> list[Step]:
+    """Raise QuotaReached if a project has no room for the new value, beside those of the rotations
+    that have not stored theirs yet. A manager writes these values later, and is never refused."""
+    labels = [one for one in secret.labels.items() if view.project_use.project_with(one)]
+    source = request if request.generator else secret.schedule
+    if not labels or source is None:
+        return []
+    added = dict.fromkeys(labels, recipe(source.generator, source.length).max_bytes)
+    for rotation in (stored.record for stored in view.rotations.intact()):
+        if rotation.step in BEFORE_PUSH and rotation.secret_id != secret.id:
+            other = view.secrets.get_intact(rotation.secret_id)
+            for label in added.keys() & (other.record.labels.items() if other else ()):
+                added[label] += recipe(rotation.generator, rotation.length).max_bytes
+    return charge_labels(view, principal, {one: Use(bytes=size) for one, size in added.items()})
 
 
 def _schedule_changed(view: View, secret: SecretRecord) -> api.ScheduleChanged:

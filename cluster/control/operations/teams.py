@@ -25,12 +25,13 @@ from strongroom.cluster.control.requests import (
 )
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.holders import check_team_change
+from strongroom.cluster.control.rules.remaining_reach import find_remaining_reach
 from strongroom.cluster.protocol.api.projects import Project, ProjectName
-from strongroom.cluster.protocol.api.teams import RemovedTeam, Team, TeamDetails
+from strongroom.cluster.protocol.api.teams import RemovedTeam, Team, TeamDetails, UpdatedTeam
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.labels import check_labels
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.indexes import label_of
 from strongroom.cluster.store.records import Kind, Level, ProjectRecord, TeamRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace
@@ -85,7 +86,7 @@ class Teams:
 
     async def update(
         self, context: RequestContext, name: str, change: TeamChange, *, keep_services: bool = False
-    ) -> Result[Team]:
+    ) -> Result[UpdatedTeam]:
         """Change a team's members, groups and grants.
 
         `keep_services`: services keep secrets that nobody who controls them may use any more.
@@ -93,12 +94,13 @@ class Teams:
         """
         _check(change)
 
-        def decide(view: View) -> Decision[Team]:
+        def decide(view: View) -> Decision[UpdatedTeam]:
             stored = _get(view, name)
             team = changed_team(view, stored.record, change)
             if not keep_services:
                 check_team_change(view, stored.record, team)
-            return Decision([Replace(stored, team)], _team_response(team))
+            remaining = find_remaining_reach(view, stored.record, team)
+            return Decision([Replace(stored, team)], {**_team_response(team), **remaining})
 
         resource = Resource(Kind.TEAM.value, name[:64])
         return await self._requests.run_once(context, Action.TEAM_UPDATE, resource, decide)
@@ -110,10 +112,11 @@ class Teams:
 
         def decide(view: View) -> Decision[RemovedTeam]:
             stored = _get(view, name)
+            nothing = msgspec.structs.replace(stored.record, members={}, groups={}, grants={})
             if not keep_services:
-                nothing = msgspec.structs.replace(stored.record, members={}, groups={}, grants={})
                 check_team_change(view, stored.record, nothing)
-            removed: RemovedTeam = {"name": name}
+            remaining = find_remaining_reach(view, stored.record, nothing)
+            removed: RemovedTeam = {"name": name, **remaining}
             if count := sum(name in one.record.teams for one in view.signing_policies.intact()):
                 removed["signing_policies"] = count
             return Decision([Remove(stored)], removed)
@@ -247,7 +250,13 @@ class Projects:
         self._requests = requests
 
     async def create(
-        self, context: RequestContext, name: str, label: Mapping[str, str], limits: Limits
+        self,
+        context: RequestContext,
+        name: str,
+        label: Mapping[str, str],
+        limits: Limits,
+        *,
+        closed: bool | None = None,
     ) -> Result[ProjectName]:
         """Create a project for one label. Raises AlreadyExists if another has its name or label."""
         check_name(name)
@@ -266,19 +275,21 @@ class Projects:
             project = ProjectRecord(
                 id=name, label=f"{key}={value}", created_at=self._requests.clock.now_s()
             )
-            project = _limited(project, limits)
+            project = _changed_project(view, project, limits, closed)
             return Decision([Create(project)], {"name": name}, status=201)
 
         resource = Resource(Kind.PROJECT.value, name)
         return await self._requests.run_once(context, Action.PROJECT_CREATE, resource, decide)
 
-    async def update(self, context: RequestContext, name: str, limits: Limits) -> Result[Project]:
+    async def update(
+        self, context: RequestContext, name: str, limits: Limits, *, closed: bool | None = None
+    ) -> Result[Project]:
         """Change limits. One below the present use removes nothing, and refuses more."""
         _check_limits(limits)
 
         def decide(view: View) -> Decision[Project]:
             stored = _get_project(view, name)
-            after = _limited(stored.record, limits)
+            after = _changed_project(view, stored.record, limits, closed)
             return Decision([Replace(stored, after)], _project_response(view, after))
 
         resource = Resource(Kind.PROJECT.value, name[:64])
@@ -317,7 +328,13 @@ def _check_limits(limits: Limits) -> None:
         raise InvalidRequest("a limit is a whole number from 0, or none")
 
 
-def _limited(project: ProjectRecord, limits: Limits) -> ProjectRecord:
+def _changed_project(
+    view: View, project: ProjectRecord, limits: Limits, closed: bool | None
+) -> ProjectRecord:
+    if closed:
+        require_format(view, FORMAT_3, "a closed project")
+    if closed is not None:
+        project = msgspec.structs.replace(project, closed=closed)
     return msgspec.structs.replace(project, **{f"max_{what}": n for what, n in limits.items()})
 
 
@@ -332,5 +349,6 @@ def _project_response(view: View, project: ProjectRecord) -> Project:
         "max_secrets": project.max_secrets,
         "max_bytes": project.max_bytes,
         "max_services": project.max_services,
+        "closed": project.closed,
         "created_at": iso_time(project.created_at),
     }

@@ -126,6 +126,23 @@ class Recipe:
     generator: Generator | Format
     length: int
 
+    @property
+    def max_bytes(self) -> int:
+        """The size of a value; for keys, which vary, a close upper bound."""
+        match self.generator:
+            case Format(text):
+                sized = _BRACES.sub(lambda found: "x" * int(found[1].partition(":")[2]), text)
+                return len(sized.encode())
+            case Generator.PASSWORD | Generator.HEX:
+                return self.length
+            case Generator.RSA:
+                return self.length * 77 // 100 + 150
+            case Generator.ED25519:
+                return 119
+            case Generator.SSH_ED25519:
+                return 400
+        assert_never(self.generator)
+
     def make(self, entropy: Entropy) -> SecretBytes:
         """Return a new value."""
         match self.generator:

@@ -85,6 +85,26 @@ def check_label_change(
     )
 
 
+def is_handed_back(
+    view: View, principal: Principal, before: Mapping[str, str], after: Mapping[str, str]
+) -> bool:
+    """Return whether a team takes its project's label off an object that somebody else controls.
+
+    The team loses the object by that, which is otherwise refused. But the object may be in use by
+    services that the team cannot remove, and would fill its project for good.
+    """
+    return (
+        after.items() < before.items()
+        and all(
+            in_reach(principal, dict([label]), Level.CONTROL)
+            and view.project_use.project_with(label) is not None
+            for label in before.items() - after.items()
+        )
+        and not in_reach(principal, after, Level.CONTROL)
+        and any(in_reach(party, after, Level.CONTROL) for party in _parties(view))
+    )
+
+
 def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None:
     """Raise Conflict if a service would keep a secret or config that nobody who controls the
     service may use any more."""

@@ -63,6 +63,7 @@ def _settings(record: Record | None) -> dict[str, str]:
                 "max-secrets": record.max_secrets,
                 "max-bytes": record.max_bytes,
                 "max-services": record.max_services,
+                "closed": "yes" if record.closed else None,
             }
             return {key: str(value) for key, value in settings.items() if value is not None}
         case _:

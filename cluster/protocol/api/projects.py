@@ -1,7 +1,7 @@
 """Projects: limits for all objects that have a label."""
 
 from collections.abc import Mapping
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import UNSET, Body, Unset, Written, operation
 
@@ -12,6 +12,8 @@ class ProjectLimits(Body):
     max_secrets: int | Unset | None = UNSET
     max_bytes: int | Unset | None = UNSET
     max_services: int | Unset | None = UNSET
+    closed: bool | None = None
+    """Whether deployers of other labels may not add the project's label; null: unchanged."""
 
 
 class ProjectDraft(ProjectLimits):
@@ -38,6 +40,7 @@ class Project(Written):
     max_secrets: int | None
     max_bytes: int | None
     max_services: int | None
+    closed: NotRequired[bool]
     created_at: str | None
 
 
@@ -59,7 +62,7 @@ def list_projects() -> ProjectList:
 
 @operation("PATCH", "/v1/projects/{name}")
 def update_project(name: str, *, body: ProjectLimits) -> Project:
-    """Change a project's limits."""
+    """Change a project's limits, or close or open it."""
 
 
 @operation("DELETE", "/v1/projects/{name}")

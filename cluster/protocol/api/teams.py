@@ -45,7 +45,32 @@ class TeamList(TypedDict):
     teams: list[Team]
 
 
-class RemovedTeam(Written):
+class ReachedObject(TypedDict):
+    """A secret, config or service that has or had the label of a lost grant."""
+
+    kind: str
+    name: str
+    level: str
+    """What is still allowed."""
+    through: dict[str, str]
+    """The labels that give this level."""
+    operators: list[str]
+    """Who has it through another team or as a deployer. Empty: the team itself has it."""
+
+
+class RemainingReach(TypedDict):
+    """Present if a lost grant leaves objects in reach through other labels."""
+
+    still_reached: NotRequired[list[ReachedObject]]
+    still_reached_more: NotRequired[int]
+    """The number of further objects."""
+
+
+class UpdatedTeam(Team, RemainingReach):
+    """A team after a change."""
+
+
+class RemovedTeam(Written, RemainingReach):
     """A removed team, and the number of signing policies that still require it."""
 
     name: str
@@ -68,7 +93,7 @@ def inspect_team(name: str) -> TeamDetails:
 
 
 @operation("PATCH", "/v1/teams/{name}")
-def update_team(name: str, *, body: TeamUpdate) -> Team:
+def update_team(name: str, *, body: TeamUpdate) -> UpdatedTeam:
     """Change who is in a team and what it grants. Refused while a service would keep what its team
     may no longer use, unless `keep_services` is set."""
 

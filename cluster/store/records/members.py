@@ -262,6 +262,9 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     releases."""
     kept: KeptName | None = None
     """Set once the service is removed."""
+    former_labels: tuple[str, ...] = ()
+    """Labels, as `KEY=VALUE`, that an operator with a grant for them removed from the object.
+    Format 3."""
 
     @property
     def name(self) -> str:
@@ -305,7 +308,7 @@ class TeamRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     waiting_groups: dict[str, Level] = msgspec.field(default_factory=dict)
 
 
-class ProjectRecord(Record, frozen=True, kw_only=True):
+class ProjectRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Limits what carries a label; id is its name.
 
     Each write that adds to it writes this record too, so that two managers together cannot pass a
@@ -321,3 +324,5 @@ class ProjectRecord(Record, frozen=True, kw_only=True):
     """Of all their stored versions."""
     max_services: int | None = None
     created_at: float
+    closed: bool = False
+    """Whether only admins and those to whom the label gives rights may set it. Format 3."""

@@ -1,0 +1,172 @@
+"""What one team can put into another's project, and what it keeps of a grant that it has lost."""
+
+import pytest
+
+from strongroom.cluster.control import requests
+from strongroom.cluster.control.operations import teams as team_operations
+from strongroom.cluster.control.operations.scheduled import Scheduled
+from strongroom.cluster.control.operations.teams import Projects, TeamChange, Teams
+from strongroom.cluster.control.rules.generators import recipe
+from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.protocol.api.rotations import RotationDraft
+from strongroom.cluster.protocol.errors import (
+    Conflict,
+    PermissionDenied,
+    QuotaReached,
+    SecretInUse,
+)
+from strongroom.cluster.protocol.identity import Kind
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records import Level, OperatorRecord, OperatorRole
+from strongroom.cluster.system import Entropy
+from tests.unit.control.lab import ControlLab, drafted
+
+BLUE, SHOP, PROD = {"team": "blue"}, {"app": "shop"}, {"env": "prod"}
+VALUE = SecretBytes(b"x")
+
+
+@pytest.fixture(autouse=True)
+async def blue_team(lab: ControlLab) -> None:
+    for name, role, labels in (
+        ("ann", OperatorRole.MEMBER, {}),
+        ("ci", OperatorRole.DEPLOYER, SHOP),
+        ("blue-ci", OperatorRole.DEPLOYER, BLUE | PROD),
+    ):
+        await lab.write(
+            OperatorRecord(id=name, role=role, labels=labels, created_at=0.0, serials=("1",))
+        )
+    change = TeamChange({"ann": Level.CONTROL}, {}, {"team=blue": Level.CONTROL})
+    await Teams(lab.requests).create(lab.context(), "blue", change)
+    await Projects(lab.requests).create(lab.context(), "blue", BLUE, {"bytes": 100})
+
+
+def by(lab, name):
+    return lab.context(lab.principal(Kind.OPERATOR, name, "1"))
+
+
+async def change(lab, **fields):
+    result = await Teams(lab.requests).update(lab.context(), "blue", TeamChange(**fields))
+    return result.body.get("still_reached", [])
+
+
+@pytest.mark.threat("T-147")
+async def test_a_closed_project_takes_nothing_of_others(lab: ControlLab) -> None:
+    await lab.secrets.create(by(lab, "ci"), "own", SHOP, VALUE)
+    await lab.services.create(by(lab, "ci"), drafted("web", labels=SHOP | BLUE, uid=None))
+    await lab.services.update(by(lab, "ci"), "web", drafted("web", labels=SHOP, uid=None))
+    await Projects(lab.requests).update(lab.context(), "blue", {}, closed=True)
+    await Projects(lab.requests).update(lab.context(), "blue", {"secrets": 5})
+    for refused in (
+        lambda ci: lab.secrets.create(ci, "new", SHOP | BLUE, VALUE),
+        lambda ci: lab.configs.create(ci, "new", SHOP | BLUE, VALUE),
+        lambda ci: lab.secrets.set_labels(ci, "own", BLUE, ()),
+        lambda ci: lab.services.create(ci, drafted("new", labels=SHOP | BLUE, uid=None)),
+        lambda ci: lab.services.update(ci, "web", drafted("web", labels=SHOP | BLUE, uid=None)),
+        lambda ci: lab.services.rollback(ci, "web"),
+    ):
+        with pytest.raises(PermissionDenied, match="team=blue belongs to a closed project"):
+            await refused(by(lab, "ci"))
+    await lab.secrets.create(by(lab, "ann"), "anns", BLUE, VALUE)
+    await lab.secrets.create(by(lab, "blue-ci"), "deployed", BLUE | PROD, VALUE)
+    await Projects(lab.requests).update(lab.context(), "blue", {}, closed=False)
+    await lab.secrets.set_labels(by(lab, "ci"), "own", BLUE, ())
+
+
+@pytest.mark.control(
+    "T-147", without="cluster/control/rules/closed_projects.py::check_projects_open"
+)
+async def test_without_the_check_a_deployer_fills_a_closed_project(lab, monkeypatch) -> None:
+    await Projects(lab.requests).update(lab.context(), "blue", {}, closed=True)
+    monkeypatch.setattr(requests, "check_projects_open", lambda *_: [])
+    await lab.secrets.create(by(lab, "ci"), "planted", SHOP | BLUE, SecretBytes(b"x" * 100))
+    with pytest.raises(QuotaReached):
+        await lab.secrets.create(by(lab, "ann"), "own", BLUE, VALUE)
+
+
+@pytest.mark.threat("T-147")
+async def test_a_team_removes_whatever_fills_its_project(lab: ControlLab) -> None:
+    for name in ("idle", "used"):
+        await lab.secrets.create(by(lab, "ci"), name, SHOP | BLUE, VALUE)
+    await lab.configs.create(by(lab, "ci"), "conf", SHOP | BLUE, VALUE)
+    await lab.services.create(by(lab, "ci"), drafted("in", "used", labels=SHOP | BLUE, uid=None))
+    await lab.services.create(by(lab, "ci"), drafted("out", "used", labels=SHOP, uid=None))
+    await lab.secrets.remove(by(lab, "ann"), "idle")
+    await lab.configs.remove(by(lab, "ann"), "conf")
+    with pytest.raises(Conflict, match="is used by service 'in'"):
+        await lab.secrets.set_labels(by(lab, "ann"), "used", {}, ["team"], keep_services=True)
+    await lab.services.remove(by(lab, "ann"), "in")
+    with pytest.raises(SecretInUse, match="`strongroom secret label used --label-rm team`"):
+        await lab.secrets.remove(by(lab, "ann"), "used")
+    await lab.secrets.set_labels(by(lab, "ann"), "used", {}, ["team"])
+    (project,) = Projects(lab.requests).list(lab.context().principal)
+    assert (project["secrets"], project["bytes"], project["services"]) == (0, 0, 0)
+
+
+async def test_a_team_takes_nothing_of_its_own_out_of_its_project(lab: ControlLab) -> None:
+    await lab.secrets.create(by(lab, "ann"), "own", BLUE | {"tier": "web"}, VALUE)
+    with pytest.raises(PermissionDenied):
+        await lab.secrets.set_labels(by(lab, "ann"), "own", {}, ["team"])
+
+
+async def take_over(lab):
+    """Ann adds her team's label to what she controls for a while, and removes the other label."""
+    await change(lab, grants={"env=prod": Level.CONTROL})
+    for name in ("both", "moved", "untouched"):
+        await lab.secret(name, **PROD)
+    await lab.secret("own", **BLUE)
+    await lab.service("web", labels=PROD)
+    await lab.secrets.set_labels(by(lab, "ann"), "both", BLUE, ())
+    await lab.secrets.set_labels(by(lab, "ann"), "moved", BLUE, ["env"])
+    await lab.services.update(by(lab, "ann"), "web", drafted("web", labels=BLUE))
+
+
+@pytest.mark.threat("T-148")
+@pytest.mark.parametrize("level", [Level.NONE, Level.USE])
+async def test_a_withdrawal_names_what_stays_in_reach(lab: ControlLab, level) -> None:
+    await take_over(lab)
+    assert await change(lab, grants={"env=prod": level}) == [
+        {"kind": kind, "name": name, "level": "control", "through": BLUE, "operators": []}
+        for kind, name in (("secret", "both"), ("secret", "moved"), ("service", "web"))
+    ]
+    assert await change(lab, grants={"env=prod": Level.CONTROL}) == []
+
+
+@pytest.mark.control(
+    "T-148", without="cluster/control/rules/remaining_reach.py::find_remaining_reach"
+)
+async def test_without_the_search_a_team_keeps_a_secret_unnoticed(lab, monkeypatch) -> None:
+    await take_over(lab)
+    monkeypatch.setattr(team_operations, "find_remaining_reach", lambda *_: {})
+    assert await change(lab, grants={"env=prod": Level.NONE}) == []
+    await lab.secrets.rotate(by(lab, "ann"), "moved", VALUE)
+
+
+async def test_removing_a_team_names_what_its_deployer_has_labelled(lab: ControlLab) -> None:
+    await change(lab, members={"ci": Level.CONTROL})
+    await lab.secret("db", **BLUE)
+    await lab.secrets.set_labels(by(lab, "ci"), "db", SHOP, ())
+    removed = await Teams(lab.requests).remove(lab.context(), "blue")
+    assert removed.body["still_reached"] == [
+        {"kind": "secret", "name": "db", "level": "control", "through": SHOP, "operators": ["ci"]}
+    ]
+
+
+@pytest.mark.threat("T-104")
+async def test_a_generated_rotation_counts_before_its_value_is_stored(lab, tmp_path) -> None:
+    scheduled = Scheduled(lab.requests, lab.entropy, HookDirectory(tmp_path))
+    for name in ("a", "b"):
+        await lab.secret(name, b"1", **BLUE)
+    with pytest.raises(QuotaReached, match="has 2 of 100 bytes of values, and this adds 4,096"):
+        await scheduled.start(by(lab, "ann"), "a", RotationDraft(generator="password", length=4096))
+    await scheduled.start(by(lab, "ann"), "a", RotationDraft(generator="hex"))
+    with pytest.raises(QuotaReached):
+        await scheduled.start(by(lab, "ann"), "b", RotationDraft(generator="hex"))
+    await scheduled.start(by(lab, "ann"), "b", RotationDraft(generator="password"))
+
+
+@pytest.mark.parametrize(
+    "generator", ["password", "hex", "rsa", "ed25519", "ssh-ed25519", "é{b:20}"]
+)
+def test_the_charged_size_is_that_of_the_value(generator) -> None:
+    made = recipe(generator, 2048 if generator == "rsa" else 0)
+    assert 0.95 * made.max_bytes <= len(made.make(Entropy())) <= made.max_bytes
