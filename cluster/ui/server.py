@@ -22,6 +22,7 @@ from starlette.routing import Route
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.system import Clock, Entropy
+from strongroom.cluster.ui.forms.routes import Forms
 from strongroom.cluster.ui.guard import FORMS, Guard
 from strongroom.cluster.ui.pages import Pages, application
 
@@ -127,7 +128,10 @@ class Server:
     ) -> None:
         """Take a port. Raises the errors of `connect` if the operator has no usable context."""
         first, posts = "/picture" if args.picture else "/", [FORMS] if args.edit else []
+        entropy = Entropy()
         more: list[Callable[[Pages], list[Route]]] = []
+        if args.edit:
+            more.append(lambda pages: Forms(args, entropy, pages).routes())
         if addition is None:
             connect(args)
         else:
@@ -135,7 +139,6 @@ class Server:
             posts.append(f"{addition.path}/")
             more.append(addition.routes)
         pages = application(args, Clock(), *more)
-        entropy = Entropy()
         advice = _FREE_THE_PORT if is_default_port else _OTHER_PORT
         self._sockets = listen(args.port, args.listen, advice)
         port = self._sockets[0].getsockname()[1]

@@ -18,6 +18,8 @@ MAY_REVEAL = {
     "cluster/cli/adopt/project.py": "reads COMPOSE_FILE, a setting, with the reader of .env files",
     "cluster/client/connection.py": "sends a new value, and hands the operator's key to TLS",
     "cluster/cli/context.py": "writes the operator's key for a Docker client, 0600",
+    "cluster/ui/forms/routes.py": "tells a form that was sent twice, by a keyed digest",
+    "cluster/ui/forms/values.py": "undoes the line ends that a browser put into a typed value",
     "cluster/client/context_files.py": "writes the operator's key, 0600",
     "cluster/client/credentials.py": "reads and shows tokens and keys on the terminal or in a file",
     "cluster/cli/backup_export.py": "writes a backup's values to a pipe or a tmpfs, for its key",

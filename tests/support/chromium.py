@@ -41,6 +41,21 @@ class Tab:
         result = self._call("Runtime.evaluate", expression=expression, returnByValue=True)
         return result["result"].get("value")
 
+    def allow_scripts(self, is_allowed: bool) -> None:
+        """Turn the page's JavaScript on or off; `evaluate` works without it."""
+        self._call("Emulation.setScriptExecutionDisabled", value=not is_allowed)
+
+    def paste(self, selector: str, text: str) -> None:
+        """Replace the text of a field, as the clipboard does."""
+        field = f"document.querySelector({selector!r})"
+        self.evaluate(f"{field}.focus(); {field}.select()")
+        self._call("Input.insertText", text=text)
+
+    def choose_file(self, selector: str, file: Path) -> None:
+        """Choose the file of an upload."""
+        found = self._call("Runtime.evaluate", expression=f"document.querySelector({selector!r})")
+        self._call("DOM.setFileInputFiles", files=[str(file)], objectId=found["result"]["objectId"])
+
     def prefer(self, feature: str, value: str) -> None:
         """Set a preference of the reader, such as `prefers-reduced-motion`."""
         self._call("Emulation.setEmulatedMedia", features=[{"name": feature, "value": value}])

@@ -49,6 +49,11 @@ class Offers:
         self._refresh()
         return sorted(label for label, level in self._grants.items() if _LEVELS[level] == "control")
 
+    def suggested_label(self) -> str:
+        """Return the label that a member's new objects need, if there is no choice."""
+        labels = self.controlled_labels()
+        return labels[0] if len(labels) == 1 else ""
+
     def _refresh(self) -> None:
         now_s = self._clock.monotonic_s()
         if self._fetched_s is not None and now_s - self._fetched_s < CACHED_S:

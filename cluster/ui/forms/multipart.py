@@ -1,0 +1,75 @@
+"""Reads a browser's `multipart/form-data` (RFC 7578) in memory, byte for byte.
+
+Starlette's reader moves a large upload to a temporary file, and returns typed fields as strings,
+which cannot be wiped and may end up in a message.
+"""
+
+import re
+from collections.abc import AsyncIterator
+from typing import Final, NamedTuple
+
+from strongroom.cluster.client.credentials import VALUE_LIMIT
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+BODY_LIMIT: Final = 3 * VALUE_LIMIT + 65_536
+"""A typed value whose line ends the browser doubled, a file, and the other fields."""
+MOST_PARTS: Final = 300
+VALUE_FIELDS: Final = frozenset({"value", "file"})
+
+_TYPE: Final = re.compile(r'multipart/form-data; *boundary="?([0-9A-Za-z\'()+_,./:=?-]{1,70})"?')
+_NAME: Final = re.compile(
+    rb'\r\ncontent-disposition: *form-data; *name="([a-z_]{1,32})"', re.IGNORECASE
+)
+_MALFORMED: Final = "this is not what the page's forms send; open the form again"
+
+
+class Parts(NamedTuple):
+    """The fields of a form."""
+
+    texts: dict[str, str]
+    """The values of a repeated field are lines."""
+    values: dict[str, SecretBytes]
+    """The fields that hold a secret's value."""
+    cut_at: str = ""
+    """The field in which the body exceeded `BODY_LIMIT`; later fields are missing."""
+
+
+async def read_parts(content_type: str, chunks: AsyncIterator[bytes]) -> Parts:
+    """Return the fields of a request. Raises InvalidRequest.
+
+    The excess of a long body is read and discarded, or the browser would not show the response.
+    """
+    body = bytearray()
+    try:
+        async for chunk in chunks:
+            body += chunk[: BODY_LIMIT + 1 - len(body)]
+        return parse_parts(content_type, body)
+    finally:
+        body[:] = bytes(len(body))
+
+
+def parse_parts(content_type: str, body: bytes | bytearray) -> Parts:
+    """Return the fields of a body. Raises InvalidRequest."""
+    declared = _TYPE.fullmatch(content_type)
+    if declared is None:
+        raise InvalidRequest(_MALFORMED)
+    before, *parts = (b"\r\n" + body).split(b"\r\n--" + declared[1].encode(), MOST_PARTS + 1)
+    is_cut = len(body) > BODY_LIMIT
+    if before or not parts or not (is_cut or parts.pop().rstrip() == b"--"):
+        raise InvalidRequest(_MALFORMED)
+    texts: dict[str, str] = {}
+    values: dict[str, SecretBytes] = {}
+    name = ""
+    for part in parts:
+        headers, separator, content = part.partition(b"\r\n\r\n")
+        named = _NAME.search(headers)
+        if named is None or not separator:
+            raise InvalidRequest(_MALFORMED)
+        name = named[1].decode().lower()
+        if name in VALUE_FIELDS:
+            values[name] = SecretBytes(content)
+        else:
+            text = content.decode(errors="replace")
+            texts[name] = f"{texts[name]}\n{text}" if name in texts else text
+    return Parts(texts, values, name if is_cut else "")
