@@ -35,6 +35,10 @@ def routes(edge: Edge, sign_on: SignOn) -> Router:
             authorities=body.authorities,
             device_codes=body.device_codes,
             port=body.port,
+            scopes=tuple(body.scopes),
+            client_secret=body.client_secret,
+            required_groups=tuple(body.required_groups),
+            required_domains=tuple(domain.lower() for domain in body.required_domains),
         )
         return await sign_on.set(context, record)
 
@@ -43,8 +47,10 @@ def routes(edge: Edge, sign_on: SignOn) -> Router:
         return await sign_on.remove(context)
 
     @router.write(api.admit_operator)
-    async def admit_operator(context: RequestContext, name: str) -> Result[api.AdmittedOperator]:
-        return await sign_on.admit(context, name)
+    async def admit_operator(
+        context: RequestContext, name: str, *, subject: str = ""
+    ) -> Result[api.AdmittedOperator]:
+        return await sign_on.admit(context, name, subject)
 
     return router
 
@@ -59,6 +65,16 @@ def login_routes(sign_on: SignOn) -> Router:
 
     @router.public(api.log_in)
     async def log_in(request: Request, *, body: api.Login) -> api.LoginEnrolment:
-        return await sign_on.login(body.id_token, body.csr, client_address(request))
+        return await sign_on.logins.login(
+            body.id_token, body.csr, client_address(request), body.access_token
+        )
+
+    @router.public(api.start_device_login)
+    async def start_device_login(_request: Request, *, body: api.DeviceLogin) -> api.DeviceCode:
+        return await sign_on.logins.start_device(body)
+
+    @router.public(api.redeem_login_code)
+    async def redeem_login_code(request: Request, *, body: api.CodeLogin) -> api.LoginProgress:
+        return await sign_on.logins.redeem(body, client_address(request))
 
     return router

@@ -4,40 +4,31 @@ The key is made on this machine and stays here. The cluster proves itself by its
 the address that an admin gave, later from the context.
 """
 
-import webbrowser
-from collections.abc import Callable, Sequence
-from threading import Thread
+from collections.abc import Sequence
 from typing import Final
 
+from strongroom.cluster.cli.login_provider import sign_on_at_provider
 from strongroom.cluster.client.context_files import (
     Context,
     ContextFiles,
     SignOnPlace,
-    has_browser,
     read_settings,
 )
-from strongroom.cluster.client.credentials import credential_text, signing_request
+from strongroom.cluster.client.credentials import signing_request
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, keep
-from strongroom.cluster.client.output import say, warn
-from strongroom.cluster.pki.csr import check_csr, public_key_digest
+from strongroom.cluster.client.output import warn
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
 from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     InvalidRequest,
     NotFound,
-    OutcomeUnknown,
-    PayloadTooLarge,
     PermissionDenied,
 )
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.sign_on.client import Client
 from strongroom.cluster.sign_on.login_address import LoginAddress
-from strongroom.cluster.sign_on.provider import Web
-from strongroom.cluster.system import Clock, Entropy
 
-TRIES: Final = 3
-"""How often the ID token is sent if the answer is lost; the manager repeats it."""
+_GROUPS_SHOWN: Final = 20
 _ASK: Final = "ask an admin for the address that `strongroom sign-on show` prints"
 
 
@@ -48,43 +39,24 @@ def login(
 
     `addresses`: empty to sign on again in an existing context. `name`: of the context.
     """
-    files, clock, entropy = ContextFiles(read_settings()), Clock(), Entropy()
+    files = ContextFiles(read_settings())
     place = _given_place(addresses) if addresses else _known_place(files, name)
     wanted, operator = _context(files, place, name if addresses else files.chosen(name).name)
     cluster = _proven(place)
     offer = cluster.send(api.read_login_offer())
     key_pem = files.pending_key(wanted)
     csr = signing_request(key_pem)
-    web = Web(offer["authorities"], clock)
-    client = Client(
-        web=web,
-        provider=web.find(offer["issuer"]),
-        client_id=offer["client_id"],
-        claims=tuple(offer["claims"]),
-        nonce=public_key_digest(check_csr(csr)),
-    )
-    if device:
-        from strongroom.cluster.sign_on.client import by_device_code
-
-        if offer.get("device_codes") is not True:
-            raise InvalidRequest(
-                "this cluster does not accept device codes; an admin can allow them with "
-                "`strongroom sign-on set --device-codes`"
-            )
-        id_token = by_device_code(client, clock, _show_code)
-    else:
-        from strongroom.cluster.sign_on.client import by_browser
-
-        opens = opens_browser and has_browser()
-        id_token = by_browser(client, offer["port"], entropy, _opener(opens=opens))
-    reply = _exchange(cluster, api.Login(id_token=credential_text(id_token, "id token"), csr=csr))
+    reply = sign_on_at_provider(cluster, offer, csr, device=device, opens_browser=opens_browser)
+    if warning := reply.get("warning"):
+        warn(warning)
     if operator not in {"", reply["name"]}:
         raise PermissionDenied(
             f"you signed on as {reply['name']}, but context {wanted} is {operator}'s; choose "
             f"the account of {operator}, or name another context with --context and --manager"
         )
     if reply["role"] == "member" and not reply["teams"]:
-        groups = ", ".join(reply["groups"]) or "none"
+        groups = ", ".join(reply["groups"][:_GROUPS_SHOWN]) or "none"
+        groups += ", ..." if len(reply["groups"]) > _GROUPS_SHOWN else ""
         warn(
             "you are not in any team yet, so you have no access; ask an admin to add you, or one "
             f"of your groups at the provider ({groups}), to a team"
@@ -137,38 +109,3 @@ def _proven(place: SignOnPlace) -> ProvenCluster:
         raise PermissionDenied(
             f"{place.managers[0]} does not belong to the cluster that the address names; {_ASK}"
         ) from None
-
-
-def _exchange(cluster: ProvenCluster, body: api.Login) -> api.LoginEnrolment:
-    """Return the manager's reply to the ID token."""
-    for _ in range(TRIES):
-        try:
-            return cluster.send(api.log_in(body=body))
-        except OutcomeUnknown:
-            continue
-        except PayloadTooLarge:
-            raise InvalidRequest(
-                "the ID token is too large, usually because of many groups; have the provider send "
-                "only those that are assigned to this client"
-            ) from None
-    raise OutcomeUnknown("the manager's response was lost; run `strongroom operator login` again")
-
-
-def _opener(*, opens: bool) -> Callable[[str], None]:
-    """Return what shows the provider's page."""
-
-    def open_page(address: str) -> None:
-        if opens:
-            # Some browsers keep their caller until they end.
-            Thread(target=webbrowser.open, args=(address,), daemon=True).start()
-            warn("sign on in the browser; if it shows no page, open this address on this machine:")
-        else:
-            warn("open this address in a browser on this machine:")
-        say(address)
-
-    return open_page
-
-
-def _show_code(address: str, code: str) -> None:
-    warn("open this address in any browser, and enter the code:")
-    say(f"{address}  {code}")

@@ -25,6 +25,7 @@ from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, say, warn
 from strongroom.cluster.protocol.api import operators as api
 from strongroom.cluster.protocol.api.sign_on import admit_operator
+from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.parsing import flag
 
 if TYPE_CHECKING:
@@ -89,9 +90,16 @@ def add_commands(parser: Parser) -> None:
 
     admit = verbs.add_parser(
         "admit",
-        help="allow a removed operator to log in through single sign-on again",
+        help="allow an operator who was removed, or who used a former provider, to log in through "
+        "single sign-on again",
         description="Run it once for each removed operator who may return. It is also needed "
-        "after a restore.",
+        "after a restore. After a change of the provider or client id, it hands an operator and "
+        "their teams over to the person who signs on with the same claim.",
+    )
+    admit.add_argument(
+        "--subject",
+        default="",
+        help="hand the operator over to the person with this subject, which a refused login prints",
     )
     admit.add_argument("names", metavar="NAME", nargs="+", help="one or more operator names")
     add_connection(admit)
@@ -209,13 +217,15 @@ def _login_address(text: str) -> "LoginAddress":
 
 
 def _admit(args: Namespace) -> int:
+    if args.subject and len(args.names) > 1:
+        raise InvalidRequest("--subject is one person's; give one name with it")
     connection = connect(args)
 
     def admit(name: str) -> None:
-        response = connection.send(admit_operator(name))
-        print_result(
-            args, response, f"operator {name} may sign on again", name=response.get("name")
-        )
+        response = connection.send(admit_operator(name, subject=args.subject))
+        whom = response.get("handed_to")
+        outcome = f"passes to {whom}" if whom else "may sign on again"
+        print_result(args, response, f"operator {name} {outcome}", name=response.get("name"))
 
     return for_each(args.names, admit)
 

@@ -13,6 +13,7 @@ from strongroom.cluster.cli.arguments import (
     verbs_of,
 )
 from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.credentials import credential_text, read_value
 from strongroom.cluster.client.output import (
     ExitCode,
     print_object,
@@ -34,8 +35,9 @@ def add_commands(parser: Parser) -> None:
     connected = verbs.add_parser(
         "set",
         help="set the identity provider, replacing the current one",
-        description="The provider must support OpenID Connect. Register a public client with it, "
-        "with PKCE and the redirect URI http://127.0.0.1/signed-on on any port.",
+        description="The provider must support OpenID Connect. Register a client with it, "
+        "with PKCE and the redirect URI http://127.0.0.1/signed-on on any port. All settings "
+        "are replaced: repeat those that are to stay.",
     )
     connected.add_argument(
         "--issuer", required=True, metavar="URL", help="the provider's issuer URL (https)"
@@ -45,6 +47,20 @@ def add_commands(parser: Parser) -> None:
         required=True,
         metavar="ID",
         help="the client id registered with the provider",
+    )
+    connected.add_argument(
+        "--client-secret-file",
+        metavar="FILE",
+        help="file with the client secret, if the provider requires one; - is standard input; "
+        "only managers use it",
+    )
+    connected.add_argument(
+        "--scope",
+        action="append",
+        default=[],
+        metavar="SCOPE",
+        help="request this scope besides openid; repeatable (default: email, profile and the "
+        "claims' names, if the provider lists them)",
     )
     connected.add_argument(
         "--name-claim",
@@ -57,10 +73,25 @@ def add_commands(parser: Parser) -> None:
         "--groups-claim",
         default="groups",
         metavar="CLAIM",
-        help="the claim with a person's groups (default: groups)",
+        help="the claim with a person's groups; it may be nested, as in realm_access.roles "
+        "(default: groups)",
     )
     connected.add_argument(
         "--admin-group", default="", metavar="GROUP", help="people in this group are admins"
+    )
+    connected.add_argument(
+        "--require-group",
+        action="append",
+        default=[],
+        metavar="GROUP",
+        help="only people in this group, or in the admin group, may log in; repeatable",
+    )
+    connected.add_argument(
+        "--require-domain",
+        action="append",
+        default=[],
+        metavar="DOMAIN",
+        help="only people with a verified email address in this domain may log in; repeatable",
     )
     connected.add_argument(
         "--ttl",
@@ -117,8 +148,14 @@ def _set(args: Namespace) -> int:
         authorities="" if args.ca_file is None else _certificates(args),
         device_codes=args.device_codes,
         port=args.port,
+        scopes=tuple(scope for given in args.scope for scope in given.split() or [given]),
+        client_secret=_read_client_secret(args.client_secret_file),
+        required_groups=tuple(args.require_group),
+        required_domains=tuple(args.require_domain),
     )
-    response = connect(args).send(api.set_sign_on(body=draft))
+    response = connect(args).send(api.set_sign_on(body=draft.without_defaults()))
+    for warning in response.get("warnings") or ():
+        warn(warning)
     print_result(args, response, "people sign on with:", name=response.get("issuer"))
     if args.format == "table" and not args.quiet:
         say(_command(response))
@@ -155,6 +192,15 @@ def _remove(args: Namespace) -> int:
 def _command(response: api.SignOnSettings) -> str:
     managers = " ".join(f"--manager {address}" for address in response["login"])
     return f"strongroom operator login {managers}"
+
+
+def _read_client_secret(source: str | None) -> str:
+    if source is None:
+        return ""
+    text = credential_text(read_value(source), "client secret").strip()
+    if not text:
+        raise InvalidRequest("the input contains no client secret; check the file or the pipe")
+    return text
 
 
 def _certificates(args: Namespace) -> str:

@@ -32,6 +32,8 @@ VALUE_BYTES: Final = 512_000
 limit."""
 JSON_BYTES: Final = 256 * 1024
 JOIN_BYTES: Final = 16 * 1024
+LOGIN_BYTES: Final = 256 * 1024
+"""An ID token and an access token, each of which may list all groups of a person."""
 API_RATE: Final = Rate(per_s=5_000, burst=10_000)
 """Per identity."""
 JOIN_RATE: Final = Rate(per_s=5, burst=50)
@@ -98,7 +100,7 @@ class Listeners:
             limiter=RateLimiter(JOIN_RATE, self._clock),
             sessions=RateLimiter(SESSION_RATE, self._clock),
             concurrency=JOIN_CONCURRENCY,
-            body_bytes=lambda _path: JOIN_BYTES,
+            body_bytes=lambda path: LOGIN_BYTES if path == "/v1/login" else JOIN_BYTES,
             limited=self._limited["join"],
             count_refused=self._refused["join"],
         )

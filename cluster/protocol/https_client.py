@@ -379,6 +379,20 @@ def stream_lines(
         yield LineStream(status, answer_headers, exchange.chunks())
 
 
+def exchange_over(
+    connection: socket.socket,
+    method: str,
+    path: str,
+    headers: Mapping[str, str],
+    body: bytes | None,
+    wait: Deadline,
+) -> LineStream:
+    """Send a request over a connection that the caller opened and closes; return its response."""
+    exchange = _Exchange(connection, wait, safe=method in _SAFE_METHODS)
+    exchange.send(method, path, [*headers.items()], body)
+    return LineStream(*exchange.read_head(), exchange.chunks())
+
+
 def _is_refused(endpoint: str, context: ssl.SSLContext, wait: Deadline) -> bool:
     """Return whether the server also closes a second, harmless request without an answer.
 

@@ -115,6 +115,7 @@ class Admission:
             "role": operator.role.value,
             "groups": list(operator.groups),
             "teams": [team.record.id for team in teams_of(view, operator)],
+            "warning": "",
             "expires_at": iso_time(issued.not_after_s),
             **enrolment_reply(view, issued.chain),
         }

@@ -1,49 +1,80 @@
-"""This machine as a client of the provider: signs a person on, and gets the ID token.
+"""The client that an admin registered at the provider: its requests, and what refusals mean.
 
-It is a public client, without a secret. The token is bound to the machine's key by its nonce.
+A person's machine uses it without a secret, and a manager with one. An ID token is bound to the
+machine's key by its nonce. Blocking. Source: RFC 6749, RFC 7636, RFC 8628.
 """
 
-import errno
-import hmac
 import json
-import queue
-import time
-from base64 import urlsafe_b64encode
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from hashlib import sha256
-from http.server import BaseHTTPRequestHandler
-from socketserver import ThreadingTCPServer
-from threading import Thread
-from typing import Final
-from urllib.parse import parse_qsl, urlencode, urlsplit
+from base64 import b64encode
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, TypeVar
+from urllib.parse import quote, quote_plus
 
 import msgspec
 
+from strongroom.cluster.protocol.api.sign_on import DeviceCode
 from strongroom.cluster.protocol.errors import (
     ClusterError,
-    Conflict,
     InvalidRequest,
     PermissionDenied,
     Unavailable,
 )
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.sign_on.provider import Provider, Web
-from strongroom.cluster.system import Clock, Entropy
 
+LOOPBACK: Final = "127.0.0.1"
+PATH: Final = "/signed-on"
+"""Where on `LOOPBACK` the browser returns."""
 _SCOPES: Final = ("email", "profile")
 _LONGEST_REASON: Final = 300
+_TEMPORARY: Final = frozenset(
+    {
+        "",
+        "account_selection_required",
+        "consent_required",
+        "expired_token",
+        "interaction_required",
+        "invalid_grant",
+        "login_required",
+        "server_error",
+        "temporarily_unavailable",
+    }
+)
+"""Errors after which another attempt may succeed."""
+_RECIPES: Final = "docs/how-to/sign-on-providers.md"
 
 
-class TokenAnswer(msgspec.Struct, frozen=True):
-    """The answer of a token endpoint. Access and refresh tokens are not read."""
-
-    id_token: str = ""
+class _Answer(msgspec.Struct, frozen=True):
     error: str = ""
     error_description: str = ""
 
     def __repr__(self) -> str:
-        return f"TokenAnswer(error={self.error!r})"
+        return f"{type(self).__name__}(error={self.error!r})"
+
+
+class TokenAnswer(_Answer, frozen=True):
+    """The answer of a token endpoint. A refresh token is not read."""
+
+    id_token: str = ""
+    access_token: str = ""
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether nobody has entered the device code."""
+        return self.error in {"authorization_pending", "slow_down", "expired_token"}
+
+
+class _DeviceAnswer(_Answer, frozen=True):
+    device_code: str = ""
+    user_code: str = ""
+    verification_uri: str = ""
+    verification_url: str = ""
+    """Google's name for it."""
+    expires_in: float = 300.0
+    interval: float = 5.0
+
+
+A = TypeVar("A", bound=_Answer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,222 +85,124 @@ class Client:
     provider: Provider
     client_id: str
     claims: Sequence[str]
-    """Claims that the ID token has to have."""
+    """Claims that the cluster reads."""
     nonce: str
     """Hex SHA-256 of the public key that gets the certificate."""
+    scopes: Sequence[str] = ()
+    """Empty: those for `claims` that the provider lists."""
+    secret: str = field(default="", repr=False)
 
     def asked(self) -> dict[str, str]:
         """Return the parameters of both kinds of requests for a sign-on."""
         known = self.provider.scopes_supported
-        wanted = dict.fromkeys((*_SCOPES, *self.claims))
-        scopes = [one for one in wanted if one in known] if known else _SCOPES
+        wanted = (*_SCOPES, *self.claims)
+        scopes = self.scopes or ([one for one in wanted if one in known] if known else _SCOPES)
         asked = {
             "client_id": self.client_id,
-            "scope": " ".join(("openid", *scopes)),
+            "scope": " ".join(dict.fromkeys(("openid", *scopes))),
             "nonce": self.nonce,
         }
         if self.provider.claims_parameter_supported:
             # Some providers put claims into an ID token only if they are asked for by name.
+            outer = [one.partition(".")[0] for one in self.claims if "://" not in one]
             verified = ["email_verified"] if "email" in self.claims else []
-            asked["claims"] = json.dumps({"id_token": dict.fromkeys([*self.claims, *verified])})
+            names = dict.fromkeys([*self.claims, *outer, *verified])
+            asked["claims"] = json.dumps({"id_token": names})
         return asked
 
-    def ask(self, proof: Mapping[str, str]) -> TokenAnswer:
-        """Return the provider's answer, which may be an error."""
-        fields = {**proof, "client_id": self.client_id}
-        return self.web.post(self.provider.token_endpoint, fields, TokenAnswer)
+    def ask(self, grant: Mapping[str, str]) -> TokenAnswer:
+        """Return the answer of the token endpoint, which may be an error."""
+        return self._post(self.provider.token_endpoint, grant, TokenAnswer)
+
+    def start_device(self, code_challenge: str) -> DeviceCode:
+        """Return a new device code, or raise the provider's refusal."""
+        endpoint = self.provider.device_authorization_endpoint
+        if not endpoint:
+            raise InvalidRequest("the provider has no device codes; sign on without --device")
+        pkce = {"code_challenge": code_challenge, "code_challenge_method": "S256"}
+        code = self._post(endpoint, {**self.asked(), **pkce}, _DeviceAnswer)
+        if code.error or not code.device_code:
+            raise refusal(code.error, code.error_description)
+        return {
+            "device_code": code.device_code,
+            "user_code": code.user_code,
+            "verification_uri": code.verification_uri or code.verification_url,
+            "expires_in_s": code.expires_in,
+            "interval_s": code.interval,
+        }
+
+    def fetch_userinfo(self, access_token: str) -> dict[str, object]:
+        """Return the claims at the userinfo endpoint. Raises Unavailable."""
+        headers = {"authorization": f"Bearer {access_token}", "accept": "application/json"}
+        return self.web.get(self.provider.userinfo_endpoint, dict[str, object], headers)
+
+    def _post(self, url: str, fields: Mapping[str, str], shape: type[A]) -> A:
+        if not self.secret:
+            return self.web.post(url, {**fields, "client_id": self.client_id}, shape)
+        login = f"{quote(self.client_id, safe='')}:{quote(self.secret, safe='')}"
+        basic = b64encode(login.encode()).decode()
+        methods = self.provider.token_endpoint_auth_methods_supported
+        if "client_secret_post" in methods and "client_secret_basic" not in methods:
+            credentials = {"client_id": self.client_id, "client_secret": self.secret}
+            answer = self.web.post(url, {**fields, **credentials}, shape)
+        else:
+            answer = self.web.post(url, fields, shape, {"authorization": f"Basic {basic}"})
+        # The description goes to a caller without a certificate, and may quote the request.
+        description = answer.error_description
+        for form in (basic, quote(self.secret, safe=""), quote_plus(self.secret), self.secret):
+            description = description.replace(form, "<redacted>")
+        return msgspec.structs.replace(answer, error_description=description)
 
 
-def id_token_of(answer: TokenAnswer) -> SecretBytes:
-    """Return the ID token in an answer, or raise the error in it."""
+def code_grant(code: str, redirect_uri: str, verifier: str) -> dict[str, str]:
+    """Return the request for the tokens of a sign-on in a browser."""
+    return {
+        "grant_type": "authorization_code",
+        "code": code,
+        "redirect_uri": redirect_uri,
+        "code_verifier": verifier,
+    }
+
+
+def device_grant(device_code: str, verifier: str) -> dict[str, str]:
+    """Return the request for the tokens of a sign-on with a device code."""
+    return {
+        "grant_type": "urn:ietf:params:oauth:grant-type:device_code",
+        "device_code": device_code,
+        "code_verifier": verifier,
+    }
+
+
+def check_tokens(answer: TokenAnswer) -> None:
+    """Raise the error in an answer, if it has no ID token."""
     if answer.error:
         raise refusal(answer.error, answer.error_description)
     if not answer.id_token:
-        raise Unavailable("the provider gave no ID token; enable OpenID Connect for the client")
-    return SecretBytes(answer.id_token.encode())
+        raise InvalidRequest("the provider gave no ID token; enable OpenID Connect for the client")
 
 
 def refusal(error: str, description: str) -> ClusterError:
     """Return the error for a provider's code and explanation (RFC 6749 section 4.1.2.1, 5.2)."""
     said = (description or error)[:_LONGEST_REASON]
-    match error:
-        case "access_denied":
-            return PermissionDenied(f"the provider did not sign you on: {said}; try again")
-        case "invalid_client" | "unauthorized_client":
-            return InvalidRequest(
-                f"the provider refuses this client: {said}; register it as a public client with "
-                "PKCE, see docs/how-to/sign-on.md"
-            )
-        case _:
-            return Unavailable(f"the provider answered: {said or 'nothing'}; run the command again")
-
-
-# In a browser: authorisation code with PKCE, and a redirect to this machine. The redirect carries a
-# code that is worth nothing without the verifier, which stays in this process. `state` ties it to
-# this run. Source: RFC 7636, RFC 8252 section 7.3.
-
-LOOPBACK: Final = "127.0.0.1"
-PATH: Final = "/signed-on"
-PATIENCE_S: Final = 300.0
-"""How long a person has in the browser."""
-_PAGE: Final = """<!doctype html>
-<html lang="en"><meta charset="utf-8"><title>Strongroom</title>
-<p>{}</p></html>
-"""
-_SEEN: Final = "Strongroom has the answer. Close this page and go on in the terminal."
-_STRANGE: Final = "This is not the answer that Strongroom waits for. Go on in the terminal."
-
-
-def by_browser(
-    client: Client, port: int, entropy: Entropy, open_page: Callable[[str], None]
-) -> SecretBytes:
-    """Return the ID token of the person who signs on at the page that `open_page` shows.
-
-    Raises Conflict if the port is in use or nobody signs on, PermissionDenied if they refuse.
-    """
-    verifier = _text(entropy.token(32))
-    state = _text(entropy.token(16))
-    with _Redirect(port, state) as redirect:
-        asked = {
-            **client.asked(),
-            "response_type": "code",
-            "redirect_uri": redirect.uri,
-            "state": state,
-            "code_challenge": _text(sha256(verifier.encode()).digest()),
-            "code_challenge_method": "S256",
-        }
-        address = client.provider.authorization_endpoint
-        open_page(f"{address}{'&' if '?' in address else '?'}{urlencode(asked)}")
-        answer = redirect.wait()
-    if "error" in answer or "code" not in answer:
-        raise refusal(answer.get("error", ""), answer.get("error_description", ""))
-    proof = {
-        "grant_type": "authorization_code",
-        "code": answer["code"],
-        "redirect_uri": redirect.uri,
-        "code_verifier": verifier,
-    }
-    return id_token_of(client.ask(proof))
-
-
-def read_answer(target: str, state: str) -> Mapping[str, str] | None:
-    """Return the parameters of a request, or None if it is not the answer to this run."""
-    try:
-        url = urlsplit(target)
-        found = dict(parse_qsl(url.query))
-    except ValueError:
-        return None
-    given = found.get("state", "").encode(errors="replace")
-    return found if url.path == PATH and hmac.compare_digest(given, state.encode()) else None
-
-
-class _Redirect(ThreadingTCPServer):
-    """Listens on loopback until the browser comes back."""
-
-    allow_reuse_address = True
-    daemon_threads = True  # browsers open connections in advance, on which nothing arrives
-
-    def __init__(self, port: int, state: str) -> None:
-        self.state = state
-        self.answers: queue.Queue[Mapping[str, str]] = queue.Queue()
-        try:
-            super().__init__((LOOPBACK, port), _Page)
-        except OSError as error:
-            if error.errno != errno.EADDRINUSE:
-                raise
-            raise Conflict(
-                f"port {port} is in use on this machine, and the provider sends browsers there; "
-                "end the program that uses it, perhaps another `strongroom operator login`"
-            ) from None
-        self.uri = f"http://{LOOPBACK}:{self.server_address[1]}{PATH}"
-        Thread(target=self.serve_forever, daemon=True).start()
-
-    def wait(self) -> Mapping[str, str]:
-        """Return the parameters with which the browser came back."""
-        try:
-            return self.answers.get(timeout=PATIENCE_S)
-        except queue.Empty:
-            raise Conflict(
-                f"nobody signed on within {PATIENCE_S / 60:.0f} minutes; run the command again"
-            ) from None
-        finally:
-            self.shutdown()
-
-    def handle_error(self, _request: object, _client: object) -> None:
-        """Print nothing: a browser may close its connection at any time."""
-
-
-class _Page(BaseHTTPRequestHandler):
-    """Answers the browser; shows nothing that came with the request."""
-
-    server: _Redirect
-    timeout = PATIENCE_S
-
-    def do_GET(self) -> None:
-        """Take the parameters, if they belong to this run."""
-        found = read_answer(self.path, self.server.state)
-        page = _PAGE.format(_STRANGE if found is None else _SEEN).encode()
-        self.send_response(404 if found is None else 200)
-        self.send_header("content-type", "text/html; charset=utf-8")
-        self.send_header("content-length", str(len(page)))
-        self.send_header("content-security-policy", "default-src 'none'")
-        self.send_header("referrer-policy", "no-referrer")
-        self.end_headers()
-        self.wfile.write(page)
-        if found is not None:
-            self.server.answers.put(found)
-
-    def log_message(self, *_arguments: object) -> None:
-        """Log nothing: the address holds the code."""
-
-
-def _text(raw: bytes) -> str:
-    return urlsafe_b64encode(raw).rstrip(b"=").decode()
-
-
-# With a device code: the browser may be on another machine. Whoever is sent such a code by somebody
-# else, and enters it, signs that one on. So an admin has to allow device codes. Source: RFC 8628.
-
-_GRANT: Final = "urn:ietf:params:oauth:grant-type:device_code"
-_SLOWER_S: Final = 5.0
-_LONGEST_S: Final = 900.0
-_SHORTEST_S: Final = 0.1
-
-
-class _DeviceCode(msgspec.Struct, frozen=True):
-    """A code for a person to enter, and the one that this machine asks with."""
-
-    device_code: str = ""
-    user_code: str = ""
-    verification_uri: str = ""
-    expires_in: float = 300.0
-    interval: float = 5.0
-    error: str = ""
-    error_description: str = ""
-
-    def __repr__(self) -> str:
-        return "DeviceCode(<redacted>)"
-
-
-def by_device_code(client: Client, clock: Clock, show: Callable[[str, str], None]) -> SecretBytes:
-    """Return the ID token of the person who enters the code that `show` gets with its address."""
-    endpoint = client.provider.device_authorization_endpoint
-    if not endpoint:
-        raise InvalidRequest("the provider has no device codes; sign on without --device")
-    code = client.web.post(endpoint, client.asked(), _DeviceCode)
-    if code.error or not code.device_code:
-        raise refusal(code.error, code.error_description)
-    show(code.verification_uri, code.user_code)
-    end_s = clock.monotonic_s() + min(code.expires_in, _LONGEST_S)
-    pause_s = max(code.interval, _SHORTEST_S)
-    proof = {"grant_type": _GRANT, "device_code": code.device_code}
-    while clock.monotonic_s() < end_s:
-        time.sleep(pause_s)
-        answer = client.ask(proof)
-        if answer.error == "slow_down":
-            pause_s += _SLOWER_S
-        elif answer.error == "expired_token":
-            break
-        elif answer.error != "authorization_pending":
-            return id_token_of(answer)
-    raise Conflict("nobody entered the code in time; run the command again")
+    if error == "access_denied":
+        return PermissionDenied(
+            f"the provider did not sign you on: {said}; unless you cancelled, ask its admin to "
+            "give your account access to this client"
+        )
+    if error in _TEMPORARY:
+        return Unavailable(f"the provider answered: {said or 'nothing'}; run the command again")
+    if error == "invalid_scope":
+        return InvalidRequest(
+            f"the provider refuses a scope: {said}; an admin assigns it to the client there, or "
+            "names the scopes with `strongroom sign-on set --scope`"
+        )
+    if error in {"invalid_client", "unauthorized_client"} or "client_secret" in said:
+        return InvalidRequest(
+            f"the provider refuses this client: {said}; an admin checks its id and grant types, "
+            "and registers it as a public client or gives its current secret to `strongroom "
+            f"sign-on set --client-secret-file`, see {_RECIPES}"
+        )
+    return InvalidRequest(
+        f"the provider refuses the request: {said}; an admin compares the client's settings there "
+        f"with {_RECIPES}"
+    )

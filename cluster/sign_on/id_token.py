@@ -1,4 +1,4 @@
-"""Checks an ID token, and reads from it who signs on.
+"""Checks an ID token.
 
 What a token says counts only after its signature by the provider's key. A token belongs to one key:
 its nonce is the digest of the public key that gets the certificate, so a copied token is worth
@@ -23,8 +23,8 @@ from joserfc.jwk import JWKRegistry, Key, KeySet
 from joserfc.jws import JWSRegistry
 
 from strongroom.cluster.protocol.errors import PermissionDenied, Unavailable
-from strongroom.cluster.sign_on.identity import SignedOn
-from strongroom.cluster.store.records import NameClaim, Person, SignOnRecord
+from strongroom.cluster.sign_on.claims import IdToken
+from strongroom.cluster.store.records import SignOnRecord
 
 ALGORITHMS: Final = ("RS256", "PS256", "ES256", "EdDSA", "Ed25519")
 """Signatures only: whoever knows the secret of a MAC can make tokens too."""
@@ -65,8 +65,8 @@ def read_keys(described: Sequence[Mapping[str, object]]) -> KeySet:
 
 def read_id_token(
     text: str, keys: KeySet, sign_on: SignOnRecord, key_digest: str, now_s: float
-) -> SignedOn:
-    """Return who signs on with the public key of this digest.
+) -> IdToken:
+    """Return a token that was issued for the public key of this digest.
 
     Raises UnknownKey, and PermissionDenied with the reason.
     """
@@ -76,10 +76,8 @@ def read_id_token(
     if now_s - issued_s > LONGEST_AGE_S:
         raise _refused(f"is {(now_s - issued_s) / 60:.0f} minutes old; {_AGAIN}, or {_CLOCKS}")
     check_nonce(claims.get("nonce"), key_digest, device_codes=sign_on.device_codes)
-    return SignedOn(
-        Person(issuer=sign_on.issuer, subject=str(claims["sub"])),
-        _name(claims, sign_on),
-        _groups(claims, sign_on.groups_claim),
+    return IdToken(
+        claims,
         hashlib.sha256(text.rpartition(".")[0].encode()).hexdigest(),
         issued_s + LONGEST_AGE_S + LEEWAY_S,
     )
@@ -139,42 +137,6 @@ def check_nonce(nonce: object, key_digest: str, *, device_codes: bool) -> None:
         nonce.encode(errors="replace"), key_digest.encode()
     ):
         raise _refused(f"belongs to another key; {_AGAIN}")
-
-
-def _name(claims: Mapping[str, object], sign_on: SignOnRecord) -> NameClaim:
-    claim = sign_on.name_claim
-    stated = claims.get(claim)
-    if not isinstance(stated, str) or not _is_name(stated):
-        raise _refused(
-            f"has no claim {claim} with a name; have the provider put it into ID tokens, or choose "
-            "another claim with `strongroom sign-on set --name-claim`"
-        )
-    verified = claims.get("email_verified")
-    if claim == "email" and verified is not None and verified not in (True, "true"):
-        raise _refused("has an email address that the provider did not verify; verify it there")
-    is_verified = claim == "email" and verified is not None
-    return NameClaim(value=stated, verified=is_verified, client_id=sign_on.client_id)
-
-
-def _is_name(text: str) -> bool:
-    has_surrogates = text.encode(errors="replace").decode() != text
-    return any(character.isalnum() for character in text) and not has_surrogates
-
-
-def _groups(claims: Mapping[str, object], claim: str) -> tuple[str, ...]:
-    stated = claims.get(claim)
-    elsewhere = claims.get("_claim_names")
-    if stated is None and isinstance(elsewhere, dict) and claim in elsewhere:
-        raise _refused(
-            "leaves out the groups, because there are too many; have the provider send only those "
-            "that are assigned to this client"
-        )
-    listed = [stated] if isinstance(stated, str) else stated
-    if not isinstance(listed, list):
-        return ()
-    return tuple(
-        dict.fromkeys(one for one in listed if one and isinstance(one, str) and one.isprintable())
-    )
 
 
 def _refused(why: str) -> PermissionDenied:

@@ -1,16 +1,15 @@
-"""Connects an identity provider to the cluster, and checks the people who sign on there.
+"""What admins decide about single sign-on: the provider, and who may return or is handed over.
 
 Whoever was removed here stays out until an admin admits them. Source: ADR 0025.
 """
 
+import re
 from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.callers import anonymous
 from strongroom.cluster.control.issuing import (
     Issuer,
-    Request,
     active_managers,
     trust_bundle,
 )
@@ -21,7 +20,6 @@ from strongroom.cluster.control.requests import (
     RequestContext,
     Requests,
     Result,
-    reason_of,
 )
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.leftovers import choose_creator, retain_departure
@@ -30,14 +28,13 @@ from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,
     NotFound,
-    PermissionDenied,
-    Unavailable,
 )
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.sign_on.admission import Admission, get_sign_on
+from strongroom.cluster.sign_on.changes import hand_over, list_demotions, list_warnings
 from strongroom.cluster.sign_on.login_address import LoginAddress
+from strongroom.cluster.sign_on.logins import Logins, list_claims
 from strongroom.cluster.sign_on.provider import https_target, tls_context
-from strongroom.cluster.sign_on.provider_keys import ProviderKeys
 from strongroom.cluster.store.records import (
     SIGN_ON_ID,
     WAITING_SIGN_ON_ID,
@@ -47,11 +44,16 @@ from strongroom.cluster.store.records import (
     name_id,
 )
 from strongroom.cluster.store.records.codec import encode, find_newer_field
-from strongroom.cluster.store.steps import Create, Remove, Replace, Step
+from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import View
 
 SHORTEST_TTL_S: Final = 300.0
 LONGEST_TTL_S: Final = 24 * 3600.0
+DEMOTIONS_PER_WRITE: Final = 10
+"""Few, because the record of a person with many groups is large."""
+_SCOPE: Final = re.compile(r"[!#-\[\]-~]{1,200}")
+_DOMAIN: Final = re.compile(r"[a-z0-9-]+(\.[a-z0-9-]+)*")
+_SECRET: Final = re.compile(r"[ -~]{0,4096}")
 _RESOURCE: Final = Resource(Kind.SIGN_ON.value)
 
 
@@ -60,8 +62,7 @@ class SignOn:
 
     def __init__(self, requests: Requests, issuer: Issuer) -> None:
         self._requests = requests
-        self._admission = Admission(requests, issuer)
-        self._keys = ProviderKeys(requests.clock)
+        self.logins = Logins(requests, Admission(requests, issuer))
 
     async def set(
         self, context: RequestContext, sign_on: SignOnRecord
@@ -72,11 +73,7 @@ class SignOn:
         if known is not None:
             return known
         _check(sign_on)
-        try:
-            await self._keys.current(sign_on)
-        except Unavailable as error:
-            # A wrong address, more often than an outage: other managers need not be asked too.
-            raise InvalidRequest(error.message) from None
+        await self.logins.check_provider(sign_on)
         return await self.store(context, sign_on)
 
     async def store(
@@ -94,9 +91,26 @@ class SignOn:
             steps: list[Step] = [Create(after) if before is None else Replace(before, after)]
             if (waiting := view.sign_on.get(WAITING_SIGN_ON_ID)) is not None:
                 steps.append(Remove(waiting))
-            return Decision(steps, _settings_response(view, after))
+            steps += list_demotions(view, after)[:DEMOTIONS_PER_WRITE]
+            warnings = list_warnings(view, None if before is None else before.record, after)
+            return Decision(steps, {**_settings_response(view, after), "warnings": warnings})
 
-        return await self._requests.run_once(context, Action.SIGN_ON_SET, _RESOURCE, decide)
+        result = await self._requests.run_once(context, Action.SIGN_ON_SET, _RESOURCE, decide)
+        await self._finish_demotions(context.principal)
+        return result
+
+    async def _finish_demotions(self, principal: Principal) -> None:
+        """Demote those who did not fit into one transaction, or who signed on just before it."""
+
+        def decide(view: View) -> Decision[dict[str, bool]]:
+            stored = view.sign_on.get(SIGN_ON_ID)
+            if stored is None or not (steps := list_demotions(view, stored.record)):
+                return Decision((), {"is_done": True})
+            return Decision([Require(stored), *steps[:DEMOTIONS_PER_WRITE]], {"is_done": False})
+
+        progress = {"is_done": False}
+        while not progress["is_done"]:
+            progress = await self._requests.admit(principal, Action.SIGN_ON_SET, _RESOURCE, decide)
 
     async def remove(self, context: RequestContext) -> Result[api.RemovedSignOn]:
         """Disconnect the provider: nobody signs on any more. Certificates stay valid."""
@@ -119,17 +133,22 @@ class SignOn:
         return {
             "issuer": sign_on.issuer,
             "client_id": sign_on.client_id,
-            "claims": [sign_on.name_claim, sign_on.groups_claim],
+            "claims": list_claims(sign_on),
             "authorities": sign_on.authorities,
             "device_codes": sign_on.device_codes,
             "port": sign_on.port,
+            "scopes": list(sign_on.scopes),
+            "has_client_secret": bool(sign_on.client_secret),
+            "reads_userinfo": True,
         }
 
-    async def admit(self, context: RequestContext, name: str) -> Result[api.AdmittedOperator]:
+    async def admit(
+        self, context: RequestContext, name: str, subject: str = ""
+    ) -> Result[api.AdmittedOperator]:
         """Let a removed operator sign on again, and give up their name until then.
 
         After a restore, a person retains their record, so that nobody else gets their name and the
-        memberships that are admitted for it.
+        memberships that are admitted for it. An operator who is not removed is handed over.
         """
 
         def decide(view: View) -> Decision[api.AdmittedOperator]:
@@ -140,7 +159,11 @@ class SignOn:
                     "operator login` showed them"
                 )
             if stored.record.removed_at is None:
-                raise Conflict(f"operator {name} is not removed, and may sign on")
+                return hand_over(view, stored, subject)
+            if subject:
+                raise Conflict(
+                    f"operator {name} is removed or suspended; admit them without --subject first"
+                )
             if stored.record.waits and stored.record.person is not None:
                 check_name_free(view, Kind.OPERATOR, name)
                 admitted = Replace(stored, msgspec.structs.replace(stored.record, removed_at=None))
@@ -152,31 +175,27 @@ class SignOn:
         resource = Resource(Kind.OPERATOR.value, name[:64])
         return await self._requests.run_once(context, Action.OPERATOR_ADMIT, resource, decide)
 
-    async def login(self, id_token: str, csr: bytes, peer_ip: str) -> api.LoginEnrolment:
-        """Give a certificate to the person whom an ID token names.
 
-        A repeated request gets the same reply. Raises PermissionDenied with the reason, which the
-        audit has too, NotFound without a provider, and Unavailable if it does not respond.
-        """
-        request = Request.of(csr)
-        caller, resource = anonymous(peer_ip), Resource(Kind.OPERATOR.value)
-        sign_on = get_sign_on(self._requests.store.view)
-        try:
-            who = await self._keys.read(id_token, sign_on.record, request.digest)
-        except PermissionDenied as error:
-            self._requests.note_refusal(caller, Action.OPERATOR_LOGIN, resource, reason_of(error))
-            raise
-        return await self._admission.certify(sign_on, who, request, peer_ip)
+def check_ttl(ttl_s: float) -> None:
+    """Raise InvalidRequest for a life that certificates from a sign-on may not have."""
+    if not SHORTEST_TTL_S <= ttl_s <= LONGEST_TTL_S:
+        raise InvalidRequest("the certificate of a person who signs on lives 5 minutes to 24 hours")
 
 
 def _check(sign_on: SignOnRecord) -> None:
     https_target(sign_on.issuer)
     tls_context(sign_on.authorities)
-    if not SHORTEST_TTL_S <= sign_on.ttl_s <= LONGEST_TTL_S:
-        raise InvalidRequest("the certificate of a person who signs on lives 5 minutes to 24 hours")
+    check_ttl(sign_on.ttl_s)
     texts = (sign_on.client_id, sign_on.name_claim, sign_on.groups_claim, sign_on.admin_group)
-    if not all(texts[:3]) or not all(text.isprintable() for text in texts):
+    needed = (*texts[:3], *sign_on.required_groups)
+    if not all(needed) or not all(text.isprintable() for text in (*texts, *needed)):
         raise InvalidRequest("client id, claims and groups are printable text, and not empty")
+    if not all(_SCOPE.fullmatch(scope) for scope in sign_on.scopes):
+        raise InvalidRequest("a scope is one word in ASCII; repeat --scope for each")
+    if not all(_DOMAIN.fullmatch(domain) for domain in sign_on.required_domains):
+        raise InvalidRequest("a domain reads example.org; repeat --require-domain for each")
+    if not _SECRET.fullmatch(sign_on.client_secret):
+        raise InvalidRequest("a client secret is one line of ASCII; check the file")
 
 
 def _settings_response(view: View, sign_on: SignOnRecord) -> api.SignOnSettings:
@@ -192,5 +211,9 @@ def _settings_response(view: View, sign_on: SignOnRecord) -> api.SignOnSettings:
         "authorities": sign_on.authorities,
         "device_codes": sign_on.device_codes,
         "port": sign_on.port,
+        "scopes": list(sign_on.scopes),
+        "has_client_secret": bool(sign_on.client_secret),
+        "required_groups": list(sign_on.required_groups),
+        "required_domains": list(sign_on.required_domains),
         "login": [str(LoginAddress(manager.join_address, digest)) for manager in managers],
     }

@@ -1,4 +1,4 @@
-"""Calls the identity provider over HTTPS: for the managers its documents, for a command its tokens.
+"""Calls the identity provider over HTTPS: directly, or through the proxy of the environment.
 
 Each answer has a limit of size and time, and no redirect is followed. Errors never contain what was
 sent or received, except the reason that a provider gives for people. Blocking. Source: OpenID
@@ -6,6 +6,7 @@ Connect Discovery 1.0, RFC 6749.
 """
 
 import re
+import socket
 import ssl
 from collections.abc import Mapping
 from typing import Final, TypeVar
@@ -14,7 +15,14 @@ from urllib.parse import urlencode, urlsplit
 import msgspec
 
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Unavailable
-from strongroom.cluster.protocol.https_client import LineStream, cause_of, stream_lines
+from strongroom.cluster.protocol.https_client import (
+    CONNECT_TIMEOUT_S,
+    Deadline,
+    LineStream,
+    cause_of,
+    connect_any,
+    exchange_over,
+)
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.system import Clock
 
@@ -36,6 +44,8 @@ class Provider(msgspec.Struct, frozen=True):
     token_endpoint: str
     jwks_uri: str
     device_authorization_endpoint: str = ""
+    userinfo_endpoint: str = ""
+    token_endpoint_auth_methods_supported: tuple[str, ...] = ()
     scopes_supported: tuple[str, ...] = ()
     claims_parameter_supported: bool = False
 
@@ -59,45 +69,59 @@ class Web:
             https_target(url)
         return found
 
-    def get(self, url: str, shape: type[T]) -> T:
+    def get(self, url: str, shape: type[T], headers: Mapping[str, str] | None = None) -> T:
         """Return the document at an address."""
-        status, body = self._call("GET", url, None, {})
+        status, body = self._call("GET", url, None, headers or {})
         if status != _OK:
-            raise Unavailable(
-                f"the provider answers {url} with status {status}; check the issuer's URL"
-            )
+            advice = "the client's scopes" if headers else "the issuer's URL"
+            raise Unavailable(f"the provider answers {url} with status {status}; check {advice}")
         return _read(body, shape)
 
-    def post(self, url: str, fields: Mapping[str, str], shape: type[T]) -> T:
+    def post(
+        self,
+        url: str,
+        fields: Mapping[str, str],
+        shape: type[T],
+        headers: Mapping[str, str] | None = None,
+    ) -> T:
         """Send a form, and return the answer, whatever its status."""
-        headers = {"content-type": "application/x-www-form-urlencoded"}
+        headers = {"content-type": "application/x-www-form-urlencoded", **(headers or {})}
         return _read(self._call("POST", url, urlencode(fields).encode(), headers)[1], shape)
 
     def _call(
         self, method: str, url: str, body: bytes | None, headers: Mapping[str, str]
     ) -> tuple[int, bytes]:
         address, host, path = https_target(url)
+        # Some providers' firewalls refuse requests without a user agent.
+        headers = {"host": host, "user-agent": "strongroom", **headers}
+        wait = Deadline(TIMEOUT_S, self._clock.monotonic_s)
+        reasons: list[str] = []
         try:
-            with stream_lines(
-                [address],
-                method,
-                path,
-                body=body,
-                # Some providers' firewalls refuse requests without a user agent.
-                headers={"host": host, "user-agent": "strongroom", **headers},
-                context=tls_context(self._authorities),
-                timeout_s=TIMEOUT_S,
-                monotonic_s=self._clock.monotonic_s,
-            ) as answer:
+            with self._connect(address, wait, reasons) as connection:
+                answer = exchange_over(connection, method, path, headers, body, wait)
                 return answer.status, _limited(answer)
         except TimeoutError:
-            reason = f"{host}: no answer in time"
+            reasons.append(f"{host}: no answer in time")
         except ClusterError as error:
-            reason = cause_of(error)
+            reasons.append(cause_of(error))
         raise Unavailable(
-            f"the identity provider does not answer ({reason}); try again later, or check the URL "
-            "and --ca-file of `strongroom sign-on set`"
+            f"the identity provider does not answer ({', '.join(reasons)}); try again later, or "
+            "check the URL and --ca-file of `strongroom sign-on set`"
         )
+
+    def _connect(self, address: str, wait: Deadline, reasons: list[str]) -> socket.socket:
+        """Return a connection; add to `reasons` why the proxy gave none."""
+        # urllib takes memory, which managers without single sign-on do not need.
+        from strongroom.cluster.sign_on.proxy import find_proxy, open_tunnel  # noqa: PLC0415
+
+        context = tls_context(self._authorities)
+        if proxy := find_proxy(address):
+            try:
+                return open_tunnel(proxy, address, context, CONNECT_TIMEOUT_S)
+            except Unavailable as error:
+                # A proxy that is set for the internet often cannot reach a provider in the house.
+                reasons.append(f"through HTTPS_PROXY: {error.message}")
+        return connect_any([address], context, None, wait)[0]
 
 
 def https_target(url: str) -> tuple[str, str, str]:

@@ -1,4 +1,4 @@
-"""The keys with which the provider signs ID tokens, as one manager knows them.
+"""The provider's description and the keys of its ID tokens, as one manager knows them.
 
 They are fetched in a thread, one fetch at a time, and seldom: whoever sends tokens with invented
 keys must not make a manager call the provider each time, nor hold up its other work.
@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied, Unavailable
-from strongroom.cluster.sign_on.identity import SignedOn
-from strongroom.cluster.sign_on.provider import Web
+from strongroom.cluster.sign_on.claims import IdToken
+from strongroom.cluster.sign_on.provider import Provider, Web
 from strongroom.cluster.store.records import SignOnRecord
 from strongroom.cluster.system import Clock
 
@@ -39,12 +39,12 @@ class ProviderKeys:
         self._fetching = asyncio.Lock()
         self._of = ("", "")
         """The issuer and the authorities that the rest is about."""
-        self._keys: KeySet | None = None
+        self._known: tuple[Provider, KeySet] | None = None
         self._failure = ""
         self._fetched_s = 0.0
 
-    async def read(self, id_token: str, sign_on: SignOnRecord, key_digest: str) -> SignedOn:
-        """Return who signs on. Raises PermissionDenied, and Unavailable without the provider."""
+    async def read(self, id_token: str, sign_on: SignOnRecord, key_digest: str) -> IdToken:
+        """Return a checked token. Raises PermissionDenied, and Unavailable without the provider."""
         # joserfc takes memory, which managers without single sign-on do not need.
         from strongroom.cluster.sign_on.id_token import (  # noqa: PLC0415
             UnknownKey,
@@ -64,27 +64,35 @@ class ProviderKeys:
 
     async def current(self, sign_on: SignOnRecord, oldest_s: float = 0.0) -> "KeySet":
         """Return the keys, fetched again if they are older. Raises Unavailable."""
+        return (await self._get(sign_on, oldest_s))[1]
+
+    async def describe(self, sign_on: SignOnRecord) -> Provider:
+        """Return the provider's description. Raises Unavailable."""
+        return (await self._get(sign_on, KEPT_S))[0]
+
+    async def _get(self, sign_on: SignOnRecord, oldest_s: float) -> "tuple[Provider, KeySet]":
         of = (sign_on.issuer, sign_on.authorities)
         async with self._fetching:
             age_s = self._clock.monotonic_s() - self._fetched_s
-            if self._of != of or age_s >= (oldest_s if self._keys else min(oldest_s, PAUSE_S)):
+            if self._of != of or age_s >= (oldest_s if self._known else min(oldest_s, PAUSE_S)):
                 await self._fetch(of)
-            if self._keys is None:
+            if self._known is None:
                 raise Unavailable(self._failure)
-            return self._keys
+            return self._known
 
     async def _fetch(self, of: tuple[str, str]) -> None:
-        keys, failure = None, ""
+        known, failure = None, ""
         try:
-            keys = await asyncio.to_thread(_fetched, *of, self._clock)
+            known = await asyncio.to_thread(_fetched, *of, self._clock)
         except ClusterError as error:
             failure = error.message
-        self._of, self._keys, self._failure = of, keys, failure
+        self._of, self._known, self._failure = of, known, failure
         self._fetched_s = self._clock.monotonic_s()
 
 
-def _fetched(issuer: str, authorities: str, clock: Clock) -> "KeySet":
+def _fetched(issuer: str, authorities: str, clock: Clock) -> "tuple[Provider, KeySet]":
     from strongroom.cluster.sign_on.id_token import read_keys  # noqa: PLC0415  # as above
 
     web = Web(authorities, clock)
-    return read_keys(web.get(web.find(issuer).jwks_uri, _Document).keys)
+    provider = web.find(issuer)
+    return provider, read_keys(web.get(provider.jwks_uri, _Document).keys)

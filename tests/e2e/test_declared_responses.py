@@ -160,6 +160,16 @@ def sign_on(cluster: RunningCluster, directory: Path) -> None:
         claims = claims_of("ada", Request.of(csr).digest, time.time(), provider.issuer)
         login = {"id_token": id_token(provider.signers[0], claims), "csr": text(csr)}
         as_stranger(cluster, "POST", "/v1/login", login)
+        provider.replies = [
+            {"error": "invalid_grant"},
+            {"device_code": "d"},
+            {"error": "slow_down"},
+        ]
+        cluster.ok("PUT", "/v1/sign-on", {**draft, "client_secret": "s", "device_codes": True})
+        start = {"csr": text(csr), "code_challenge": "c" * 43}
+        as_stranger(cluster, "POST", "/v1/login/device", start)
+        code = {"csr": text(csr), "code": "d", "code_verifier": "v" * 43}
+        as_stranger(cluster, "POST", "/v1/login/code", code)
     cluster.ok("GET", "/v1/sign-on")
     cluster.ok("DELETE", "/v1/sign-on")
 

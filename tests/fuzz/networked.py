@@ -35,7 +35,7 @@ from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open, hpke_seal
-from strongroom.cluster.sign_on import client, provider
+from strongroom.cluster.sign_on import claims, flows, provider, proxy
 from strongroom.cluster.sign_on.id_token import UnknownKey, read_id_token, read_keys
 from strongroom.cluster.sign_on.login_address import LoginAddress
 from tests.fuzz.messages import filled
@@ -191,6 +191,7 @@ _LEAVES: Final = (
 )
 _SIGNER: Final = new_signer()
 _ID_TOKEN: Final = id_token(_SIGNER, claims_of("c4n4ry77", "a" * 64, 1.8e9)).encode()
+_USERINFO: Final = b'{"sub":"s","email":"c4n4ry77@x","email_verified":true,"a":{"b":["g"]}}'
 _KEYS: Final = msgspec.json.encode([_SIGNER.as_dict(private=False), {"kty": CANARY.decode()}])
 
 
@@ -199,12 +200,19 @@ def _id_token(data: bytes) -> None:
     read_id_token(text, KeySet([_SIGNER]), sign_on_record(), "a" * 64, 1.8e9)
 
 
+def _userinfo(data: bytes) -> None:
+    token = claims.with_userinfo(
+        claims.IdToken({"sub": "s"}, "", 0.0), provider._read(data, dict[str, object])
+    )
+    claims.read_person(token, sign_on_record(groups_claim="a.b"))
+
+
 def _provider_keys(data: bytes) -> None:
     read_keys(provider._read(data, list[dict[str, object]]))
 
 
 def _browser_answer(data: bytes) -> None:
-    if client.read_answer(data.decode("latin-1"), "s") is None:
+    if flows.read_answer(data.decode("latin-1"), "s") is None:
         raise InvalidRequest
 
 
@@ -222,12 +230,18 @@ TARGETS: Final = (
     Target("private-key", csr.key_from_pem, (NODE.key_pem,), words=(b"RSA ", b"ENCRYPTED ")),
     Target("return-signature", _return, (_SIGNATURE,)),
     Target("id-token", _id_token, (_ID_TOKEN,), (ClusterError, UnknownKey), words=(b".", b"e30")),
+    Target("userinfo", _userinfo, (_USERINFO,), words=(b'"oid"', b'"_claim_names"', b"null")),
     Target("provider-keys", _provider_keys, (_KEYS,), words=(b'"kty"', b'"RSA"', b'"oct"')),
     Target(
         "provider-url", text(provider.https_target), (b"https://c4n4ry77:1/?a", b"https://[::1]")
     ),
     Target(
         "browser-answer", _browser_answer, (b"/signed-on?state=s&code=c4n4ry77", b"//[?state=s")
+    ),
+    Target(
+        "proxy-url",
+        text(lambda url: proxy._read_proxy(url, 1.0)),
+        (b"http://ada:c4n4ry77@proxy:3128", b"[::1]:1"),
     ),
     Target("login-address", text(LoginAddress.parse), (b"c4n4ry77:1@sha256:%s" % (b"a" * 64),)),
     Target("old-leaf", _old_leaf, _LEAVES, words=DER_WORDS),

@@ -244,8 +244,6 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Requested besides `openid`; empty: chosen from those that the provider lists."""
     client_secret: str = ""
     """If set, managers call the token endpoint in place of people's machines. Never shown."""
-    proxy: str = ""
-    """The HTTP proxy through which managers reach the provider; "": that of their environment."""
     directory: Directory | None = None
     """Set if people sign on at an LDAP directory, and not at an OpenID Connect provider."""
 

@@ -198,7 +198,6 @@ NEW_IN_3: Final = frozenset(
         "sign-on.client_secret",
         "sign-on.created_by",
         "sign-on.directory",
-        "sign-on.proxy",
         "sign-on.required_domains",
         "sign-on.required_groups",
         "sign-on.scopes",

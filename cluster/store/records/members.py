@@ -152,6 +152,10 @@ class NameClaim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The client for which the subject was issued."""
     account: str = ""
     """The provider's id of the person for all clients, where subjects differ by client."""
+    entry: str = ""
+    """At a directory: the normalised DN at which the person was last seen."""
+    why_ended: str = ""
+    """At a directory: why the periodic check ended their access."""
 
 
 class TakenIdToken(msgspec.Struct, frozen=True):

@@ -20,7 +20,6 @@ const provider = new Provider(issuer, {
   }],
   claims: { openid: ['sub'], email: ['email', 'email_verified'], groups: ['groups'] },
   scopes: ['openid', 'email', 'groups'],
-  conformIdTokenClaims: false,
   features: { deviceFlow: { enabled: true } },
   cookies: { keys: ['only for tests'] },
   findAccount: (_context, id) => {

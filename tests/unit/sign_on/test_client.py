@@ -4,6 +4,7 @@ import json
 import socket
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from hashlib import sha256
 from http.client import HTTPConnection
 from pathlib import Path
@@ -19,7 +20,8 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     Unavailable,
 )
-from strongroom.cluster.sign_on.client import Client, by_browser, by_device_code
+from strongroom.cluster.sign_on.client import Client, TokenAnswer, check_tokens
+from strongroom.cluster.sign_on.flows import by_browser, by_device_code
 from strongroom.cluster.sign_on.provider import Web
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.id_tokens import SigningProvider, signing_provider
@@ -36,6 +38,26 @@ def provider(tmp_path: Path) -> Iterator[SigningProvider]:
 def client_of(provider: SigningProvider) -> Client:
     web = Web(provider.authorities, Clock())
     return Client(web, web.find(provider.issuer), "strongroom", CLAIMS, "n" * 64)
+
+
+def tokens_by_browser(client: Client, open_page: Callable[[str], None]) -> TokenAnswer:
+    tokens = client.ask(by_browser(client, 0, Entropy(), open_page))
+    check_tokens(tokens)
+    return tokens
+
+
+def tokens_by_device(client: Client, show: Callable[[str, str], None]) -> TokenAnswer:
+    def redeem(grant):
+        tokens = client.ask(grant)
+        return tokens.error if tokens.is_unfinished else tokens
+
+    tokens = by_device_code(client.start_device, redeem, Clock(), Entropy(), show)
+    check_tokens(tokens)
+    return tokens
+
+
+def challenge_of(verifier: str) -> str:
+    return urlsafe_b64encode(sha256(verifier.encode()).digest()).rstrip(b"=").decode()
 
 
 def get(port: int, target: str) -> tuple[int, bytes]:
@@ -72,16 +94,15 @@ def test_a_code_is_worth_something_only_with_its_verifier(provider: SigningProvi
 
     provider.described = {"claims_parameter_supported": True, "scopes_supported": ["email", "x"]}
     provider.replies = [{"id_token": "a.b.c", "access_token": "unread"}]
-    token = by_browser(client_of(provider), 0, Entropy(), open_page)
-    assert token.reveal() == b"a.b.c"
+    token = tokens_by_browser(client_of(provider), open_page)
+    assert token.id_token == "a.b.c"
     asked = dict(parse_qsl(urlsplit(opened[0]).query))
     assert (asked["scope"], asked["nonce"]) == ("openid email", "n" * 64)
     by_name = {"email": None, "groups": None, "email_verified": None}
     assert json.loads(asked["claims"]) == {"id_token": by_name}
     ((path, sent),) = provider.forms
     assert (path, sent["code"], sent["redirect_uri"]) == ("/token", "c0de", asked["redirect_uri"])
-    digest = sha256(sent["code_verifier"].encode()).digest()
-    assert asked["code_challenge"] == urlsafe_b64encode(digest).rstrip(b"=").decode()
+    assert asked["code_challenge"] == challenge_of(sent["code_verifier"])
     assert sent["code_verifier"] not in opened[0]
 
 
@@ -92,7 +113,15 @@ def test_a_code_is_worth_something_only_with_its_verifier(provider: SigningProvi
         ({"error": "login_required", "error_description": "Try"}, {}, Unavailable, "answered: Try"),
         ({"code": "c"}, {"error": "invalid_client"}, InvalidRequest, "public client"),
         ({"code": "c"}, {"error": "invalid_grant"}, Unavailable, "invalid_grant"),
-        ({"code": "c"}, {"access_token": "x"}, Unavailable, "no ID token"),
+        ({"code": "c"}, {"access_token": "x"}, InvalidRequest, "no ID token"),
+        ({"error": "invalid_scope"}, {}, InvalidRequest, "--scope"),
+        ({"error": "unsupported_response_type"}, {}, InvalidRequest, "client's settings"),
+        (
+            {"code": "c"},
+            {"error": "invalid_request", "error_description": "client_secret is missing."},
+            InvalidRequest,
+            "--client-secret-file",
+        ),
     ],
 )
 def test_refusals_say_what_to_do(
@@ -104,7 +133,25 @@ def test_refusals_say_what_to_do(
 ) -> None:
     provider.replies = [reply]
     with pytest.raises(error, match=told):
-        by_browser(client_of(provider), 0, Entropy(), browser(**answer))
+        tokens_by_browser(client_of(provider), browser(**answer))
+
+
+def test_given_scopes_replace_those_that_the_provider_lists(provider: SigningProvider) -> None:
+    provider.described = {"scopes_supported": ["email", "groups"]}
+    client = client_of(provider)
+    assert client.asked()["scope"] == "openid email groups"
+    assert replace(client, scopes=("roles", "openid")).asked()["scope"] == "openid roles"
+
+
+def test_a_client_secret_is_sent_in_the_form_if_the_provider_takes_no_header(
+    provider: SigningProvider,
+) -> None:
+    provider.described = {"token_endpoint_auth_methods_supported": ["client_secret_post"]}
+    provider.replies = [{"error": "invalid_client", "error_description": "not c4n4ry%2B+7"}]
+    client = replace(client_of(provider), secret="c4n4ry+ 7")
+    answer = client.ask({})
+    assert provider.forms == [("/token", {"client_id": "strongroom", "client_secret": "c4n4ry+ 7"})]
+    assert "c4n4ry" not in answer.error_description + repr(client)
 
 
 def test_port_in_use_is_named(provider: SigningProvider) -> None:
@@ -120,9 +167,11 @@ def test_a_code_for_another_machine_is_asked_for_until_it_was_entered(
     code = {"device_code": "d", "user_code": "ABCD", "verification_uri": "https://x", "interval": 0}
     provider.replies = [code, {"error": "authorization_pending"}, {"id_token": "a.b.c"}]
     shown: list[tuple[str, str]] = []
-    token = by_device_code(client_of(provider), Clock(), lambda *words: shown.append(words))
-    assert (token.reveal(), shown) == (b"a.b.c", [("https://x", "ABCD")])
+    token = tokens_by_device(client_of(provider), lambda *words: shown.append(words))
+    assert (token.id_token, shown) == ("a.b.c", [("https://x", "ABCD")])
     assert [path for path, _ in provider.forms] == ["/device", "/token", "/token"]
+    (_, started), *_, (_, redeemed) = provider.forms
+    assert started["code_challenge"] == challenge_of(redeemed["code_verifier"])
     for replies, error in (
         ([{"error": "unauthorized_client"}], InvalidRequest),
         ([code, {"error": "access_denied"}], PermissionDenied),
@@ -131,7 +180,7 @@ def test_a_code_for_another_machine_is_asked_for_until_it_was_entered(
     ):
         provider.replies = replies
         with pytest.raises(error):
-            by_device_code(client_of(provider), Clock(), lambda *_: None)
+            tokens_by_device(client_of(provider), lambda *_: None)
     provider.described = {"device_authorization_endpoint": ""}
     with pytest.raises(InvalidRequest, match="without --device"):
-        by_device_code(client_of(provider), Clock(), lambda *_: None)
+        tokens_by_device(client_of(provider), lambda *_: None)

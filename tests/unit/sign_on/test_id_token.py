@@ -12,6 +12,7 @@ from joserfc.jwk import Key, KeySet, OctKey, OKPKey, RSAKey
 
 from strongroom.cluster.protocol.errors import PermissionDenied, Unavailable
 from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.sign_on.claims import read_person
 from strongroom.cluster.sign_on.id_token import (
     LEEWAY_S,
     LONGEST_AGE_S,
@@ -30,7 +31,8 @@ KEYS = KeySet([SIGNER])
 
 
 def read(token: str, keys: KeySet = KEYS, now_s: float = NOW_S, **settings: Any) -> SignedOn:
-    return read_id_token(token, keys, sign_on_record(**settings), OURS, now_s)
+    sign_on = sign_on_record(**settings)
+    return read_person(read_id_token(token, keys, sign_on, OURS, now_s), sign_on)
 
 
 def ada(**more: Any) -> str:

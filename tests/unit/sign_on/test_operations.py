@@ -70,7 +70,7 @@ class Scene:
         return id_token(self.provider.signers[0], said), csr
 
     async def login(self, name: str, **claims: Any) -> dict[str, Any]:
-        return dict(await self.sign_on.login(*self.proof(name, **claims), "192.0.2.7"))
+        return dict(await self.sign_on.logins.login(*self.proof(name, **claims), "192.0.2.7"))
 
     def operator(self, name: str) -> OperatorRecord:
         return self.founded.store.view.operators.rows[name].record
@@ -104,13 +104,13 @@ async def test_a_person_gets_a_certificate_for_hours(scene: Scene) -> None:
 async def test_an_id_token_is_taken_once_and_a_lost_answer_repeated(scene: Scene) -> None:
     await scene.connect(device_codes=True)
     token, csr = scene.proof("bob", nonce=None)
-    reply = await scene.sign_on.login(token, csr, "192.0.2.7")
-    assert await scene.sign_on.login(token, csr, "192.0.2.8") == reply
+    reply = await scene.sign_on.logins.login(token, csr, "192.0.2.7")
+    assert await scene.sign_on.logins.login(token, csr, "192.0.2.8") == reply
     with pytest.raises(PermissionDenied, match="used before"):
-        await scene.sign_on.login(token, make_csr(new_key()), "192.0.2.7")
+        await scene.sign_on.logins.login(token, make_csr(new_key()), "192.0.2.7")
     await scene.login("bob")
     with pytest.raises(PermissionDenied, match="used before"):
-        await scene.sign_on.login(token, csr, "192.0.2.7")
+        await scene.sign_on.logins.login(token, csr, "192.0.2.7")
     for count in range(MOST_TAKEN - 2):
         await scene.login("bob", exp=int(scene.founded.clock.now_s()) + 60 + count)
     with pytest.raises(PermissionDenied, match="too often"):
@@ -129,9 +129,9 @@ async def test_copied_id_token_is_worth_nothing_with_another_key(
     await scene.connect()
     copied, _ = scene.proof("bob")
     with pytest.raises(PermissionDenied, match="another key"):
-        await scene.sign_on.login(copied, make_csr(new_key()), "192.0.2.66")
+        await scene.sign_on.logins.login(copied, make_csr(new_key()), "192.0.2.66")
     monkeypatch.setattr(id_token_module, "check_nonce", lambda *_, **__: None)
-    stolen = await scene.sign_on.login(copied, make_csr(new_key()), "192.0.2.66")
+    stolen = await scene.sign_on.logins.login(copied, make_csr(new_key()), "192.0.2.66")
     assert stolen["name"] == "bob-example.org"
 
 
@@ -144,14 +144,14 @@ async def test_nobody_signs_for_the_provider(scene: Scene, monkeypatch: pytest.M
     forged = scene.proof("mallory", groups=["platform"])
     scene.provider.signers = right
     with pytest.raises(PermissionDenied, match="not signed"):
-        await scene.sign_on.login(*forged, "192.0.2.66")
+        await scene.sign_on.logins.login(*forged, "192.0.2.66")
 
     def unsigned(text: str, _keys: object) -> object:
         payload = text.split(".")[1]
         return json.loads(urlsafe_b64decode(payload + "=" * (-len(payload) % 4)))
 
     monkeypatch.setattr(id_token_module, "signed_claims", unsigned)
-    assert (await scene.sign_on.login(*forged, "192.0.2.66"))["role"] == "admin"
+    assert (await scene.sign_on.logins.login(*forged, "192.0.2.66"))["role"] == "admin"
 
 
 @pytest.mark.threat("T-107")
@@ -243,7 +243,8 @@ async def test_new_keys_are_fetched_once_and_seldom(scene: Scene) -> None:
     invented = [scene.proof("bob") for _ in range(5)]
     scene.provider.signers = published
     found = await asyncio.gather(
-        *(scene.sign_on.login(*proof, "192.0.2.66") for proof in invented), return_exceptions=True
+        *(scene.sign_on.logins.login(*proof, "192.0.2.66") for proof in invented),
+        return_exceptions=True,
     )
     assert {type(one) for one in found} == {PermissionDenied}
     assert asked.count("/keys") == 2

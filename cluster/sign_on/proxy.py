@@ -1,0 +1,61 @@
+"""Opens a TLS connection through the HTTP proxy that `HTTPS_PROXY` names, unless `NO_PROXY` does.
+
+TLS ends at the server, so the proxy learns its name and nothing else. Errors never contain the
+proxy's URL, which may have a password. Blocking. Source: RFC 9110 section 9.3.6.
+"""
+
+import re
+import ssl
+from base64 import b64encode
+from http.client import HTTPConnection, HTTPException
+from typing import Final
+from urllib.parse import unquote, urlsplit
+from urllib.request import getproxies_environment, proxy_bypass
+
+from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.errors import Unavailable
+
+_HTTP_PORT: Final = 80
+_STATUS: Final = re.compile(r"Tunnel connection failed: (\d{3})")
+
+
+def find_proxy(address: str) -> str:
+    """Return the URL of the proxy for `HOST:PORT`, or "" for a direct connection."""
+    proxy = getproxies_environment().get("https", "")
+    return "" if not proxy or proxy_bypass(address) else proxy
+
+
+def open_tunnel(
+    proxy: str, address: str, context: ssl.SSLContext, timeout_s: float
+) -> ssl.SSLSocket:
+    """Return a verified connection to `HOST:PORT`. Raises Unavailable with only the reason."""
+    host, port = Address.parse(address, 0)
+    connection, headers = _read_proxy(proxy, timeout_s)
+    try:
+        connection.set_tunnel(f"[{host}]" if ":" in host else host, port, headers)
+        connection.connect()
+        return context.wrap_socket(connection.sock, server_hostname=host)
+    except ssl.SSLCertVerificationError as error:
+        reason = f"the certificate does not verify ({error.verify_message})"
+    except OSError as error:
+        refused = _STATUS.match(str(error))
+        reason = f"status {refused[1]}" if refused else error.strerror or "no answer in time"
+    except (HTTPException, UnicodeError):
+        reason = "it is not an HTTP proxy"
+    connection.close()
+    raise Unavailable(reason)
+
+
+def _read_proxy(proxy: str, timeout_s: float) -> tuple[HTTPConnection, dict[str, str]]:
+    malformed = Unavailable("it must read http://[USER:PASSWORD@]HOST[:PORT]")
+    try:
+        parts = urlsplit(proxy if "://" in proxy else f"http://{proxy}")
+        if parts.scheme != "http" or not parts.hostname:
+            raise malformed
+        connection = HTTPConnection(parts.hostname, parts.port or _HTTP_PORT, timeout_s)
+        login = f"{unquote(parts.username or '')}:{unquote(parts.password or '')}".encode()
+    except (ValueError, HTTPException):
+        raise malformed from None
+    if parts.username is None:
+        return connection, {}
+    return connection, {"Proxy-Authorization": f"Basic {b64encode(login).decode()}"}
