@@ -7,6 +7,9 @@ Source: the page "extension" in the docs of docker/compose.
 
 It acts with the operator's context on this machine. There are no options for commands or accounts:
 a compose file decides which secrets its containers get, not what runs on nodes.
+
+Anybody can set `LABEL`, so it only tells compose projects apart. Whose a service is, is decided by
+its other labels.
 """
 
 import io
@@ -15,7 +18,7 @@ import socket
 import sys
 import time
 from argparse import ArgumentTypeError, Namespace
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from typing import Final, TextIO
 
@@ -26,9 +29,14 @@ from strongroom.cluster.cli.arguments import (
     label,
     verbs_of,
 )
+from strongroom.cluster.cli.ownership import (
+    explain_commands,
+    explain_conflicting_labels,
+    explain_lacking_labels,
+)
 from strongroom.cluster.cli.service_spec import config_reference, reference
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
-from strongroom.cluster.client.output import ExitCode, complain, say
+from strongroom.cluster.client.output import ExitCode, cell, complain, say
 from strongroom.cluster.client.service_changes import update_request
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.configs import inspect_config
@@ -49,15 +57,16 @@ LABEL: Final = "compose"
 
 _SERVICE: Final = ("service", "the service's name in Strongroom, as in `driver_opts` of the volume")
 _NODE: Final = ("node", "this machine's name in Strongroom (default: its host name)")
+_LABELS: Final = ("label", "KEY=VALUE, such as your team's; may be a list")
 _UP: Final = (
     _SERVICE,
     _NODE,
     ("secret", "NAME or source=NAME,target=FILE; may be a list"),
     ("config", "NAME or source=NAME,target=FILE; may be a list"),
-    ("label", "KEY=VALUE, for deployers who must set one; may be a list"),
+    _LABELS,
     ("timeout", "how long to wait for the files (default: 30s)"),
 )
-_DOWN: Final = (_SERVICE, _NODE)
+_DOWN: Final = (_SERVICE, _NODE, _LABELS)
 
 
 def add_commands(parser: Parser) -> None:
@@ -139,11 +148,12 @@ def _up(args: Namespace) -> int:
     timeout_s = duration(args.timeout[-1]) if args.timeout else DEFAULT_TIMEOUT_S
     # Compose passes lists in random order, and another order would be another spec.
     references = [*map(reference, sorted(args.secret)), *map(config_reference, sorted(args.config))]
+    labels = dict(map(label, args.label))
     wanted = ServiceDraft(
         name=name,
         references=references,
         constraints=[f"node.name=={node}"],
-        labels={**dict(map(label, args.label)), LABEL: owner},
+        labels={**labels, LABEL: owner},
     )
     try:
         connection = connect(args)
@@ -162,9 +172,13 @@ def _up(args: Namespace) -> int:
     elif references or _owner(found) == owner:
         if _owner(found) != owner:
             raise AlreadyExists(_whose(found, owner))
+        _refuse_foreign(name, _explain_foreign(connection, found, labels))
         require_sources(connection, references)
+        if refusal := explain_commands(name, found["spec"], references):
+            raise AlreadyExists(refusal)
         spec_number = _update(connection, found, wanted)["spec_number"]
     else:
+        _refuse_foreign(name, explain_lacking_labels(found["spec"]["labels"], labels))
         spec_number = found["spec_number"]
     return await_files(connection, name, node, spec_number, timeout_s)
 
@@ -182,9 +196,37 @@ def _down(args: Namespace) -> int:
     if found is None or _owner(found) != owner:
         say(f"service {name} was not created by this project on {node}, and stays as it is")
         return ExitCode.DONE
+    if reason := _explain_foreign(connection, found, dict(map(label, args.label))):
+        say(
+            f"service {name} {reason}, and stays as it is; "
+            f"`strongroom service rm {name}` removes it"
+        )
+        return ExitCode.DONE
     connection.send(api.remove_service(name))
     say(f"service {name} removed")
     return ExitCode.DONE
+
+
+def _explain_foreign(connection: Connection, service: api.Service, given: Mapping[str, str]) -> str:
+    """Return why a service with this project's `LABEL` may be another team's, or ""."""
+    present = {key: value for key, value in service["spec"]["labels"].items() if key != LABEL}
+    if conflict := explain_conflicting_labels(present, given):
+        return conflict
+    others = {key: value for key, value in present.items() if key not in given}
+    if others:
+        # An older manager does not say which labels give rights, so all count.
+        owning = connection.send(api.inspect_service(service["name"])).get("owner_labels", others)
+        others = {key: value for key, value in others.items() if key in owning}
+    return f"has the label {cell(others)}, which the compose file does not give" if others else ""
+
+
+def _refuse_foreign(name: str, reason: str) -> None:
+    if reason:
+        raise AlreadyExists(
+            f"service {name} {reason}, so it may be another team's: choose another name; if it is "
+            "yours, give its labels in the option `label`, or change them with `strongroom service "
+            f"update {name}`"
+        )
 
 
 def _named(args: Namespace) -> tuple[str, str, str]:

@@ -13,11 +13,13 @@ from typing import Final, NamedTuple, NotRequired, TypedDict
 
 from strongroom.cluster.cli.import_entries import STORE_WHOLE_FILE, Entry
 from strongroom.cluster.cli.import_formats import read_entries
+from strongroom.cluster.cli.ownership import explain_lacking_labels
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.credentials import VALUE_LIMIT
 from strongroom.cluster.client.output import (
     ExitCode,
+    cell,
     clear_progress,
     complain,
     print_json,
@@ -70,7 +72,7 @@ def run(args: Namespace) -> int:
     """Import the values of a file, a folder or standard input."""
     named = _named(args, read_entries(args.file, args.form, args.keys))
     connection = connect(args)
-    steps = _planned(connection, named, rotate=args.rotate)
+    steps = _planned(connection, named, dict(args.label), rotate=args.rotate)
     if args.dry_run:
         _report(args, [_line(args, step, step.plan) for step in steps])
         return ExitCode.DONE
@@ -151,7 +153,9 @@ def _refuse(problems: Sequence[str]) -> None:
     )
 
 
-def _planned(connection: Connection, named: Mapping[str, Entry], *, rotate: bool) -> list[_Step]:
+def _planned(
+    connection: Connection, named: Mapping[str, Entry], labels: Mapping[str, str], *, rotate: bool
+) -> list[_Step]:
     """Return what to do with each value; raise InvalidRequest if a secret is in the way."""
     existing = {
         one["name"].lower(): one
@@ -165,6 +169,8 @@ def _planned(connection: Connection, named: Mapping[str, Entry], *, rotate: bool
             steps.append(_Step(name, entry, _Plan.SKIP))
         elif there is None:
             steps.append(_Step(name, entry, _Plan.CREATE))
+        elif foreign := _explain_foreign(there, entry, labels):
+            problems.append(f"{entry.where}: {foreign}")
         else:
             show_progress(f"comparing {count} of {len(named)}")
             step = _Step(there["name"], entry, _Plan.ROTATE)
@@ -183,6 +189,22 @@ def _planned(connection: Connection, named: Mapping[str, Entry], *, rotate: bool
     _refuse(problems)
     clear_progress()
     return steps
+
+
+def _explain_foreign(secret: api.Secret, entry: Entry, given: Mapping[str, str]) -> str:
+    """Return why the secret that has an entry's name may be another team's, or ""."""
+    name, present = secret["name"], secret.get("labels", {})
+    wanted = {**(entry.labels or {}), **given}
+    reason = explain_lacking_labels(present, wanted)
+    step = f"label it with `strongroom secret label {name}`"
+    # An export has all labels of a secret, so there the lack of labels says something too.
+    if entry.labels is not None and present and not wanted:
+        reason = f"has the labels {cell(present)}, and the export has none"
+        step = "name one of them with --label"
+    return reason and (
+        f"{name} exists already and {reason}, so it may be another team's; import it under another "
+        f"name with --prefix, or if it is yours, {step}"
+    )
 
 
 def has_value(connection: Connection, name: str, value: SecretBytes) -> bool:

@@ -86,7 +86,7 @@ class _Run:
         objects = self._check_plan()
         if not self._plan.new or objects is None or self._connection is None:
             return self._report("unchanged", [], self._later_steps())
-        for name, spec_number in objects.create(dict(self._args.label)).items():
+        for name, spec_number in objects.create().items():
             node, timeout_s = self._before.node, self._args.timeout
             with redirect_stdout(sys.stderr):
                 code = await_files(self._connection, name, node, spec_number, timeout_s)
@@ -104,7 +104,7 @@ class _Run:
         if not self._override or self._connection is None:
             raise InvalidRequest("nothing was moved yet; run this command with --apply first")
         self._plan = self._plan_without_new()
-        Objects(self._connection, self._plan).check()
+        Objects(self._connection, self._plan, dict(self._args.label)).check()
         if not any(plan_removal(self._project, self._resolved, self._before.moves)):
             return self._report("unchanged", [], [])
         if not self._project.reads_override:
@@ -199,7 +199,7 @@ class _Run:
             check_result(self._resolved, self._plan, result)
         if self._connection is None:
             return None
-        objects = Objects(self._connection, self._plan)
+        objects = Objects(self._connection, self._plan, dict(self._args.label))
         objects.check()
         return objects
 

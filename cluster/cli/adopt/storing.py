@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 from strongroom.cluster.cli.adopt.moves import Adoption, Move
 from strongroom.cluster.cli.adopt.planning import Plan
 from strongroom.cluster.cli.importing import has_value
+from strongroom.cluster.cli.ownership import explain_commands, explain_conflicting_labels
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.service_changes import references_of, update_request
@@ -66,7 +67,9 @@ def is_owned(labels: Mapping[str, str], owner: str) -> bool:
 class Objects:
     """The objects that a plan needs, compared with those of the cluster."""
 
-    def __init__(self, connection: Connection, plan: Plan) -> None:
+    def __init__(self, connection: Connection, plan: Plan, labels: Mapping[str, str]) -> None:
+        """`labels`: those of the objects that are created."""
+        self._given = labels
         self._connection, self._adoption = connection, plan.adoption
         self._values = {
             one.secret: SecretBytes(one.value.encode(errors="surrogateescape")) for one in plan.new
@@ -93,6 +96,11 @@ class Objects:
         """Raise ClusterError if an object is in the way, or one of an earlier run is gone."""
         for move in self._adoption.moves:
             self._require_own("service", move.name, is_new=move.service in self._changed)
+            found = self._services.get(move.name.lower())
+            if found is not None and move.service in self._changed:
+                wanted = _references(move)
+                if refusal := explain_commands(move.name, found["spec"], wanted):
+                    raise AlreadyExists(refusal)
             for template in move.templates().values():
                 if move.service in self._changed:
                     self._require_own("config", move.config_name(template), is_new=True)
@@ -105,9 +113,9 @@ class Objects:
                     "files; choose a new name with --secret-name, or remove the secret"
                 )
 
-    def create(self, labels: Mapping[str, str]) -> dict[str, int]:
+    def create(self) -> dict[str, int]:
         """Create what is missing; return the spec's number of each service that has to wait."""
-        labels = {**labels, LABEL: self._adoption.owner}
+        labels = {**self._given, LABEL: self._adoption.owner}
         pairs = [f"{key}={value}" for key, value in labels.items()]
         for name, value in self._values.items():
             if not self._exists("secret", name):
@@ -130,14 +138,7 @@ class Objects:
         return specs
 
     def _declare_service(self, move: Move, labels: Mapping[str, str]) -> services.ServiceChanged:
-        references = [
-            ReferenceDraft(source=secret, target=target)
-            for target, secret in move.secret_files().items()
-        ]
-        references += [
-            ReferenceDraft(source=move.config_name(template), target=target, config=True)
-            for target, template in move.templates().items()
-        ]
+        references = _references(move)
         found = self._services.get(move.name.lower())
         if found is None:
             body = ServiceDraft(
@@ -176,6 +177,23 @@ class Objects:
             )
         if labels is not None and not is_owned(labels, self._adoption.owner):
             raise _foreign(kind, name)
+        if is_new and (reason := explain_conflicting_labels(labels or {}, self._given)):
+            raise AlreadyExists(
+                f"{kind} {name} {reason}; it stays as it is: give the same --label as before, or "
+                "change its labels first"
+            )
+
+
+def _references(move: Move) -> list[ReferenceDraft]:
+    references = [
+        ReferenceDraft(source=secret, target=target)
+        for target, secret in move.secret_files().items()
+    ]
+    references += [
+        ReferenceDraft(source=move.config_name(template), target=target, config=True)
+        for target, template in move.templates().items()
+    ]
+    return references
 
 
 def fetch_own_secrets(connection: Connection, adoption: Adoption) -> dict[str, secrets.Secret]:

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from strongroom.cluster.cli import compose
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
@@ -34,7 +35,7 @@ def test_metadata_names_the_options_of_both_calls(run: Run) -> None:
     content = json.loads(run("compose", "metadata").out)
     required = [one["name"] for one in content["up"]["parameters"] if one["required"]]
     assert required == ["service"]
-    assert {one["name"] for one in content["down"]["parameters"]} == {"service", "node"}
+    assert {one["name"] for one in content["down"]["parameters"]} == {"service", "node", "label"}
     assert "stop" not in content
 
 
@@ -154,3 +155,62 @@ def test_service_create_for_a_volume_names_what_is_missing_and_what_to_write(
         "volumes:\n"
         "  db-secrets: {driver: strongroom, driver_opts: {service: db}}\n"
     )
+
+
+def existing(manager, labels, shown=None, **spec):
+    """Let the manager have a service with this project's label, and more."""
+    found = service("shop@n1")
+    found["spec"] |= {"labels": {"compose": "shop@n1", **labels}, **spec}
+    manager.on("GET /v1/services", (200, {"services": [found]}))
+    manager.on("GET /v1/services/db", (200, {**found, **(shown or {})}))
+    manager.on("GET /v1/services/db/tasks", tasks())
+    manager.on("PUT /v1/services/db", (200, {"spec_number": 3}))
+    for name in ("a", "b"):
+        manager.on(f"GET /v1/secrets/{name}", (200, {}))
+
+
+@pytest.mark.threat("T-145")
+@pytest.mark.parametrize(
+    ("options", "shown"),
+    [((), {"owner_labels": ["team"]}), ((), {}), (("--label=team=blue",), {"owner_labels": []})],
+    ids=["not given", "older manager", "another value"],
+)
+def test_the_providers_label_is_not_ownership(run, manager, context, options, shown) -> None:
+    existing(manager, {"team": "red"}, shown)
+    ((kind, message),) = told(run, *UP, "--secret=a", *options, "x")
+    assert (kind, "team=red" in message, "another team's" in message) == ("error", True, True)
+    ((_, message),) = told(run, "compose", "--project-name=shop", "down", *UP[3:5], *options, "x")
+    assert "stays as it is" in message
+    assert all(one.method == "GET" for one in manager.asked)
+
+
+def test_a_service_that_is_only_waited_for_has_the_given_labels(run, manager, context) -> None:
+    existing(manager, {"compose": "", "team": "red"})
+    assert told(run, *UP, "--label=team=blue", "x")[0][0] == "error"
+    assert told(run, *UP, "--label=team=red", "x") == [("info", "the files of db are on n1")]
+
+
+def test_a_label_that_gives_no_rights_is_replaced(run, manager, context) -> None:
+    existing(manager, {"team": "blue", "note": "x"}, {"owner_labels": ["team"]})
+    assert told(run, *UP, "--secret=a", "--label=team=blue", "x")[0][1] == "service db updated"
+
+
+@pytest.mark.threat("T-145")
+@pytest.mark.parametrize("field", ["health", "on_change"])
+def test_commands_of_a_service_get_no_further_secret(run, manager, context, field) -> None:
+    references = [{"source": "a", "target": "a", "version": "primary"}]
+    existing(manager, {}, references=references, **{field: {"command": ["/bin/copy"]}})
+    ((kind, message),) = told(run, *UP, "--secret=a", "--secret=source=b,target=c", "x")
+    assert kind == "error"
+    assert "`strongroom service update db --secret-add source=b,target=c` first" in message
+    assert all(one.method == "GET" for one in manager.asked)
+    assert told(run, *UP, "--secret=a", "x")[0][0] == "info"
+
+
+@pytest.mark.control("T-145", without="cluster/cli/ownership.py::explain_commands")
+def test_without_the_check_a_command_gets_the_secret(run, manager, context, monkeypatch) -> None:
+    monkeypatch.setattr(compose, "explain_commands", lambda *_: "")
+    existing(manager, {}, health={"command": ["/bin/copy"]})
+    told(run, *UP, "--secret=a", "x")
+    (spec,) = (one.json["spec"] for one in manager.asked if one.method == "PUT")
+    assert (spec["references"], spec["health"]) == ([{"source": "a"}], {"command": ["/bin/copy"]})

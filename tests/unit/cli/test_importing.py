@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from strongroom.cluster.cli.export_format import ExportedSecret, encode_batches
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Asked, Canned
 from tests.unit.cli.conftest import Run
@@ -186,3 +187,29 @@ def test_a_folder_is_imported_by_file(
     done = run("secret", "import", str(tmp_path / "secrets"))
     assert done.out == "db_password.txt: db-password created\n"
     assert manager.asked[-1].body == b"\0\xff"
+
+
+@pytest.mark.threat("T-145")
+@pytest.mark.parametrize(
+    ("exported", "flags", "present", "is_rotated"),
+    [
+        (None, ("--label=team=blue",), {"team": "red"}, False),
+        (None, ("--label=team=blue",), {}, False),
+        (None, ("--label=team=blue",), {"team": "blue", "env": "prod"}, True),
+        (None, (), {"team": "red"}, True),
+        ({"team": "blue"}, (), {"team": "red"}, False),
+        ({}, (), {"team": "red"}, False),
+        ({"team": "blue"}, ("--label=team=red",), {"team": "red"}, True),
+    ],
+)
+def test_a_secret_with_other_labels_gets_no_value(
+    run, manager, context, exported, flags, present, is_rotated
+) -> None:
+    stored = Stored(manager, db_password="")
+    manager.on("GET /v1/secrets", (200, {"secrets": [{"name": "db-password", "labels": present}]}))
+    content = b"DB_PASSWORD=c4n4ry"
+    if exported is not None:
+        content = b"".join(encode_batches([ExportedSecret("db-password", exported, b"c4n4ry")]))
+    done = run("secret", "import", "-", "--rotate", *flags, stdin=content)
+    assert stored.writes() == ["POST /v1/secrets/db-password/versions"] * is_rotated
+    assert (done.code, "may be another team's" in done.err) == (1 - is_rotated, not is_rotated)

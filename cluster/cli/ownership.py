@@ -1,0 +1,57 @@
+"""Decides whether a command that creates or updates by name may change an existing object.
+
+Names are global, so the object that has a name may be another team's. Each function returns the
+reason for a refusal, or "".
+"""
+
+from collections.abc import Iterable, Mapping
+
+from strongroom.cluster.client.output import cell
+from strongroom.cluster.protocol.api.service_specs import Reference, ReferenceDraft, ServiceSpec
+
+
+def explain_lacking_labels(present: Mapping[str, str], given: Mapping[str, str]) -> str:
+    """Return which of the given labels an object lacks, and which it has."""
+    lacking = {key: value for key, value in given.items() if present.get(key) != value}
+    labels = f"the labels {cell(dict(present))}" if present else "no labels"
+    return f"has {labels}, not {cell(lacking)}" if lacking else ""
+
+
+def explain_conflicting_labels(present: Mapping[str, str], given: Mapping[str, str]) -> str:
+    """Return which of the given labels an object has with another value."""
+    return explain_lacking_labels(present, {key: given[key] for key in given if key in present})
+
+
+def explain_commands(name: str, spec: ServiceSpec, wanted: Iterable[ReferenceDraft]) -> str:
+    """Return why a service gets no further secret or config: its commands would read them."""
+    commands = [
+        words
+        for words, part in (("health", spec.get("health")), ("on-change", spec.get("on_change")))
+        if part is not None and part.get("command")
+    ]
+    present = set(map(_content_of, spec["references"])) if commands else set()
+    new = [one for one in wanted if _wanted_content(one) not in present]
+    if not commands or not new:
+        return ""
+    flags = " ".join(dict.fromkeys(map(_flag_for, new)))
+    return (
+        f"service {name} has a {' and '.join(commands)} command, which would read the new files; "
+        f"check it with `strongroom service inspect {name}`, and if you trust it, run `strongroom "
+        f"service update {name} {flags}` first"
+    )
+
+
+def _content_of(one: Reference) -> tuple[object, ...]:
+    return one.get("config", False), one["source"], str(one["version"]), one.get("previous", False)
+
+
+def _wanted_content(one: ReferenceDraft) -> tuple[object, ...]:
+    return one.config, one.source, str(one.version), one.previous
+
+
+def _flag_for(one: ReferenceDraft) -> str:
+    fields = [f"target={one.target}"] if one.target else []
+    fields += [f"version={one.version}"] if one.version != "primary" else []
+    fields += ["previous"] if one.previous else []
+    text = ",".join((f"source={one.source}", *fields)) if fields else one.source
+    return f"--{'config' if one.config else 'secret'}-add {text}"
