@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from strongroom.agent import linux
+from strongroom.agent.demands import add_label_argument, check_description
 from strongroom.agent.output import TIMED_OUT, USAGE, code_of, fail
 from strongroom.agent.programs.launch import (
     FAILED_BEFORE_EXEC,
@@ -38,6 +39,7 @@ _ID = re.compile(r"[a-z2-7]{26}")
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags of `exec`."""
     parser.add_argument("--service", required=True, metavar="NAME", help="the service to run as")
+    add_label_argument(parser)
     parser.add_argument(
         "--run-dir",
         type=path_flag,
@@ -159,6 +161,7 @@ def _asked(arguments: argparse.Namespace) -> dict[str, object]:
             continue
         if not isinstance(answer, dict):
             raise ValueError("the agent's answer is malformed; are both of one version?")  # noqa: TRY004
+        check_description(arguments.service, answer, arguments.label)
         return answer
     raise TimeoutError(f"the agent is busy; try again (waited {arguments.timeout:g} s)")
 

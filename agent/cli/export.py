@@ -12,6 +12,7 @@ from pathlib import Path
 
 from strongroom.agent.cli.ls import format_table
 from strongroom.agent.config import DEFAULT_RUN_DIRECTORY
+from strongroom.agent.demands import add_label_argument, explain_unmet
 from strongroom.agent.mounts.table import decode_manifest
 from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, OK, USAGE, fail, print_result
 from strongroom.cluster.protocol.errors import InvalidName
@@ -30,6 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the target (file name), secret or config to write to standard output, which must be "
         "a pipe; of a template, its text is written (default: list the service's files)",
     )
+    add_label_argument(parser)
     place = parser.add_mutually_exclusive_group()
     place.add_argument(
         "--run-dir",
@@ -61,6 +63,8 @@ def run(arguments: argparse.Namespace) -> int:
         service = decode_manifest((generation / "..manifest").read_bytes())
         if service is None:
             return fail(f"the list of this service's files is damaged; read the files in {root}")
+        if unmet := explain_unmet(service.name, service.labels, arguments.label):
+            return fail(unmet, NOT_FOUND_OR_NOT_PERMITTED)
         if arguments.name is None:
             return print_result(format_table([_row(service, f) for f in service.files]) + "\n")
         return _write_value(generation, service, arguments.name)

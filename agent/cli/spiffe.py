@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from strongroom.agent import linux
+from strongroom.agent.demands import add_label_argument, check_description
 from strongroom.agent.output import OK, USAGE, code_of, fail, log_to_stderr
 from strongroom.agent.workload.call import Refused, call
 from strongroom.cluster.protocol import memory
@@ -48,6 +49,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="directory with the service's files, if this command runs inside the service; needs "
         "--socket",
     )
+    add_label_argument(parser)
     parser.add_argument(
         "--run-dir",
         type=path_flag,
@@ -65,6 +67,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Serve until a signal arrives; return 0 after a clean stop."""
+    if arguments.label and arguments.files is not None:
+        return fail("--label goes with --service", USAGE)
     try:
         place = _place(arguments)
     except Refused as refusal:
@@ -81,7 +85,7 @@ def _place(arguments: argparse.Namespace) -> _Place | None:
         if arguments.socket is None:
             return None
         return _Place(arguments.files, arguments.socket, None)
-    answer = json.loads(call(arguments.run_dir / "control.sock", "service", arguments.service))
+    answer = _describe(arguments)
     match answer:
         case {
             "uid": int(uid),
@@ -93,10 +97,20 @@ def _place(arguments: argparse.Namespace) -> _Place | None:
             mounted_at = Path(mount_path)
             # A descriptor, not a path: another service may get the path before this process ends.
             held = os.open(mounted_at, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+            if arguments.label and _describe(arguments)["service_id"] != answer["service_id"]:
+                raise Refused("service_not_found", "the service was replaced; start this again")
             files = Path(f"/proc/self/fd/{held}")
             return _Place(files, arguments.socket or beside, (uid, gid), mounted_at)
         case _:
             raise ValueError("the agent's answer is not understood")
+
+
+def _describe(arguments: argparse.Namespace) -> dict[str, object]:
+    answer = json.loads(call(arguments.run_dir / "control.sock", "service", arguments.service))
+    if not isinstance(answer, dict):
+        raise ValueError("the agent's answer is not understood")  # noqa: TRY004
+    check_description(arguments.service, answer, arguments.label)
+    return answer
 
 
 def _serve(place: _Place) -> int:

@@ -31,6 +31,7 @@ MODULES = (
     "agent/output.py",
     "agent/cli/verbs.py",
     "agent/cli/workload.py",
+    "agent/demands.py",
     "agent/dev/__init__.py",
     "agent/dev/launch.py",
     "agent/dev/namespaces.py",

@@ -243,7 +243,7 @@ class MountTable:
         `incomplete`: the ids of the services that are without files whose lease has ended.
         """
         self._incomplete = incomplete
-        wanted = {service.service_id: service for service in desired}
+        wanted = {service.service_id: self._with_known_labels(service) for service in desired}
         self._staged.keep_only(wanted.keys())
         certified = {i for i, service in wanted.items() if service.certificate}
         for gone in self.certificate_faults.keys() - certified:
@@ -375,6 +375,14 @@ class MountTable:
         self._entries.clear()
 
     # --- carrying out ---------------------------------------------------------------------------
+
+    def _with_known_labels(self, service: ServiceAssignment) -> ServiceAssignment:
+        """An older manager sends no labels; those of the same spec are still true."""
+        entry = self._entries.get(service.service_id)
+        if service.labels or entry is None or entry.service.spec_number != service.spec_number:
+            return service
+        known = entry.service.labels
+        return msgspec.structs.replace(service, labels=known) if known else service
 
     def _carry_out(
         self, action: Action, at_hand: AvailableValues, certificate: CertificateFiles

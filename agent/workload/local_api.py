@@ -41,6 +41,8 @@ class ServiceDescription:
     """Whether a program may start: no file is left out because its lease has ended."""
     unisolated: bool = False
     """Whether this is a node of `strongroom dev` that may not mount."""
+    labels: tuple[str, ...] = ()
+    """Each as `KEY=VALUE`."""
 
 
 class LocalApi:
@@ -125,6 +127,7 @@ class LocalApi:
                     complete=self._table.mount_of(service_id).is_complete
                     and all(map(self._may_serve, found.files)),
                     unisolated=self._config.unisolated,
+                    labels=found.labels,
                 )
         return None
 

@@ -113,7 +113,7 @@ def _memory_bytes(service: ServiceAssignment) -> int:
     teams = service.signing.teams if service.signing is not None else ()
     return (
         _SERVICE_MEMORY
-        + sum(map(len, (*service.on_change_command, *check)))
+        + sum(map(len, (*service.on_change_command, *check, *service.labels)))
         + _FILE_MEMORY * len(service.files)
         + _POINTER_MEMORY * inserts
         + _INSERTED_MEMORY * min(inserts, _MOST_INSERTED)

@@ -174,6 +174,8 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     """Which images may have its files; None: any. It changes without a new `spec_number`."""
     retained: tuple[str, ...] = ()
     """Ids of secrets and configs whose mounted files stay as they are, beside `files`."""
+    labels: tuple[str, ...] = ()
+    """The labels of the spec, each as `KEY=VALUE`. Managers up to 0.2.0 send none."""
 
 
 # --- agent to manager ---

@@ -41,6 +41,8 @@ class Service(SignedBy):
     updated_at: str
     waiting: NotRequired[str]
     """Only for one service: why tasks have no node, or empty."""
+    owner_labels: NotRequired[list[str]]
+    """Only for one service: the keys of its labels that a team, deployer or project goes by."""
 
 
 class ServiceList(Page):

@@ -1,0 +1,64 @@
+"""Checks that a service has the labels which a volume or a command demands of it.
+
+Service names are global, and any team can take a free one. A label that gives rights is set only by
+those who have the rights, so it says whose service has the name. Unknown labels meet no demand.
+Standard library only, for `exec`.
+"""
+
+import argparse
+from collections.abc import Collection, Iterable, Mapping
+
+from strongroom.agent.workload.call import Refused
+
+
+def is_label(text: str) -> bool:
+    """Return whether a text has the form KEY=VALUE."""
+    key, equals, _ = text.partition("=")
+    return bool(key and equals) and text.isprintable() and not {" ", ","} & set(text)
+
+
+def split_labels(text: str) -> tuple[str, ...]:
+    """Return the labels in `KEY=VALUE,KEY=VALUE`, sorted. Raises ValueError."""
+    labels = {part.strip() for part in text.split(",")}
+    if not all(map(is_label, labels)):
+        raise ValueError("takes KEY=VALUE, or several with commas between them")
+    return tuple(sorted(labels))
+
+
+def add_label_argument(parser: argparse.ArgumentParser) -> None:
+    """Declare --label."""
+    parser.add_argument(
+        "--label",
+        type=_label_flag,
+        action="extend",
+        default=[],
+        metavar="KEY=VALUE",
+        help="refuse a service that lacks this label, such as another team's of the same name "
+        "(repeatable)",
+    )
+
+
+def _label_flag(text: str) -> tuple[str, ...]:
+    try:
+        return split_labels(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def explain_unmet(service: str, labels: Collection[str], demanded: Iterable[str]) -> str:
+    """Return which demanded labels a service lacks, with the next step; "" if it has all."""
+    missing = ", ".join(label for label in demanded if label not in labels)
+    if not missing:
+        return ""
+    older = "" if labels else "; managers and agents up to 0.2.0 do not pass labels on"
+    return (
+        f"service {service} lacks the demanded label {missing}, so it may be another team's; see "
+        f"`strongroom service inspect {service}`{older}"
+    )
+
+
+def check_description(service: str, answer: Mapping[str, object], demanded: Iterable[str]) -> None:
+    """Raise Refused unless the agent's description of a service has the demanded labels."""
+    labels = answer.get("labels")
+    if unmet := explain_unmet(service, labels if isinstance(labels, list) else (), demanded):
+        raise Refused("permission_denied", unmet)
