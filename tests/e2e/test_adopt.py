@@ -149,6 +149,18 @@ def test_a_name_is_not_ownership(place, run, tmp_path, monkeypatch):
     assert place.agent.read("blog-db", "blog-db-password") == PASSWORD.encode()
 
 
+def test_a_service_with_commands_or_other_labels_gets_nothing(place, run, tmp_path):
+    wiki = write_project(tmp_path / "wiki")
+    apply = ("compose", "adopt", wiki, "--apply", "--exclude", "feeds", "--label")
+    assert run(*apply, "team=blue")[0] == 0
+    (wiki / "compose.strongroom.yaml").unlink()
+    assert "not team=red" in run(*apply, "team=red")[1]
+    changes = ("--secret-rm", "wiki-db-password", "--health-cmd", '["/bin/true"]', "--detach")
+    place.admin.ok("service", "update", "wiki-db", *changes)
+    assert "has a health command" in run(*apply, "team=blue")[1]
+    assert place.admin.json("service", "inspect", "wiki-db")["spec"]["references"] == []
+
+
 def test_two_directories_of_one_name_share_nothing(place, run, tmp_path):
     first = write_project(tmp_path / "a" / "docker")
     second = write_project(tmp_path / "b" / "docker", "c4n4ry-other")
