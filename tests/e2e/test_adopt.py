@@ -153,7 +153,7 @@ def test_a_service_with_commands_or_other_labels_gets_nothing(place, run, tmp_pa
     wiki = write_project(tmp_path / "wiki")
     apply = ("compose", "adopt", wiki, "--apply", "--exclude", "feeds", "--label")
     assert run(*apply, "team=blue")[0] == 0
-    (wiki / "compose.strongroom.yaml").unlink()
+    (wiki / "compose.override.yaml").unlink()
     assert "not team=red" in run(*apply, "team=red")[1]
     changes = ("--secret-rm", "wiki-db-password", "--health-cmd", '["/bin/true"]', "--detach")
     place.admin.ok("service", "update", "wiki-db", *changes)
