@@ -115,8 +115,10 @@ class Teams:
             nothing = msgspec.structs.replace(stored.record, members={}, groups={}, grants={})
             if not keep_services:
                 check_team_change(view, stored.record, nothing)
-            remaining = find_remaining_reach(view, stored.record, nothing)
-            removed: RemovedTeam = {"name": name, **remaining}
+            removed: RemovedTeam = {"name": name}
+            if remaining := find_remaining_reach(view, stored.record, nothing):
+                removed["still_reached"] = remaining["still_reached"]
+                removed["still_reached_more"] = remaining["still_reached_more"]
             if count := sum(name in one.record.teams for one in view.signing_policies.intact()):
                 removed["signing_policies"] = count
             return Decision([Remove(stored)], removed)

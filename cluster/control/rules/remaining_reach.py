@@ -6,8 +6,7 @@ team's member removes is recorded with the object's name, and a withdrawal names
 have or had the label.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -109,14 +108,11 @@ def _lowered(before: Mapping[_Label, Level], after: Mapping[_Label, Level]) -> f
     return frozenset(one for one, level in before.items() if after.get(one, Level.NONE) < level)
 
 
-def _in_reach(view: View, rights: Principal) -> Iterable[_Labelled]:
+def _in_reach(view: View, rights: Principal) -> Iterator[_Labelled]:
     scopes = scopes_of(rights)
-    stored = chain(
-        view.secrets.by_name(scopes=scopes),
-        view.configs.by_name(scopes=scopes),
-        view.services.by_name(scopes=scopes),
-    )
-    return (one.record for one in stored)
+    yield from (one.record for one in view.secrets.by_name(scopes=scopes))
+    yield from (one.record for one in view.configs.by_name(scopes=scopes))
+    yield from (one.record for one in view.services.by_name(scopes=scopes))
 
 
 def _giving(rights: Principal, labels: Mapping[str, str], level: Level) -> dict[str, str]:
