@@ -91,6 +91,8 @@ REQUEST_TIMEOUT_S = 5.0
 MAX_CONNECTIONS = 32
 REFUSAL_TIMEOUT_S = 1.0
 """For a connection beyond MAX_CONNECTIONS."""
+QUEUE_TIMEOUT_S = 0.5
+"""How long such a connection waits for another one to end: programs read in parallel."""
 MAX_REFUSALS = 128
 """How many of those may send their request, to be refused in its protocol. Any more are refused
 unheard, in the local protocol. asyncio accepts up to 100 connections at once."""
@@ -157,6 +159,8 @@ class LocalServer:
             task.add_done_callback(connected.discard)
         writer.transport.set_write_buffer_limits(0)  # `drain` returns once everything is sent
         try:
+            if busy and task is not None and len(self._refusing) <= MAX_REFUSALS:
+                busy = not await self._wait_for_place(task)
             async with asyncio.timeout(REFUSAL_TIMEOUT_S if busy else REQUEST_TIMEOUT_S):
                 await self._exchange(reader, writer, busy=busy)
         except (TimeoutError, OSError):
@@ -164,6 +168,19 @@ class LocalServer:
         finally:
             # `close` would wait for a peer that does not read.
             writer.transport.abort()
+
+    async def _wait_for_place(self, task: asyncio.Task[None]) -> bool:
+        """Count a connection among the open ones once there is room; return whether there was."""
+        try:
+            async with asyncio.timeout(QUEUE_TIMEOUT_S):
+                while len(self._open) >= MAX_CONNECTIONS:
+                    await asyncio.wait(self._open, return_when=asyncio.FIRST_COMPLETED)
+        except TimeoutError:
+            return False
+        self._refusing.discard(task)
+        self._open.add(task)
+        task.add_done_callback(self._open.discard)
+        return True
 
     async def _exchange(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, busy: bool

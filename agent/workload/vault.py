@@ -8,7 +8,7 @@ its field `value`. Source: Vault's HTTP API, KV secrets engine, versions 2 and 1
 import json
 import re
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 from urllib.parse import parse_qs, unquote, urlsplit
@@ -104,16 +104,16 @@ def _read(source: LocalApi, service: str, path: str, version: str) -> Response:
         case ["sys", "internal", "ui", "mounts", str(mount), *_] if mount == MOUNT:
             return _data({"type": "kv", "path": f"{MOUNT}/", "options": {"version": "2"}})
         case [str(mount), "data", *name] if mount == MOUNT and name:
-            found = _file(source, service, "/".join(name))
+            found = _file(source, service, name)
             if int(version) not in {0, found.version}:
                 raise NotFound
             metadata = {**found.times, "version": found.version, "custom_metadata": None}
             value = source.get(service, found.target)
             return _value(b'{"data":', value, b',"metadata":%b}' % json.dumps(metadata).encode())
         case [str(mount), "metadata", *name] if mount == MOUNT and name:
-            return _data(_file(source, service, "/".join(name)).metadata)
+            return _data(_file(source, service, name).metadata)
         case [str(mount), *name] if mount == MOUNT and name:
-            found = _file(source, service, "/".join(name))
+            found = _file(source, service, name)
             return _value(b"", source.get(service, found.target), b"")
         case _:
             raise NotFound
@@ -151,9 +151,12 @@ class _File:
         }
 
 
-def _file(source: LocalApi, service: str, name: str) -> _File:
-    """Return the service's file with this target, or else of the secret or config of this name."""
-    spec = source.find(service, name)
+def _file(source: LocalApi, service: str, path: Sequence[str]) -> _File:
+    """Return the service's file with this target, or else of the secret or config of this name.
+
+    Neither can have a slash, so `myapp/db` means `myapp.db`.
+    """
+    spec = source.find(service, ".".join(path))
     written = source.written_at(service, spec).isoformat().replace("+00:00", "Z")
     return _File(spec.target, spec.version, written)
 

@@ -24,6 +24,7 @@ HELD = Held(
             "binary": b"\xff\x00",
             "big": b"1" * 400_000,
         },
+        "nested": {"myapp.db": b"deep"},
         "blue": {"blues": b"x"},
         "none": {},
     }
@@ -96,6 +97,43 @@ def test_status_is_asked_in_four_ways():
     assert [status for status, _ in answers] == [200] * 4
     assert [found["initialized"] for _, found in answers[:3]] == [True] * 3
     assert answers[3][1]["ha_enabled"] is False
+
+
+@pytest.mark.parametrize(
+    "path", ["approle/login", "userpass/login/ada", "kubernetes/login", "k8s/prod/login"]
+)
+def test_every_login_gets_the_placeholder_token(path):
+    status, found = ask(f"/v1/auth/{path}", "POST")
+    assert (status, found["auth"]["client_token"], found["auth"]["renewable"]) == (
+        200,
+        "none",
+        False,
+    )
+
+
+@pytest.mark.parametrize("path", ["auth/token/create", "secret/data/auth/x/login"])
+def test_other_writes_are_no_logins(path):
+    assert ask(f"/v1/{path}", "POST")[0] == 403
+
+
+def test_a_slash_in_a_path_stands_for_a_dot():
+    assert ask("/v1/secret/data/myapp/db", service="nested")[1]["data"]["data"] == {"value": "deep"}
+    assert ask("/v1/secret/data/myapp/db")[0] == 404
+
+
+async def test_more_parallel_reads_than_connections_are_all_answered(tmp_path, monkeypatch):
+    monkeypatch.setattr("strongroom.agent.workload.server.QUEUE_TIMEOUT_S", 60.0)
+    server = WorkloadServer(tmp_path / "run", HELD)
+    path = await server.open("red", "red", os.geteuid(), os.getegid())
+    opened = [await asyncio.open_unix_connection(str(path)) for _ in range(2 * MAX_CONNECTIONS)]
+    try:
+        for _, writer in opened:
+            writer.write(b"GET /v1/secret/data/text HTTP/1.1\r\nhost: x\r\n\r\n")
+        assert {(await reader.read())[:12] for reader, _ in opened} == {b"HTTP/1.1 200"}
+    finally:
+        for _, writer in opened:
+            writer.close()
+        await server.close_all()
 
 
 async def test_head_is_answered_without_a_body(tmp_path):
