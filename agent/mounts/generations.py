@@ -5,6 +5,7 @@
     ..7/target                            the files; ..7/..manifest describes them
     ..7/..incomplete                      exists while files are left out because their lease ended
     ..6/                                  superseded, kept for a minute for programs that read it
+    .workload.sock                        in some volumes; no target begins with a dot
 
 Only this module writes plaintext secrets into files. `agent.mounts.mounts` checks the mount before,
 also that only the agent can write to the directory: so a name that was checked with `lstat` cannot
@@ -32,6 +33,8 @@ if TYPE_CHECKING:
 
 SUPERSEDED_AGE_S = 60.0
 """How long a superseded generation stays, for programs that are still reading it."""
+
+SOCKET = ".workload.sock"
 
 _CURRENT = "..data"
 _NEXT = "..data.new"
@@ -193,6 +196,8 @@ class Generations:
 
     def _is_ours(self, name: str) -> bool:
         found = os.stat(name, dir_fd=self._directory, follow_symlinks=False)
+        if name == SOCKET:
+            return stat.S_ISSOCK(found.st_mode)
         if found.st_uid != os.geteuid():
             return False
         if stat.S_ISLNK(found.st_mode):
@@ -206,7 +211,9 @@ class Generations:
         return [name for name in _names(self._directory) if _GENERATION.fullmatch(name)]
 
     def _links(self) -> list[str]:
-        return [name for name in _names(self._directory) if not name.startswith("..")]
+        return [
+            name for name in _names(self._directory) if not name.startswith("..") and name != SOCKET
+        ]
 
     @contextmanager
     def _opened(self, name: str) -> "Iterator[int]":

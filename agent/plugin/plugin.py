@@ -15,6 +15,7 @@ from strongroom.agent.plugin.held import HeldContainers
 from strongroom.agent.plugin.server import PluginServer, listen
 from strongroom.agent.plugin.signed_images import ImageGate
 from strongroom.agent.plugin.signing_policies import SigningPolicies
+from strongroom.agent.plugin.volume_sockets import VolumeApi, VolumeSockets
 from strongroom.agent.plugin.volumes import Volumes
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.cluster.protocol.errors import InvalidRequest, ServiceNotFound
@@ -48,6 +49,7 @@ class DockerPlugin:
             config.run_dir, policies, engine, group, clock.monotonic_s, self.follow
         )
         self._volumes = Volumes(config, table, deliveries.may_serve, self._gate)
+        self._sockets = VolumeSockets(self._volumes, VolumeApi(config, table, deliveries.may_serve))
         admission = Admission(self._volumes, deliveries, engine, self._gate)
         self._held = HeldContainers(self._volumes, admission, engine, clock.monotonic_s)
         self._containers = Containers(
@@ -61,6 +63,7 @@ class DockerPlugin:
             self._secret,
             config.run_dir,
             clock.now,
+            sockets=self._sockets,
         )
         self._group = group
         self._starting: asyncio.Task[None] | None = None
@@ -78,6 +81,7 @@ class DockerPlugin:
             return
         self._volumes.load()
         self.follow()
+        await self._sockets.start()
         if passed is None and self._config.docker_plugin is not None:
             passed = listen(self._config.docker_plugin)
         if passed is not None:
@@ -90,6 +94,7 @@ class DockerPlugin:
         if self._starting is not None:
             self._starting.cancel()
         await self._server.close()
+        await self._sockets.close_all()
         self._gate.cancel()
         self._containers.cancel()
         self._volumes.close()

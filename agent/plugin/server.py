@@ -32,6 +32,7 @@ from strongroom.agent.local_http import (
 from strongroom.agent.plugin.admission import Admission
 from strongroom.agent.plugin.containers import Containers
 from strongroom.agent.plugin.held import HeldContainers
+from strongroom.agent.plugin.volume_sockets import VolumeSockets
 from strongroom.agent.plugin.volumes import Volume, Volumes, parse
 from strongroom.cluster.protocol.addresses import short_address
 from strongroom.cluster.protocol.errors import (
@@ -73,7 +74,10 @@ class PluginServer:
         read_secret: ReadSecret,
         run_dir: Path,
         now: Callable[[], datetime],
+        *,
+        sockets: VolumeSockets,
     ) -> None:
+        self._sockets = sockets
         self._volumes = volumes
         self._containers = containers
         self._admission = admission
@@ -170,6 +174,8 @@ class PluginServer:
                 raise
             self._held.note_mount(name)
             return answer
+        if call == "VolumeDriver.Remove":
+            await self._sockets.close(_name(request))
         if call not in self._calls:
             raise InvalidRequest(f"there is no call {call!r}")
         return {"Err": "", **self._calls[call](request)}
@@ -223,6 +229,7 @@ class PluginServer:
         """Return the volume's path. Raises Unavailable if no container may start with it now."""
         _require_visible(self._run_dir, writer)
         volume, path = self._volumes.find(name), self._volumes.mount(name, _first_ids(writer))
+        await self._sockets.open(name)
         await self._wait_for_files(volume)
         reason = await self._admission.find_refusal(volume)
         if not path.is_mount():

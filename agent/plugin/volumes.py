@@ -10,6 +10,7 @@ files of the image. Volumes lie below a directory that only root can enter.
 """
 
 import hashlib
+import os
 import re
 import signal
 from collections.abc import Callable, Iterator, Mapping
@@ -59,6 +60,7 @@ OPTIONS: Final = (
     "allow-empty",
     "signal",
     "on-change-restart",
+    "socket",
 )
 DEFAULT_WAIT_S: Final = 20.0
 LONGEST_WAIT_S: Final = 60.0
@@ -91,6 +93,14 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a container may start without the files."""
     is_wait_given: bool = False
     """Whether `wait` was among the options. Earlier releases did not record it."""
+    socket: bool = False
+    """Whether it also holds the service's workload socket."""
+
+    @property
+    def owner(self) -> tuple[int, int]:
+        """The uid and gid of the files on this machine."""
+        first_uid, first_gid = self.first_ids
+        return first_uid + self.uid, first_gid + self.gid
 
     @property
     def has_own_wait(self) -> bool:
@@ -114,6 +124,7 @@ def parse(name: str, options: Mapping[str, str]) -> Volume:
         restart=_boolean("on-change-restart", options),
         allow_empty=_boolean("allow-empty", options),
         is_wait_given="wait" in options,
+        socket=_boolean("socket", options),
     )
 
 
@@ -288,7 +299,7 @@ class Volumes:
             mount = ServiceMount.create_kernel(
                 self._root,
                 _directory(name),
-                *_owner(volume),
+                *volume.owner,
                 self._config.size_bytes,
                 self._config.inodes,
             )
@@ -304,6 +315,22 @@ class Volumes:
     def held(self, name: str) -> list[str]:
         """Return the names of a volume's files."""
         return list(self._mounts[name].held()) if name in self._mounts else []
+
+    def open_directory(self, name: str) -> int | None:
+        """Return a new descriptor by which the agent can write to a volume, if it is mounted."""
+        if name not in self._mounts:
+            return None
+        return os.open(self._mounts[name].files, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+
+    def find_copied_service(self, name: str) -> str | None:
+        """Return the id of the service whose present files a volume holds, or None."""
+        if name not in self._copied or name in self.faults:
+            return None
+        for service_id in self._table.mounted:
+            source = self._table.mount_of(service_id)
+            if source is self._copied[name][0] and source.published == self._copied[name][1]:
+                return service_id
+        return None
 
     def lacks_copies(self, name: str) -> bool:
         """Return whether a mounted volume lacks files that its service has on this node."""
@@ -432,14 +459,8 @@ def _read(mount: ServiceMount | None) -> Iterator[_Files]:
             value.wipe()
 
 
-def _owner(volume: Volume) -> tuple[int, int]:
-    """Return the files' owner on this machine."""
-    first_uid, first_gid = volume.first_ids
-    return first_uid + volume.uid, first_gid + volume.gid
-
-
 def _publish(mount: ServiceMount, volume: Volume, values: _Files) -> None:
-    uid, gid = _owner(volume)
+    uid, gid = volume.owner
     files = [File(target, value, uid, gid, volume.mode) for target, value in values.items()]
     try:
         mount.publish(files, directory_mode=_DIRECTORY_MODE, link_unchanged=True)

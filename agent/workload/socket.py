@@ -94,7 +94,7 @@ class WorkloadServer:
         server = LocalServer(
             path,
             access,
-            lambda request: self._answer(service, request),
+            lambda request: answer_request(self._source, service, request),
             lambda method, target: vault.answer(self._source, service, method, target),
         )
         await server.start()
@@ -111,17 +111,19 @@ class WorkloadServer:
         for service in list(self._servers):
             await self.close(service)
 
-    def _answer(self, service: str, request: Mapping[str, object]) -> SecretBytes:
-        match request:
-            case {"op": "ls"}:
-                return _as_json(list(self._source.ls(service)))
-            case {"op": "get", "name": str(name)}:
-                try:
-                    return self._source.get(service, name)
-                except NotFound:
-                    raise PermissionDenied from None
-            case _:
-                raise MalformedMessage("operations are ls, and get with a name")
+
+def answer_request(source: LocalApi, service: str, request: Mapping[str, object]) -> SecretBytes:
+    """Answer a request of a service, given by its id."""
+    match request:
+        case {"op": "ls"}:
+            return _as_json(list(source.ls(service)))
+        case {"op": "get", "name": str(name)}:
+            try:
+                return source.get(service, name)
+            except NotFound:
+                raise PermissionDenied from None
+        case _:
+            raise MalformedMessage("operations are ls, and get with a name")
 
 
 class ControlServer:

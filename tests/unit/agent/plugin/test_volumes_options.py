@@ -26,6 +26,7 @@ def test_every_option_is_taken() -> None:
         "allow-empty": "true",
         "signal": "SIGHUP",
         "on-change-restart": "true",
+        "socket": "true",
     }
     assert set(given_options) == set(OPTIONS)
     assert parse("v", given_options) == Volume(
@@ -39,6 +40,7 @@ def test_every_option_is_taken() -> None:
         restart=True,
         allow_empty=True,
         is_wait_given=True,
+        socket=True,
     )
 
 

@@ -1,0 +1,79 @@
+"""The workload socket in a volume of a running agent. tests/containers has a real container."""
+
+import asyncio
+import stat
+
+import pytest
+
+from strongroom.agent.plugin.volumes import Volumes
+from strongroom.agent.workload.call import call as call_socket
+from tests.simulation.running_agent import until
+from tests.unit.agent.plugin.engine import call
+from tests.unit.agent.plugin.test_signed_images import (  # noqa: F401  # fixtures
+    A_1,
+    A_2,
+    GOOD,
+    config,
+    node,
+    team,
+)
+from tests.unit.agent.workload.test_vault import get
+
+pytestmark = pytest.mark.needs_root
+# ruff: noqa: F811  # the imported fixtures are parameters
+
+
+async def read(node, name="a"):
+    """Return the status and the value that a Vault client gets."""
+    status, body = await asyncio.to_thread(get, node.path / ".workload.sock", f"/v1/secret/{name}")
+    return status, body["data"]["value"].encode() if status == 200 else None
+
+
+async def test_the_socket_follows_the_files_and_outlasts_the_agent(node):
+    node.store()
+    async with node.agent():
+        assert await node.start("app", GOOD, socket="true", uid="999", mode="0440") == ""
+        found = (node.path / ".workload.sock").stat()
+        assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (999, 0, 0o660)
+        assert await read(node) == (200, A_1)
+        assert await read(node, "others") == (404, None)
+        await node.assign(files=(("a", 2),))
+        assert await asyncio.to_thread(call_socket, node.path / ".workload.sock", "get", "a") == A_2
+    async with node.agent():
+        assert await read(node) == (200, A_2)
+        node.history.commit({})
+        await node.manager.push()
+        await until(lambda: not node.values())
+        assert await read(node) == (503, None)
+        await node.assign()
+        assert await read(node) == (200, A_1)
+        assert await call(node.config.docker_plugin, "VolumeDriver.Remove", Name="v") == {"Err": ""}
+        assert not node.path.exists()
+
+
+async def test_a_volume_has_no_socket_by_default(node):
+    node.store()
+    async with node.agent():
+        assert await node.start("app", GOOD) == ""
+        assert not any(path.is_socket() for path in node.path.iterdir())
+
+
+async def read_after_withdrawal(node):
+    node.store(team(GOOD))
+    async with node.agent():
+        assert await node.start("app", GOOD, socket="true") == ""
+        assert await read(node) == (200, A_1)
+        await node.assign(team(withdrawn=(GOOD,)), files=(("a", 2),))
+        await until(lambda: not node.values())
+        return await read(node)
+
+
+@pytest.mark.threat("T-168")
+async def test_the_socket_gives_nothing_that_the_volume_may_not_have(node):
+    assert await read_after_withdrawal(node) == (503, None)
+
+
+@pytest.mark.control("T-168", without="agent/plugin/volumes.py::find_copied_service")
+async def test_an_unsigned_container_reads_the_socket(node, monkeypatch):
+    monkeypatch.setattr(Volumes, "find_copied_service", lambda _self, _name: "id-red")
+    assert await read_after_withdrawal(node) == (200, A_2)
