@@ -12,6 +12,7 @@ from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.protocol.api import docker as api
+from strongroom.cluster.protocol.api.services import Service, Task
 from strongroom.cluster.protocol.errors import NotFound
 from strongroom.cluster.store.view import View
 
@@ -61,12 +62,21 @@ def _list_tasks(
         "node", nodes | {task["node_id"]: task["node"] for _, task, _ in found}
     )
     return [
-        shown
+        _as_coming(shown, task, service) if wanted.of("_up-to-date") else shown
         for service, task, shown in found
         if task["node_id"] in node_ids
         and wanted.begins("id", shown["ID"])
         and wanted.begins("name", f"{service['name']}.{shown['Slot']}.{shown['ID']}")
         and wanted.matches("desired-state", shown["DesiredState"])
         and wanted.matches("runtime", "container")
-        and (not wanted.of("_up-to-date") or shapes.is_up_to_date(task, service))
     ]
+
+
+def _as_coming(shown: api.DockerTask, task: Task, service: Service) -> api.DockerTask:
+    """Return a task of the service's present spec: pending while the node has an earlier one.
+
+    If it were left out, Docker's command would take a global service's update as complete.
+    """
+    if shapes.is_up_to_date(task, service):
+        return shown
+    return {**shown, "Status": {**shown["Status"], "State": "pending"}}

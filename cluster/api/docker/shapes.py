@@ -142,12 +142,10 @@ def update_status(
     before new tasks have their files: the result is then None, and the command watches the tasks.
     """
     state, message = _UPDATE_STATES.get(rollout["state"]), rollout["reason"]
-    if state == "completed":
-        if waiting := of_service.get("waiting"):
-            state, message = "paused", waiting
-        elif not _has_converged(of_service, tasks):
-            return None
-    if state is None:
+    waiting = of_service.get("waiting")
+    if waiting and state in {"updating", "completed"} and rollout["reached"] == rollout["total"]:
+        state, message = "paused", waiting  # else the command would wait for ever, without a reason
+    if state is None or (state == "completed" and not _has_converged(of_service, tasks)):
         return None
     return {
         "State": state,
