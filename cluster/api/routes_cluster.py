@@ -197,6 +197,7 @@ def routes(
             name=body.name,
             networks=body.networks,
             drained=body.drained,
+            reserved_for=body.reserved_for,
         )
 
     @router.read(token_api.list_tokens)

@@ -42,6 +42,7 @@ def routes(edge: Edge, secrets: Secrets) -> Router:
         overlap_s: float | None = None,
         expires_in_s: float | None = None,
         expires_at: str | None = None,
+        confine: Sequence[str] = (),
         template_driver: str | None = None,
     ) -> Result[api.SecretCreated]:
         if template_driver:
@@ -51,7 +52,7 @@ def routes(edge: Edge, secrets: Secrets) -> Router:
         terms = api.VersionTerms(
             keep=keep, overlap_s=overlap_s, expires_in_s=expires_in_s, expires_at=expires_at
         )
-        return await secrets.create(context, name, labels_of(label), body, terms)
+        return await secrets.create(context, name, labels_of(label), body, terms, confine=confine)
 
     @router.read(api.list_secrets)
     async def list_secrets(
@@ -153,7 +154,9 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
         if (earlier := secrets.check_new(context, name, body.labels, body.terms)) is not None:
             return earlier
         value, public_key = await scheduled.make(context.principal, body.generator, body.length)
-        return await secrets.create(context, name, body.labels, value, body.terms, public_key)
+        return await secrets.create(
+            context, name, body.labels, value, body.terms, public_key, confine=body.confine
+        )
 
     @router.write(rotations.schedule_secret)
     async def schedule_secret(

@@ -323,7 +323,7 @@ def add_consent(parser: Parser, change: str) -> None:
     """Add the flags of a change that shows a preview and asks; `change` names it in the help."""
     consent = parser.add_mutually_exclusive_group()
     consent.add_argument(
-        "--dry-run", action="store_true", help=f"only show which containers {change} affects"
+        "--dry-run", action="store_true", help=f"only show what {change} would take away"
     )
     consent.add_argument("--yes", action="store_true", help=f"confirm {change} without a prompt")
 
@@ -346,7 +346,39 @@ def add_signing_policy(parser: Parser, *, change: bool) -> None:
             metavar="TEAM",
             help="stop requiring this team's signature; repeatable; admins only",
         )
-        add_consent(parser, "the new signing policy")
+        add_consent(parser, "the change")
+
+
+def add_reservation(parser: Parser, subject: str) -> None:
+    """Add the flag that reserves nodes; `subject` names them in the help."""
+    parser.add_argument(
+        "--reserve",
+        action="append",
+        default=[],
+        metavar="KEY=VALUE",
+        help=f"reserve {subject} for services with this label, which only operators with `control` "
+        "of it can then give to a service; repeatable: a service needs one of the labels",
+    )
+
+
+def add_confinement(parser: Parser, *, change: bool) -> None:
+    """Add the flags that confine a secret to some nodes, or that `change` its confinement."""
+    parser.add_argument(
+        "--confine",
+        action="append",
+        default=[],
+        metavar="CONSTRAINT",
+        help="deliver the secret only to nodes that satisfy this, such as node.labels.env==prod, "
+        "whichever service refers to it; repeatable: all must hold",
+    )
+    if change:
+        parser.add_argument(
+            "--confine-rm",
+            action="append",
+            default=[],
+            metavar="CONSTRAINT",
+            help="remove this constraint of the secret; repeatable",
+        )
 
 
 class _EachKeyOnce(argparse.Action):

@@ -1,4 +1,4 @@
-"""`strongroom node`: lists, labels, drains and removes nodes."""
+"""`strongroom node`: lists, labels, reserves, drains and removes nodes."""
 
 import sys
 from argparse import Namespace
@@ -7,7 +7,9 @@ from strongroom.cluster.cli.arguments import (
     Parser,
     add_connection,
     add_connection_or_admin_socket,
+    add_consent,
     add_labels,
+    add_reservation,
     on_terminal,
     verbs_of,
     warn_of_absent,
@@ -36,6 +38,7 @@ _COLUMNS: Columns[api.Node] = (
     ("LABELS", lambda node: node.get("labels")),
     ("SINCE", lambda node: node.get("state_since")),
 )
+_RESERVED: Columns[api.Node] = (("RESERVED FOR", lambda node: node.get("reserved_for")),)
 
 
 def add_commands(parser: Parser) -> None:
@@ -74,7 +77,7 @@ def add_commands(parser: Parser) -> None:
     add_node_verbs(verbs)
 
     for name, help_text in (
-        ("update", "change a node's labels and availability"),
+        ("update", "change a node's labels, availability and reservation"),
         ("label", "the same as `node update`"),
     ):
         verb = verbs.add_parser(name, help=help_text)
@@ -88,6 +91,15 @@ def add_commands(parser: Parser) -> None:
             choices=("active", "drain"),
             help="the same as `node activate` or `node drain`",
         )
+        add_reservation(verb, "the node")
+        verb.add_argument(
+            "--reserve-rm",
+            action="append",
+            default=[],
+            metavar="KEY=VALUE",
+            help="remove this label from the reservation; without any, the node takes all services",
+        )
+        add_consent(verb, "the new reservation")
         add_connection(verb)
         verb.set_defaults(run=_update)
 
@@ -99,7 +111,8 @@ def _list(args: Namespace) -> int:
         for one in page["nodes"]
         if matches(args.filter, one.get("name"), one.get("labels"))
     ]
-    print_rows(args, nodes, _COLUMNS)
+    has_reserved = any(node.get("reserved_for") for node in nodes)
+    print_rows(args, nodes, (*_COLUMNS, *_RESERVED) if has_reserved else _COLUMNS)
     waiting = [str(node.get("name")) for node in nodes if node.get("waits_for_admission")]
     if waiting:
         warn(
@@ -120,6 +133,13 @@ def _inspect(args: Namespace) -> int:
 
 
 def _update(args: Namespace) -> int:
+    if args.reserve or args.reserve_rm or args.dry_run:
+        from strongroom.cluster.cli.restrictions import update_reservation
+
+        # First, so that no other service is placed on a node that the same command activates.
+        has_others = bool(args.label_add or args.label_rm or args.availability)
+        if (code := update_reservation(args, has_other_changes=has_others)) is not None:
+            return code
     body = api.NodeChange(
         add_labels=dict(args.label_add), remove_labels=args.label_rm, availability=args.availability
     )

@@ -7,6 +7,7 @@ from strongroom.cluster.cli import secret_rotation, secret_versions
 from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
+    add_confinement,
     add_connection,
     add_label_change,
     add_labels,
@@ -66,32 +67,13 @@ _COLUMNS: Columns[api.Secret] = (
     ("EXPIRES", lambda secret: secret.get("expires_at")),
     ("UPDATED", lambda secret: secret.get("updated_at")),
 )
+_CONFINED: Columns[api.Secret] = (("CONFINED TO", lambda secret: secret.get("confined_to")),)
 
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom secret`."""
     verbs = verbs_of(parser)
-
-    create = verbs.add_parser("create", help="store a new secret", description=_VALUE_HELP)
-    create.add_argument("name", metavar="NAME", help="a name for the new secret")
-    create.add_argument(
-        "file", metavar="FILE", nargs="?", help="file with the value; - or omitted: standard input"
-    )
-    add_labels(create)
-    add_terms(create, keep=True)
-    add_generation(create, "password")
-    add_schedule(create)
-    add_signing_policy(create, change=False)
-    refuse_flag(
-        create,
-        "--template-driver",
-        "secrets cannot be templates; use `strongroom config create --template` to insert secrets "
-        "into a file",
-    )
-    add_waiting(create)
-    add_connection(create)
-    create.set_defaults(run=_create)
-
+    _add_create(verbs)
     _add_import(verbs)
 
     ls = verbs.add_parser("ls", help="list secrets")
@@ -150,6 +132,29 @@ def add_commands(parser: Parser) -> None:
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more secret names")
     add_connection(rm)
     rm.set_defaults(run=_remove)
+
+
+def _add_create(verbs: Verbs) -> None:
+    create = verbs.add_parser("create", help="store a new secret", description=_VALUE_HELP)
+    create.add_argument("name", metavar="NAME", help="a name for the new secret")
+    create.add_argument(
+        "file", metavar="FILE", nargs="?", help="file with the value; - or omitted: standard input"
+    )
+    add_labels(create)
+    add_terms(create, keep=True)
+    add_generation(create, "password")
+    add_schedule(create)
+    add_signing_policy(create, change=False)
+    add_confinement(create, change=False)
+    refuse_flag(
+        create,
+        "--template-driver",
+        "secrets cannot be templates; use `strongroom config create --template` to insert secrets "
+        "into a file",
+    )
+    add_waiting(create)
+    add_connection(create)
+    create.set_defaults(run=_create)
 
 
 def _add_import(verbs: Verbs) -> None:
@@ -215,6 +220,10 @@ def _create(args: Namespace) -> int:
     wrong = secret_versions.contradiction(args)
     if wrong:
         return complain(wrong, ExitCode.USAGE)
+    if args.confine:
+        from strongroom.cluster.cli.restrictions import require_confinement
+
+        require_confinement(connect(args))
     with policy_for_new(args, "secret"):
         if args.generate is not None and args.file is None:
             response = secret_versions.generate(args)
@@ -242,6 +251,7 @@ def _create_given(args: Namespace) -> api.SecretCreated:
         expires_at=terms.expires_at,
         overlap_s=terms.overlap_s,
         keep=terms.keep,
+        confine=args.confine,
     )
     return connect(args).send(request)
 
@@ -253,7 +263,8 @@ def _list(args: Namespace) -> int:
         for one in page["secrets"]
         if matches(args.filter, one.get("name"), one.get("labels"))
     ]
-    print_rows(args, secrets, _COLUMNS)
+    has_confined = any(secret.get("confined_to") for secret in secrets)
+    print_rows(args, secrets, (*_COLUMNS, *_CONFINED) if has_confined else _COLUMNS)
     for row in secrets if args.format == "table" and not args.quiet else ():
         if row.get("must_rotate"):
             warn(f"secret {row.get('name')} {row['must_rotate']}")

@@ -13,6 +13,7 @@ from strongroom.cluster.cli import secret_rotation
 from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
+    add_confinement,
     add_connection,
     add_signing_policy,
     add_waiting,
@@ -37,7 +38,12 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.protocol.api import rotations
 from strongroom.cluster.protocol.api import secrets as api
-from strongroom.cluster.protocol.errors import ClusterError, Conflict, SecretNotFound
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    Conflict,
+    InvalidRequest,
+    SecretNotFound,
+)
 
 # Generated values: flags.
 
@@ -140,7 +146,11 @@ def contradiction(args: Namespace) -> str:
 def generate(args: Namespace) -> api.SecretCreated:
     """Create a secret whose first value the manager generates."""
     body = api.GeneratedSecret(
-        generator=args.generate, labels=dict(args.label), terms=terms_of(args), length=args.length
+        generator=args.generate,
+        labels=dict(args.label),
+        terms=terms_of(args),
+        length=args.length,
+        confine=args.confine or None,
     ).without_nulls()
     return connect(args).send(api.generate_secret(args.name, body=body))
 
@@ -336,7 +346,8 @@ def add_version_verbs(verbs: Verbs) -> None:
     add_waiting(rollback)
     update = verbs.add_parser(
         "update",
-        help="change a secret's schedule, overlap, expiry, retention and signing policy",
+        help="change a secret's schedule, overlap, expiry, retention, confinement and signing "
+        "policy",
         description="Settings that you do not name are unchanged. --overlap sets the default for "
         "later rotations; 0s means no overlap. --expires applies to the primary "
         "version.",
@@ -344,6 +355,7 @@ def add_version_verbs(verbs: Verbs) -> None:
     update.set_defaults(run=_update)
     add_terms(update, keep=True, never=True)
     add_schedule_change(update)
+    add_confinement(update, change=True)
     add_signing_policy(update, change=True)
     update.add_argument(
         "--abandon-revocation",
@@ -397,23 +409,33 @@ def _roll_back(args: Namespace) -> int:
     )
 
 
+def _update_restrictions(args: Namespace, *, has_terms: bool) -> ExitCode | None:
+    """Change the confinement and the signing policy; return None if other changes follow."""
+    values = (args.rotate_every, args.hook, args.generate, args.length, args.abandon_revocation)
+    flags = (has_terms, args.no_rotate_every, args.no_hook, *(one is not None for one in values))
+    has_policy = bool(args.signed_by or args.signed_by_rm)
+    if args.confine or args.confine_rm:
+        from strongroom.cluster.cli.restrictions import update_confinement
+
+        code = update_confinement(args, has_other_changes=any(flags) or has_policy)
+        if code is not None:
+            return code
+    if args.dry_run and not has_policy:
+        raise InvalidRequest("--dry-run goes only with --confine, --signed-by and their -rm flags")
+    if has_policy:
+        from strongroom.cluster.cli.signing_policy import update_policy
+
+        return update_policy(args, "secret", has_other_changes=any(flags))
+    return None
+
+
 def _update(args: Namespace) -> int:
     terms = terms_of(args)
     has_terms, update = bool(terms.to_json()), api.update_secret(args.name, body=terms)
     if args.rotate_every and (terms.overlap_s or 0) >= args.rotate_every:
         return complain("the overlap must be shorter than --rotate-every", ExitCode.USAGE)
-    if args.signed_by or args.signed_by_rm or args.dry_run:
-        from strongroom.cluster.cli.signing_policy import update_policy
-
-        values = (args.rotate_every, args.hook, args.generate, args.length, args.abandon_revocation)
-        flags = (
-            has_terms,
-            args.no_rotate_every,
-            args.no_hook,
-            *(one is not None for one in values),
-        )
-        if (code := update_policy(args, "secret", has_other_changes=any(flags))) is not None:
-            return code
+    if (code := _update_restrictions(args, has_terms=has_terms)) is not None:
+        return code
     connection = connect(args)
     response: api.SecretUpdated = {"name": args.name}
     is_late = False

@@ -2,7 +2,7 @@
 
 import sys
 from argparse import Namespace
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.client.output import cell, print_json, say
@@ -43,7 +43,7 @@ def _describe_service(service: api.AffectedService) -> Iterator[str]:
         )
 
 
-def print_preview(args: Namespace, preview: api.Impact, lines: Sequence[str]) -> None:
+def print_preview(args: Namespace, preview: Mapping[str, object], lines: Sequence[str]) -> None:
     """Print the result of `--dry-run`."""
     if args.format == "json":
         print_json(preview)

@@ -45,6 +45,8 @@ def _status(args: Namespace) -> int:
         say(cell(status.get("lock")))
     else:
         _print(status)
+        for advice in status.get("advice", ()):
+            say(f"advice: {cell(advice)}")
     return ExitCode.DONE
 
 

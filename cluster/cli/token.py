@@ -8,6 +8,7 @@ from argparse import Namespace
 from strongroom.cluster.cli.arguments import (
     Parser,
     add_connection_or_admin_socket,
+    add_reservation,
     duration,
     positive,
     verbs_of,
@@ -15,7 +16,7 @@ from strongroom.cluster.cli.arguments import (
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import deliver_token
-from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows
+from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, warn
 from strongroom.cluster.protocol.api import tokens as api
 
 _COLUMNS: Columns[api.Token] = (
@@ -27,6 +28,7 @@ _COLUMNS: Columns[api.Token] = (
     ("EXPIRES", lambda token: token.get("expires_at")),
     ("CREATED BY", lambda token: token.get("created_by")),
 )
+_RESERVED: Columns[api.Token] = (("RESERVED FOR", lambda token: token.get("reserved_for")),)
 
 
 def add_commands(parser: Parser) -> None:
@@ -76,6 +78,7 @@ def add_commands(parser: Parser) -> None:
         help="nodes that join with the token start drained: they get no tasks until `strongroom "
         "node activate NAME`",
     )
+    add_reservation(create, "the nodes that join with the token")
     create.add_argument(
         "--output",
         metavar="FILE",
@@ -101,12 +104,22 @@ def _create(args: Namespace) -> int:
         uses=args.uses,
         name=args.name,
         networks=args.network,
-        **({"drained": True} if args.drained else {}),  # a manager of 0.1.0 knows no such field
-    )
+        drained=args.drained,
+        reserved_for=tuple(args.reserve),
+    ).without_defaults()  # older managers refuse the last two fields
     connection = connect(args)
+
+    def create() -> api.NewToken:
+        response = connection.send(api.create_token(body=draft))
+        for service in response.get("tagged_services", ()):
+            from strongroom.cluster.cli.restrictions import describe_tagged
+
+            warn(describe_tagged(service))
+        return response
+
     return deliver_token(
         args,
-        lambda: connection.send(api.create_token(body=draft)),
+        create,
         lambda token: token.get("expires_at"),
         "strongroom token rm ID",
     )
@@ -114,7 +127,8 @@ def _create(args: Namespace) -> int:
 
 def _list(args: Namespace) -> int:
     tokens = connect(args).send(api.list_tokens())["tokens"]
-    print_rows(args, tokens, _COLUMNS)
+    has_reserved = any(token.get("reserved_for") for token in tokens)
+    print_rows(args, tokens, (*_COLUMNS, *_RESERVED) if has_reserved else _COLUMNS)
     return ExitCode.DONE
 
 

@@ -1,7 +1,7 @@
 """Computes which files a node must hold, and the difference to what it was sent. Pure.
 
 Only this module decides on least privilege: a secret version reaches a node only through a running
-task of a service that refers to it.
+task of a service that refers to it, and only if no reservation or confinement forbids that.
 
 It also decides which health check the node gets, and which results count: only those for the spec
 and versions in the task's status. An agent reports a change of the mounted versions first (Ack),
@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.rules.restrictions import explain_withholding
 from strongroom.cluster.protocol.ids import NodeId, VersionNumber
 from strongroom.cluster.protocol.wire import (
     FileSpec,
@@ -176,7 +177,7 @@ def assignments_of(
     for task in (stored.record for stored in view.tasks_of_node(node_id)):
         is_wanted = task.state is TaskState.RUNNING and task.service_id not in without
         service = view.services.get(task.service_id) if is_wanted else None
-        if service is not None:
+        if service is not None and not explain_withholding(view, task, service.record):
             assigned[service.record.id] = _assignment(view, task, service.record, known)
     return assigned
 

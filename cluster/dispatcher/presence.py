@@ -387,7 +387,10 @@ def _nodes_of(view: View, record: Record | None) -> Iterable[NodeId]:
             yield from (
                 task.record.node_id for task in view.tasks_of_service(ServiceId(service_id))
             )
-        case SecretRecord(id=secret_id):
+        case SecretRecord(id=secret_id, confined_to=confined_to):
+            if confined_to:  # a failed update may have left it where no spec refers to it
+                receipts = (one.record for one in view.receipts_of_secret(SecretId(secret_id)))
+                yield from (receipt.node_id for receipt in receipts if receipt.dropped_at is None)
             for service in view.services_referring_to(SecretId(secret_id)):
                 yield from (
                     task.record.node_id

@@ -27,6 +27,7 @@ from strongroom.cluster.dispatcher.assignments import (
     versions_of,
 )
 from strongroom.cluster.dispatcher.capacity import Capacity
+from strongroom.cluster.dispatcher.confined_files import ConfinedFiles
 from strongroom.cluster.dispatcher.damage import retained_assignments
 from strongroom.cluster.dispatcher.engine_reports import EngineNote
 from strongroom.cluster.dispatcher.full_mounts import FullMounts
@@ -146,6 +147,7 @@ class AgentSession:
     """What the agent can find out about ids on its node, by its Hello."""
     _capacity: Capacity = field(init=False)
     _rounds: Rounds = field(init=False)
+    _confined_files: ConfinedFiles = field(default_factory=ConfinedFiles)
     _full_mounts: FullMounts = field(init=False)
     _acked_revision: wire.RevisionPair | None = None
     _present: frozenset[str] | None = None
@@ -337,6 +339,8 @@ class AgentSession:
         async with self._settling:
             explained = self._abilities.acked(ack, self._sent)
             await self.parts.receipts.acknowledge(self.node_id, explained, self._sent, self._base)
+        if ack.revision == self._base and self._confined_files.note_ack(self._sent):
+            self.wake()
         if not has_policies(self.parts.store.view):
             self._present = None
         elif ack.revision == self._base:
@@ -542,6 +546,7 @@ class AgentSession:
         if retained and view.suspensions.has_intact_peer:
             raise IntegrityError("a service of the node needs a damaged record")
         assigned = assignments_of(view, self.node_id, self.parts.assigned, without=retained)
+        assigned = self._confined_files.withhold(view, self.node_id, assigned)
         if retained or has_policies(view):
             assigned, retained = self._with_policies(assigned), self._with_policies(retained)
         assigned = self.lost.policies.enforce(view, assigned)

@@ -15,6 +15,7 @@ from strongroom.cluster.api import (
     routes_join,
     routes_lost,
     routes_metrics,
+    routes_restrictions,
     routes_rights,
     routes_search,
     routes_secrets,
@@ -39,6 +40,7 @@ from strongroom.cluster.control.operations.audit import AuditStatements
 from strongroom.cluster.control.operations.image_signatures import ImageSignatures
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.operations.leftovers import Leftovers
+from strongroom.cluster.control.operations.restrictions import Restrictions
 from strongroom.cluster.control.operations.search import Search
 from strongroom.cluster.control.operations.signing_keys import SigningKeys
 from strongroom.cluster.control.operations.signing_policies import SigningPolicies
@@ -97,6 +99,7 @@ class Applications:
             routes_teams.team_routes(edge, Teams(cases.requests)),
             routes_teams.project_routes(edge, Projects(cases.requests)),
             routes_search.routes(edge, Search(cases.requests)),
+            routes_restrictions.routes(edge, Restrictions(cases.requests)),
             routes_signing.key_routes(edge, SigningKeys(cases.requests)),
             routes_signing.signature_routes(edge, ImageSignatures(cases.requests)),
             routes_signing.policy_routes(edge, SigningPolicies(cases.requests)),

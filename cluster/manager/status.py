@@ -36,6 +36,7 @@ from strongroom.cluster.control.rules.authorities import (
 )
 from strongroom.cluster.control.rules.findings import about, unhealthy, weak
 from strongroom.cluster.control.rules.placement import short_of_tasks, shortages
+from strongroom.cluster.control.rules.reserved_labels import advise_on_shared_nodes
 from strongroom.cluster.control.rules.retention import expiring as expiring_of
 from strongroom.cluster.control.rules.retention import expiring_shown, findings
 from strongroom.cluster.dispatcher import unacknowledged
@@ -85,7 +86,10 @@ class ClusterStatus:
         """Return the whole status, for an operator."""
         self.check(principal)
         expiring = _unless_damaged(lambda: self._expiring(principal)) or []
-        return {**await self.summary(principal, findings(expiring)), "expiring": expiring}
+        status: Status = {**await self.summary(principal, findings(expiring)), "expiring": expiring}
+        if advice := _unless_damaged(lambda: advise_on_shared_nodes(self.store.view, principal)):
+            status["advice"] = advice
+        return status
 
     async def summary(
         self, principal: Principal = LOCAL_ROOT, more: Iterable[Finding] = ()

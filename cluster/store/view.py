@@ -92,6 +92,10 @@ class Indexes:
         """Return the ids of the records with a term."""
         return frozenset(self._ids.get((index, term), ()))
 
+    def has(self, index: str, term: str) -> bool:
+        """Return whether any record has a term."""
+        return (index, term) in self._ids
+
     def move(self, before: Record | None, after: Record | None) -> None:
         """Update the indexes after a change of one record; None: it does not exist."""
         if before is not None:
@@ -163,6 +167,8 @@ def _secret_terms(secret: SecretRecord) -> Iterable[Term]:
     """Return the terms that duties and `status` find secrets by; most secrets have none."""
     if secret.schedule is not None:
         yield "secret.scheduled", ""
+    if secret.confined_to:
+        yield "secret.confined", ""
     if secret.revocations or secret.queued is not None:
         yield "secret.owing", ""
     if any(version.exposed_at is not None for version in secret.versions):
@@ -404,6 +410,11 @@ class View:
         """The versions and specs that open rollouts hold tasks at."""
         self.rollouts.check()
         return self._holds
+
+    @property
+    def has_confined_secrets(self) -> bool:
+        """Whether any secret is confined to some nodes."""
+        return self._indexes.has("secret.confined", "")
 
     def secrets_scheduled(self) -> tuple[Stored[SecretRecord], ...]:
         """Return the intact secrets that have a schedule."""

@@ -240,6 +240,22 @@ TABLE = (
     Row("GET", "/v1/image-signatures", ALL),
     Row("POST", "/v1/image-withdrawals/preview", SIGNERS, "", DIGESTS),
     Row("POST", "/v1/image-checks", VIEWERS, "", {**DIGESTS, "service": "red"}),
+    Row(
+        "POST", "/v1/nodes/{name}/reservation/preview", "admin",
+        "/v1/nodes/other/reservation/preview", {"add": ["team=red"]},
+    ),
+    Row(
+        "PATCH", "/v1/nodes/{name}/reservation", "admin", "/v1/nodes/other/reservation",
+        {"add": ["pool=spare"]},
+    ),
+    Row(
+        "POST", "/v1/secrets/{name}/confinement/preview", OPERATORS,
+        "/v1/secrets/idle/confinement/preview", {"add": ["node.name!=laptop"]},
+    ),
+    Row(
+        "PATCH", "/v1/secrets/{name}/confinement", OPERATORS, "/v1/secrets/idle/confinement",
+        {"add": ["node.name!=laptop"]},
+    ),
     Row("GET", "/v1/signing-policies", ALL),
     Row(
         "POST", "/v1/signing-policies/{kind}/{name}/preview", "admin",

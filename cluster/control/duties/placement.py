@@ -41,6 +41,7 @@ from strongroom.cluster.control.rules.damage import (
 )
 from strongroom.cluster.control.rules.placement import Changes, place, services_needing_image_check
 from strongroom.cluster.control.rules.restored import is_awaited
+from strongroom.cluster.control.rules.restrictions import confinements
 from strongroom.cluster.control.rules.rollouts import LiveRecords
 from strongroom.cluster.control.rules.task_history import Ending, history_steps, nodes_to_avoid
 from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion, Unavailable
@@ -54,6 +55,7 @@ from strongroom.cluster.store.records import (
     Outage,
     Record,
     RolloutRecord,
+    SecretRecord,
     TaskRecord,
     TaskStatusRecord,
 )
@@ -339,6 +341,10 @@ class PlacementDuty:
     def _concerns(self, change: ViewChange) -> bool:
         kinds = {changed.kind for changed in change.changed}
         self._place_due |= not kinds.isdisjoint(_PLACING) or self._unhealthy.notice(change)
+        self._place_due |= Kind.SECRET in kinds and any(
+            _confinement(changed.before) != _confinement(changed.after)
+            for changed in change.changed
+        )
         self._rollouts.notice(kinds)
         self._retirement.notice(kinds)
         return self._place_due or self._rollouts.is_due
@@ -413,6 +419,7 @@ class PlacementDuty:
             avoided=nodes_to_avoid(view, now_s),
             signed=services_needing_image_check(view),
             checks_images={status.id: status.checks_images for status in statuses},
+            confined=confinements(view),
         )
 
     async def _commit_tasks(self, steps: Iterable[Step], word: str) -> None:
@@ -458,6 +465,10 @@ class PlacementDuty:
     async def _commit(self, steps: Sequence[Step], action: Action, detail: str = "") -> None:
         resource = Resource(action.value.partition(".")[0])
         await self._store.commit(self._holder.write(steps, action, resource, detail))
+
+
+def _confinement(record: Record | None) -> tuple[str, ...]:
+    return record.confined_to if isinstance(record, SecretRecord) else ()
 
 
 def _alive(stored: Stored[ClusterRecord], now_s: float) -> ClusterRecord:

@@ -61,6 +61,7 @@ from strongroom.cluster.control.rules.authorities import (
 )
 from strongroom.cluster.control.rules.leftovers import choose_creator
 from strongroom.cluster.control.rules.restored import has_former_certificate
+from strongroom.cluster.control.rules.restrictions import explain_withholding
 from strongroom.cluster.control.rules.trust_tokens import trusted_node_id
 from strongroom.cluster.pki.csr import OldLeaf, verify_return_request
 from strongroom.cluster.pki.join_token import JoinToken
@@ -324,6 +325,7 @@ class Enrolment:
             join=pending_join(token[1], request, reply, now),
             availability=Availability.DRAIN if drained else Availability.ACTIVE,
             availability_by=token[1].created_by if drained else "",
+            reserved_for=token[1].reserved_for,
             created_by=choose_creator(view, token[1].created_by, f"token/{token[1].id}"),
         )
         steps: list[Step] = [
@@ -500,6 +502,8 @@ def _placement(
     if node is None or node.record.revoked_at is not None or task is None or service is None:
         raise PermissionDenied
     if task.record.state is not TaskState.RUNNING or not service.record.spec.certificate:
+        raise PermissionDenied
+    if explain_withholding(view, task.record, service.record):
         raise PermissionDenied
     return service.record, (Require(node), _renewed(view, task), Require(service))
 

@@ -211,7 +211,7 @@ def node_response(view: View, node: NodeRecord) -> api.Node:
     """Return a node for a response."""
     stored = view.node_statuses.get(node.id)
     status = stored.record if stored is not None else None
-    return {
+    response: api.Node = {
         "id": node.id,
         "name": node.name,
         "labels": node.labels,
@@ -229,6 +229,9 @@ def node_response(view: View, node: NodeRecord) -> api.Node:
         "created_at": iso_time(node.created_at),
         "certificate_expires_at": iso_time(node.not_after) if node.not_after else None,
     }
+    if node.reserved_for:
+        response["reserved_for"] = list(node.reserved_for)
+    return response
 
 
 class Evictions:

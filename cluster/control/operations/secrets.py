@@ -39,6 +39,7 @@ from strongroom.cluster.control.rules.responses import (
     secret_response,
     versions_response,
 )
+from strongroom.cluster.control.rules.restrictions import check_confinement
 from strongroom.cluster.control.rules.retention import (
     retire_if_crowded,
     retire_steps,
@@ -278,18 +279,23 @@ class Secrets(Contents[SecretRecord, api.Secret]):
         value: SecretBytes,
         terms: VersionTerms = NO_TERMS,
         public_key: str = "",
+        *,
+        confine: Sequence[str] = (),
     ) -> Result[api.SecretCreated]:
         """Store a new secret with `value` as version 1. Raises AlreadyExists.
 
-        `public_key`: of a generated key; stored from format 3 on.
+        `public_key`: of a generated key; stored from format 3 on. `confine`: its constraints.
         """
         check_name(name)
         check_terms(terms)
         check_size(value)
         wanted = check_labels(labels)
+        constraints = check_confinement(confine)
 
         def decide(view: View) -> Decision[api.SecretCreated]:
             check_name_free(view, Kind.SECRET, name)
+            if constraints:
+                require_format(view, FORMAT_3, "confining a secret")
             now_s = self._requests.clock.now_s()
             by, request_id = context.principal.name, context.request_id
             version = first_version(len(value), now_s, by, request_id=request_id)
@@ -301,6 +307,7 @@ class Secrets(Contents[SecretRecord, api.Secret]):
                 labels=wanted,
                 versions=(version,),
                 next_number=2,
+                confined_to=constraints,
                 created_at=now_s,
                 updated_at=now_s,
             )
@@ -313,7 +320,8 @@ class Secrets(Contents[SecretRecord, api.Secret]):
                 "version": 1,
             }
             add_exposure_warning(response, record)
-            return Decision([*creation(record, value), *digests], response, status=201)
+            detail = f"confined to {' '.join(constraints)}" if constraints else ""
+            return Decision([*creation(record, value), *digests], response, 201, detail=detail)
 
         resource = Resource(Kind.SECRET.value, name, wanted)
         return await self._requests.run_once(context, Action.SECRET_CREATE, resource, decide)

@@ -30,6 +30,7 @@ from strongroom.cluster.control.rules.held_containers import (
     held_containers_response,
 )
 from strongroom.cluster.control.rules.placement import shortage_reason
+from strongroom.cluster.control.rules.reserved_labels import check_given_labels
 from strongroom.cluster.control.rules.responses import service_response, tasks_response
 from strongroom.cluster.control.rules.rollouts import (
     AT_ONCE,
@@ -250,6 +251,7 @@ class Services:
             spec = spec_of(body, ids, lambda named: _usable(view, principal, named))
             check_unclaimed(view, principal, service_id, spec.uid, spec.gid)
             now_s = self._requests.clock.now_s()
+            check_given_labels(view, principal, {}, spec.labels, now_s)
             record = ServiceRecord(
                 id=service_id,
                 name=body.name,
@@ -446,12 +448,14 @@ class Services:
     ) -> Decision[api.ServiceChanged]:
         before = stored.record
         check_unclaimed(view, context.principal, ServiceId(before.id), spec.uid, spec.gid)
+        now_s = self._requests.clock.now_s()
+        check_given_labels(view, context.principal, before.spec.labels, spec.labels, now_s)
         after = msgspec.structs.replace(
             before,
             spec=spec,
             previous_spec=before.spec,
             spec_number=before.spec_number + 1,
-            updated_at=self._requests.clock.now_s(),
+            updated_at=now_s,
             request_id=context.request_id,
         )
         require_service_format(view, after)

@@ -21,13 +21,15 @@ from strongroom.cluster.control.requests import (
     Result,
 )
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.reserved_labels import tagged_services
+from strongroom.cluster.control.rules.restrictions import check_reservation
 from strongroom.cluster.control.rules.trust_tokens import trusted_node_id
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api import tokens as api
 from strongroom.cluster.protocol.api.tokens import OneTimeToken
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, NotFound, TokenRefused
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records import JoinTokenRecord, Kind, TokenRole
 from strongroom.cluster.store.steps import Create, Remove
 from strongroom.cluster.store.view import Stored, View
@@ -66,12 +68,14 @@ class Tokens:
         name: str = "",
         networks: Sequence[str] = (),
         drained: bool = False,
+        reserved_for: Sequence[str] = (),
     ) -> Result[api.NewToken]:
         """Create a token for workers or managers; only this response has its text.
 
         `name`: the only name that may join; `networks`: CIDR networks from which it may be used;
-        `drained`: its nodes get no tasks until an operator activates them. Raises InvalidRequest,
-        and Conflict for a manager's token if the engine serves only one manager.
+        `drained`: its nodes get no tasks until an operator activates them; `reserved_for`: their
+        reservation. Raises InvalidRequest, and Conflict for a manager's token if the engine serves
+        only one manager.
         """
         if role is TokenRole.OPERATOR:
             raise InvalidRequest("an operator's token comes from `strongroom operator add`")
@@ -82,6 +86,9 @@ class Tokens:
             )
         if drained and role is not TokenRole.WORKER:
             raise InvalidRequest("only a worker token can admit drained nodes")
+        if reserved_for and role is not TokenRole.WORKER:
+            raise InvalidRequest("only a worker token can admit reserved nodes")
+        labels = check_reservation(reserved_for)
         _check_limits(role, ttl, uses)
         checked = check_networks(networks)
         if name:
@@ -90,6 +97,8 @@ class Tokens:
         def decide(view: View) -> Decision[api.NewToken]:
             if drained:
                 require_format(view, FORMAT_2, "a token that admits drained nodes")
+            if labels:
+                require_format(view, FORMAT_3, "a token that admits reserved nodes")
             token, record = new_token(
                 view,
                 self._entropy,
@@ -100,12 +109,18 @@ class Tokens:
                 name=name,
                 created_by=context.principal.name,
             )
-            record = msgspec.structs.replace(record, networks=checked, drained=drained)
+            record = msgspec.structs.replace(
+                record, networks=checked, drained=drained, reserved_for=labels
+            )
+            response: api.NewToken = {**describe_token(view, record), "token": None}
+            if tagged := tagged_services(view, labels):
+                response["tagged_services"] = tagged
             return Decision(
                 [Create(record)],
-                {**describe_token(view, record), "token": None},
+                response,
                 status=201,
                 shown_once=OneTimeToken(token=token.format()),
+                detail=f"reserved for {' '.join(labels)}" if labels else "",
             )
 
         resource = Resource(Kind.JOIN_TOKEN.value, role.value)
@@ -227,7 +242,7 @@ def describe_token(view: View, record: JoinTokenRecord) -> api.Token:
     """Return a token for a response, without its secret."""
     node_id = trusted_node_id(record)
     node = view.nodes.get(node_id) if node_id else None
-    return {
+    response: api.Token = {
         "id": record.id,
         "role": "trust" if node_id else record.role.value,
         "name": record.name if node is None else node.record.name,
@@ -238,3 +253,6 @@ def describe_token(view: View, record: JoinTokenRecord) -> api.Token:
         "created_at": iso_time(record.created_at),
         "created_by": record.created_by,
     }
+    if record.reserved_for:
+        response["reserved_for"] = list(record.reserved_for)
+    return response

@@ -12,7 +12,7 @@ service create`.
 import heapq
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -101,7 +101,7 @@ def unfit(node: NodeRecord | None, constraints: Iterable[Constraint]) -> str:
 
 
 class NodePool:
-    """An index of the nodes that may get tasks, by name, id and labels.
+    """An index of the nodes that may get tasks, by name, id, labels and reservation.
 
     Checking every node for every service would let an operator keep the managers busy with services
     that fit nowhere.
@@ -113,11 +113,14 @@ class NodePool:
         self._ids = frozenset(node.id for node in able)
         self._matching = defaultdict[tuple[str, str, str], set[str]](set)
         """(field, key, value) as in a constraint -> the ids of the nodes with that value."""
+        self._reserved = frozenset(node.id for node in able if node.reserved_for)
         for node in able:
             self._matching["id", "", node.id].add(node.id)
             self._matching["name", "", node.name].add(node.id)
             for key, value in node.labels.items():
                 self._matching["labels", key, value].add(node.id)
+            for label in node.reserved_for:
+                self._matching["reserved", "", label].add(node.id)
 
     def fitting(self, constraints: Sequence[str]) -> frozenset[str]:
         """Return the ids of the nodes that satisfy every constraint."""
@@ -129,6 +132,13 @@ class NodePool:
             matching = self._matching.get(key, _NO_NODES)
             found = found & matching if constraint.equal else found - matching
         return found
+
+    def accepting(self, node_ids: frozenset[str], labels: Mapping[str, str]) -> frozenset[str]:
+        """Return those nodes that are unreserved, or reserved for one of a service's labels."""
+        if not self._reserved:
+            return node_ids
+        own = (self._matching.get(("reserved", "", "=".join(one)), ()) for one in labels.items())
+        return node_ids - (node_ids & self._reserved).difference(*own)
 
 
 def check_preferences(texts: Iterable[str]) -> tuple[str, ...]:

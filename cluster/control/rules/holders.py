@@ -62,7 +62,7 @@ def check_label_change(
     holding = list(holding_services(view, SecretId(source.id)))
     lost = [
         party
-        for party in (_parties(view) if holding else ())
+        for party in (find_parties(view) if holding else ())
         if in_reach(party, source.labels, Level.USE) and not in_reach(party, labels, Level.USE)
     ]
     told, others = services_in_reach(
@@ -101,14 +101,14 @@ def is_handed_back(
             for label in before.items() - after.items()
         )
         and not in_reach(principal, after, Level.CONTROL)
-        and any(in_reach(party, after, Level.CONTROL) for party in _parties(view))
+        and any(in_reach(party, after, Level.CONTROL) for party in find_parties(view))
     )
 
 
 def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None:
     """Raise Conflict if a service would keep a secret or config that nobody who controls the
     service may use any more."""
-    were, will_be = _parties(view), _parties(view, after)
+    were, will_be = find_parties(view), find_parties(view, after)
     lost: dict[str, str] = {}
     judged: dict[tuple[frozenset[tuple[str, str]], ...], bool] = {}
     for service, source in _held_by(view, before):
@@ -155,7 +155,7 @@ def _is_entitled(
     )
 
 
-def _parties(view: View, changed: TeamRecord | None = None) -> list[Principal]:
+def find_parties(view: View, changed: TeamRecord | None = None) -> list[Principal]:
     """Return whose rights depend on labels, each set of rights once: teams, and operators with what
     all their teams grant.
 

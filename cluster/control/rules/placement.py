@@ -4,6 +4,7 @@ Rules, in this order:
 
 - A task stays while its node may keep it; no task moves just to improve the spread.
 - A task leaves a node that is drained, removed, or no longer satisfies the constraints.
+- No task is on a node that is reserved for other labels, or that one of its secrets may not go to.
 - A task on a node that is down is replaced on another node. If none fits, it is kept, because the
   node may return with it.
 - An unhealthy task moves if its service asks for that, but only to a node not tried before.
@@ -17,7 +18,7 @@ Source: docs/how-to/services.md#tasks.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
@@ -30,6 +31,12 @@ from strongroom.cluster.control.rules.constraints import (
     worst_first,
 )
 from strongroom.cluster.control.rules.findings import about, unhealthy
+from strongroom.cluster.control.rules.restrictions import (
+    MANUAL,
+    confined_secrets,
+    explain_exclusion,
+    explain_refusal,
+)
 from strongroom.cluster.control.rules.task_history import MAX_NODES_TRIED, Ending
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import IntegrityError
@@ -39,6 +46,7 @@ from strongroom.cluster.store.records import (
     NodeRecord,
     NodeState,
     NodeStatusRecord,
+    SecretRecord,
     ServiceRecord,
     TaskRecord,
     TaskState,
@@ -113,7 +121,8 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
     taken = _taken(view, service, statuses, here)
     here -= taken
     constraints = [parse_constraint(text) for text in service.spec.constraints]
-    fitting = {n.record.id for n in view.nodes.values() if not unfit(n.record, constraints)}
+    able = [n.record for n in view.nodes.values() if not unfit(n.record, constraints)]
+    fitting = {node.id for node in _permitted(view, service, able)}
     ready = {i for i in fitting - here if i in statuses and statuses[i].state is NodeState.READY}
     unchecked = _without_image_check(view, service, statuses) & ready
     ready -= unchecked
@@ -124,6 +133,8 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
                 f"it is missing on {len(unchecked)} of the nodes that fit: it has a signing "
                 f"policy, and their agents cannot check images; {_TO_CHECK_IMAGES}"
             )
+        if able and not fitting:
+            return f"it runs on no node: {_obstacle(view, service, statuses)}"
         return left_out(in_conflict) if in_conflict else ""
     down = {i for i, status in statuses.items() if status.state is NodeState.DOWN}
     steady = (here & fitting) - down
@@ -134,6 +145,12 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
         return shortage(service.spec.replicas, missing, in_conflict)
     obstacle = _obstacle(view, service, statuses)
     return f"{missing} of {service.spec.replicas} replicas wait for a node: {obstacle}"
+
+
+def _permitted(view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]) -> list[NodeRecord]:
+    """Return the nodes that no reservation or confinement closes to a service."""
+    secrets = confined_secrets(view, service.spec)
+    return [node for node in nodes if not explain_refusal(node, service.spec.labels, secrets)]
 
 
 def _without_image_check(
@@ -160,6 +177,24 @@ def _obstacle(  # one for each condition
     if not nodes:
         return "no node satisfies all constraints together"
     which = "node that fits" if constraints else "node"
+    closed = explain_exclusion(view, service, nodes)
+    if not closed:
+        return _obstacle_among(view, service, statuses, nodes, which)
+    permitted = _permitted(view, service, nodes)
+    if not permitted:
+        return f"every {which} is {closed}; see {MANUAL}"
+    obstacle = _obstacle_among(view, service, statuses, permitted, "permitted node")
+    return f"{obstacle}; every other {which} is {closed}"
+
+
+def _obstacle_among(
+    view: View,
+    service: ServiceRecord,
+    statuses: dict[str, NodeStatusRecord],
+    nodes: Iterable[NodeRecord],
+    which: str,
+) -> str:
+    """Return why none of the nodes that a service may use takes a task; `which` describes them."""
     nodes = [node for node in nodes if not unfit(node, ())]
     if not nodes:
         return f"every {which} is drained; see `strongroom node ls`"
@@ -257,6 +292,7 @@ def place(
     avoided: Mapping[str, Collection[str]] | None = None,
     signed: Collection[str] = (),
     checks_images: Mapping[str, bool | None] | None = None,
+    confined: Mapping[str, Sequence[SecretRecord]] | None = None,
 ) -> Changes:
     """Return the changes that put every task on a node that suits it.
 
@@ -267,10 +303,12 @@ def place(
     - `avoided`: service id -> nodes where its tasks were unhealthy.
     - `signed`: ids of the services that have a signing policy.
     - `checks_images`: node id -> whether its agent does; if unknown, its tasks stay.
+    - `confined`: service id -> the confined secrets that it refers to.
     """
     plan = _Plan(nodes, states, tasks, now_s, shared_uids, held_uids or {})
     plan.set_health(unhealthy or {}, avoided or {})
     plan.set_signing(signed, checks_images or {})
+    plan.set_confinements(confined or {})
     by_age = sorted(services, key=lambda service: (service.created_at, service.id))
     plan.remove_orphans({service.id for service in by_age})
     for service in sorted(by_age, key=uid_seniority):
@@ -328,6 +366,7 @@ class _Plan:
         self._avoided: Mapping[str, Collection[str]] = {}
         self._signed: Collection[str] = ()
         self._checks_images: Mapping[str, bool | None] = {}
+        self._confined: Mapping[str, Sequence[SecretRecord]] = {}
         self._skipped: list[Skipped] = []
 
     def changes(self) -> Changes:
@@ -348,6 +387,10 @@ class _Plan:
     ) -> None:
         """Set which services need a check of images, and which agents make it; see `place`."""
         self._signed, self._checks_images = signed, checks_images
+
+    def set_confinements(self, confined: Mapping[str, Sequence[SecretRecord]]) -> None:
+        """Set the confined secrets of each service; see `place`."""
+        self._confined = confined
 
     def remove_orphans(self, service_ids: Collection[str]) -> None:
         """Remove the tasks of removed services."""
@@ -404,6 +447,9 @@ class _Plan:
         """Return why a task ends although its node is suitable, or ""."""
         if task.state is not TaskState.RUNNING:
             return "it was shut down"
+        node, secrets = self._nodes[task.node_id], self._confined.get(service.id, ())
+        if refusal := explain_refusal(node, service.spec.labels, secrets):
+            return refusal
         if service.id in self._signed and self._checks_images.get(task.node_id) is False:
             return NO_IMAGE_CHECK
         if not self._uid_free(service, task.node_id):
@@ -495,7 +541,9 @@ class _Plan:
             ready = (node for node in self._nodes.values() if self._state(node) is NodeState.READY)
             self._pool = NodePool(ready)
         here = {task.node_id for task in self._tasks.get(service.id, [])}
-        fitting = self._pool.fitting(service.spec.constraints) - here
+        confining = {text for one in self._confined.get(service.id, ()) for text in one.confined_to}
+        fitting = self._pool.fitting((*service.spec.constraints, *confining)) - here
+        fitting = self._pool.accepting(fitting, service.spec.labels)
         if service.id in self._signed:
             fitting = frozenset(filter(self._checks_images.get, fitting))
         free = fitting.difference(*(self._holders[uid] for uid in self._uids_of(service)))

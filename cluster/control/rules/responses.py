@@ -9,6 +9,7 @@ from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.rules.holders import referring_services, services_in_reach
 from strongroom.cluster.control.rules.receipts import must_rotate, volumes_response
 from strongroom.cluster.control.rules.restored import retains_lost_version
+from strongroom.cluster.control.rules.restrictions import explain_withholding
 from strongroom.cluster.control.rules.revocations import owed_revocations
 from strongroom.cluster.control.rules.rollouts import desired_version
 from strongroom.cluster.control.rules.rotation import BY_HAND, GIVEN_UP, SUPERSEDED, latest_rotation
@@ -160,7 +161,7 @@ def _secret(
     secret: SecretRecord, rotation: RotationRecord | None, used_by: tuple[list[str], int]
 ) -> Secret:
     names, others = used_by
-    return {
+    response: Secret = {
         "id": secret.id,
         "name": secret.name,
         "labels": secret.labels,
@@ -177,6 +178,9 @@ def _secret(
         "used_by": names,
         "used_by_others": others,
     }
+    if secret.confined_to:
+        response["confined_to"] = list(secret.confined_to)
+    return response
 
 
 def _version(version: SecretVersion) -> Version:
@@ -285,6 +289,7 @@ def _task(view: View, service: ServiceRecord, task: TaskRecord) -> Task:
     held = view.holds.spec(task)
     spec = held.spec if held is not None else service.spec
     health = _health(service, status)
+    withheld = explain_withholding(view, task, service)
     return {
         "node": node.record.name if node is not None else task.node_id,
         "node_id": task.node_id,
@@ -293,13 +298,16 @@ def _task(view: View, service: ServiceRecord, task: TaskRecord) -> Task:
         "reason": task.reason,
         "since": iso_time(task.created_at),
         "spec_number": status.spec_number if status is not None else None,
-        "error": _error(status) if status is not None else "",
-        "files_error": status.error if status is not None else "",
+        "error": withheld or (_error(status) if status is not None else ""),
+        "files_error": withheld or (status.error if status is not None else ""),
         "health": health["health"],
         "health_detail": health["health_detail"],
         "health_since": health["health_since"],
         "volumes": volumes_response(view, task.id),
-        "references": [_mounted(view, task, reference, status) for reference in spec.references],
+        "references": [
+            _mounted(view, task, reference, None if withheld else status)
+            for reference in spec.references
+        ],
     }
 
 

@@ -23,6 +23,8 @@ class Node(TypedDict):
     name: str
     labels: dict[str, str]
     availability: str
+    reserved_for: NotRequired[list[str]]
+    """If present, it takes only services with one of these labels."""
     waits_for_admission: NotRequired[bool]
     """Whether it is of a restored backup, and gets nothing until an admin admits it."""
     state: str

@@ -33,6 +33,8 @@ class GeneratedSecret(Body):
     length: int = 0
     labels: Mapping[str, str] = {}
     terms: VersionTerms = VersionTerms()
+    confine: Sequence[str] = ()
+    """Constraints that a node must satisfy to get the secret."""
 
 
 class Rollback(Body):
@@ -93,6 +95,8 @@ class Secret(SignedBy):
     id: str
     name: str
     labels: dict[str, str]
+    confined_to: NotRequired[list[str]]
+    """If present, only nodes that satisfy all of these constraints get it."""
     must_rotate: str
     """Why it must be rotated, or empty."""
     versions: list[Version]
@@ -182,10 +186,12 @@ def create_secret(
     overlap_s: float | None = None,
     expires_in_s: float | None = None,
     expires_at: str | None = None,
+    confine: Sequence[str] = (),
     template_driver: str | None = None,
 ) -> SecretCreated:
-    """Create a secret; the body is its first version's value, the labels are `label=KEY=VALUE`. A
-    `template_driver` is refused."""
+    """Create a secret; the body is its first version's value, the labels are `label=KEY=VALUE`.
+    With `confine=CONSTRAINT`, only nodes that satisfy it get the secret. A `template_driver` is
+    refused."""
 
 
 @operation("POST", "/v1/secrets/{name}/generated", status=201)

@@ -83,6 +83,8 @@ class Status(ClusterSummary):
     number by state. A field that depends on a damaged record is null."""
 
     expiring: list[ExpiringVersion]
+    advice: NotRequired[list[str]]
+    """Optional settings that would make this cluster safer; nothing is wrong without them."""
 
 
 @operation("GET", "/v1/status")

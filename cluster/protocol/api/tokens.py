@@ -1,7 +1,7 @@
 """Join tokens, and the trust tokens with which a node gets a new key."""
 
 from collections.abc import Sequence
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body, Bounds, Written, operation
 
@@ -15,6 +15,8 @@ class TokenDraft(Body):
     name: str = ""
     networks: Sequence[str] = ()
     drained: bool = False
+    reserved_for: Sequence[str] = ()
+    """Labels as `KEY=VALUE`; its nodes take only services with one of them."""
 
 
 class TrustTokenDraft(Body):
@@ -38,6 +40,7 @@ class Token(Written):
     name: str
     networks: list[str]
     drained: bool
+    reserved_for: NotRequired[list[str]]
     uses_left: int
     expires_at: str
     created_at: str
@@ -46,6 +49,9 @@ class Token(Written):
 
 class NewToken(Token, OneTimeToken):
     """A new token; `token` is null in the response to a repeated request."""
+
+    tagged_services: NotRequired[list[str]]
+    """Services that have a reserved label, and that somebody without rights to it controls."""
 
 
 class TokenList(TypedDict):

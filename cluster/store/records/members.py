@@ -41,6 +41,8 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The step of an authority's rotation in which its newest certificate was issued."""
     created_by: str = ""
     """Who created its join token. Format 3."""
+    reserved_for: tuple[str, ...] = ()
+    """Labels as `KEY=VALUE`; if set, it takes only services with one of them. Format 3."""
 
     @property
     def waits(self) -> bool:
@@ -237,6 +239,8 @@ class JoinTokenRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """If set, the CIDR networks it may be used from."""
     drained: bool = False
     """Whether admitted nodes get no tasks until an operator activates them."""
+    reserved_for: tuple[str, ...] = ()
+    """The reservation of admitted nodes. Format 3."""
     created_at: float
     created_by: str
 

@@ -166,6 +166,8 @@ class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
     """The values of these versions are retained, whatever `keep` says."""
     other_passwords: tuple[str, ...] = ()
     """Descriptions of what else the account accepted at the last revocation; never a value."""
+    confined_to: tuple[str, ...] = ()
+    """Constraints that a node must satisfy to get any version. Format 3."""
     owner_decides: bool = False
     """Whether foreign services only follow its rotations; see `control.rules.ownership`."""
 

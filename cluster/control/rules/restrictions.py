@@ -1,0 +1,133 @@
+"""Reserved nodes and confined secrets: may this node have this service's files? Pure.
+
+A *reserved* node takes only services that have one of its labels. A *confined* secret goes only to
+nodes that satisfy its constraints, whichever service refers to it. Placement asks with the
+service's present spec. Every delivery asks again, with the spec that it would send, because
+placement may lag and a rollout may hold a task at an earlier spec.
+
+The reasons name no label and no constraint: whoever sees a service may not see those. Source:
+docs/how-to/reserve-nodes.md.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
+from typing import Final
+
+from strongroom.cluster.control.rules.constraints import (
+    MAX_CONSTRAINTS,
+    parse_constraint,
+)
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.ids import NodeId, ServiceId
+from strongroom.cluster.protocol.labels import check_labels
+from strongroom.cluster.store.indexes import label_of
+from strongroom.cluster.store.records import (
+    NodeRecord,
+    SecretRecord,
+    ServiceRecord,
+    ServiceSpec,
+    TaskRecord,
+)
+from strongroom.cluster.store.view import View
+
+MAX_RESERVED_LABELS: Final = 16
+MANUAL: Final = "docs/how-to/reserve-nodes.md"
+
+_parse_cached = lru_cache(maxsize=1024)(parse_constraint)
+
+
+def check_reservation(texts: Iterable[str]) -> tuple[str, ...]:
+    """Return the labels of a reservation, sorted and each once. Raises InvalidRequest."""
+    labels = tuple(sorted(set(texts)))
+    for text in labels:
+        if "=" not in text:
+            raise InvalidRequest("a node is reserved for a label; write it as KEY=VALUE")
+        check_labels(dict([label_of(text)]))
+    if len(labels) > MAX_RESERVED_LABELS:
+        raise InvalidRequest(f"a node is reserved for at most {MAX_RESERVED_LABELS} labels")
+    return labels
+
+
+def check_confinement(texts: Iterable[str]) -> tuple[str, ...]:
+    """Return a secret's constraints, normalised, sorted and each once. Raises InvalidRequest."""
+    constraints = tuple(sorted({str(parse_constraint(text)) for text in texts}))
+    if len(constraints) > MAX_CONSTRAINTS:
+        raise InvalidRequest(f"a secret is confined by at most {MAX_CONSTRAINTS} constraints")
+    return constraints
+
+
+def accepts(node: NodeRecord, labels: Mapping[str, str]) -> bool:
+    """Return whether a node's reservation, if any, admits a service with these labels."""
+    return not node.reserved_for or any(
+        labels.get(key) == value for key, value in map(label_of, node.reserved_for)
+    )
+
+
+def may_hold(node: NodeRecord, secret: SecretRecord) -> bool:
+    """Return whether a node satisfies a secret's confinement, if any."""
+    return all(_parse_cached(text).holds(node) for text in secret.confined_to)
+
+
+def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
+    """Return the confined secrets that a spec refers to; its templates can insert no others.
+
+    A damaged secret is left out: its services are neither placed nor delivered.
+    """
+    if not view.has_confined_secrets:
+        return []
+    found = map(view.secrets.get_intact, dict.fromkeys(one.secret_id for one in spec.references))
+    return [stored.record for stored in found if stored is not None and stored.record.confined_to]
+
+
+def confinements(view: View) -> dict[str, list[SecretRecord]]:
+    """Return the confined secrets of each service that has some, by service id."""
+    services = view.services.values() if view.has_confined_secrets else ()
+    found = {one.record.id: confined_secrets(view, one.record.spec) for one in services}
+    return {service_id: secrets for service_id, secrets in found.items() if secrets}
+
+
+def explain_refusal(
+    node: NodeRecord, labels: Mapping[str, str], secrets: Sequence[SecretRecord]
+) -> str:
+    """Return why a node may not have a service with these labels and confined secrets, or ""."""
+    if not accepts(node, labels):
+        return f"node {node.name} is reserved for a label that the service lacks"
+    for secret in secrets:
+        if not may_hold(node, secret):
+            return f"secret {secret.name} is confined to other nodes than {node.name}"
+    return ""
+
+
+def explain_withholding(view: View, task: TaskRecord, service: ServiceRecord) -> str:
+    """Return why a placed task gets neither files nor a certificate, or "".
+
+    The present labels count also for a held spec, because labels are rights.
+    """
+    node = view.nodes.get(task.node_id)
+    if node is None or not (node.record.reserved_for or view.has_confined_secrets):
+        return ""
+    held = view.holds.spec(task)
+    secrets = confined_secrets(view, service.spec if held is None else held.spec)
+    return explain_refusal(node.record, service.spec.labels, secrets)
+
+
+def holds_forbidden_secret(view: View, node: NodeRecord, service_id: str) -> bool:
+    """Return whether, by its receipts, a node has for a service a secret that it may not have."""
+    receipts = view.receipts_of_task(ServiceId(service_id), NodeId(node.id))
+    held = {one.record.secret_id for one in receipts if one.record.acked_at is not None}
+    return not all(may_hold(node, one.record) for one in view.secrets.intact(frozenset(held)))
+
+
+def explain_exclusion(view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]) -> str:
+    """Return which restrictions keep a service off some of these nodes, or ""."""
+    secrets = confined_secrets(view, service.spec)
+    is_reserved, names = False, set[str]()
+    for node in nodes:
+        if accepts(node, service.spec.labels):
+            names.update(secret.name for secret in secrets if not may_hold(node, secret))
+        else:
+            is_reserved = True
+    reasons = ["reserved for a label that the service lacks"] if is_reserved else []
+    if names:
+        reasons.append(f"not among the nodes that secret {', '.join(sorted(names))} is confined to")
+    return ", or ".join(reasons)

@@ -1,0 +1,235 @@
+"""Reserved nodes and confined secrets: placement, previews, and who may give a reserved label."""
+
+import pytest
+
+from strongroom.cluster.control.callers import grants_of
+from strongroom.cluster.control.operations import services as service_operations
+from strongroom.cluster.control.operations.restrictions import Restrictions
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.rules.reserved_labels import advise_on_shared_nodes
+from strongroom.cluster.pki import csr
+from strongroom.cluster.protocol.api.restrictions import RestrictionChange
+from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records import (
+    Level,
+    NodeState,
+    OperatorRecord,
+    OperatorRole,
+    TeamRecord,
+    TokenRole,
+)
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, drafted, operator
+
+RED, BLUE = {"team": "red"}, {"team": "blue"}
+PROD = "node.labels.env==prod"
+
+
+async def reserve(lab, node, *add, remove=(), by=ADMIN, confirmed=True):
+    change = RestrictionChange(add=add, remove=remove, confirmed=confirmed)
+    return (await Restrictions(lab.requests).reserve(lab.context(by), node, change)).body
+
+
+async def confine(lab, secret, *add, remove=(), by=ADMIN, confirmed=True):
+    change = RestrictionChange(add=add, remove=remove, confirmed=confirmed)
+    return (await Restrictions(lab.requests).confine(lab.context(by), secret, change)).body
+
+
+async def member(lab, name, grants):
+    await lab.write(OperatorRecord(id=name, role=OperatorRole.MEMBER, created_at=0.0))
+    members = {name: Level.CONTROL}
+    await lab.write(TeamRecord(id=name, members=members, groups={}, grants=grants, created_at=0.0))
+    identity = operator(name, Role.MEMBER).identity
+    granted = grants_of(lab.view, lab.view.operators[name].record)
+    return Principal(identity, str(identity), Role.MEMBER, grants=granted)
+
+
+async def placed(lab, service):
+    await lab.settle(lab.duty())
+    return lab.placed(service)
+
+
+@pytest.fixture
+async def nodes(lab):
+    for name in ("prod", "laptop"):
+        await lab.join(name)
+    await lab.nodes.update(lab.context(), "prod", add_labels={"env": "prod"})
+    await lab.secret("db", **BLUE)
+
+
+pytestmark = pytest.mark.usefixtures("nodes")
+
+
+@pytest.mark.threat("T-140")
+async def test_reserved_node_has_only_services_with_one_of_its_labels(lab):
+    await lab.service("shop", labels=RED, is_global=True)
+    await lab.service("pay", labels=BLUE, is_global=True, uid=21_001)
+    assert await placed(lab, "shop") == {"prod", "laptop"}
+    await reserve(lab, "prod", "team=blue")
+    assert (await placed(lab, "shop"), lab.placed("pay")) == ({"laptop"}, {"prod", "laptop"})
+    (ended,) = lab.services.ended_tasks(DEPLOYER, "shop")
+    assert ended["reason"] == "node prod is reserved for a label that the service lacks"
+
+    await reserve(lab, "prod", "team=red")
+    assert await placed(lab, "shop") == {"prod", "laptop"}
+    await lab.services.update(lab.context(), "pay", drafted("pay", is_global=True, uid=21_001))
+    assert await placed(lab, "pay") == {"laptop"}
+    await reserve(lab, "prod", remove=("team=red", "team=blue"))
+    assert await placed(lab, "pay") == {"prod", "laptop"}
+
+
+async def test_replica_moves_and_waits_with_a_reason_that_names_no_label(lab):
+    await lab.service("shop", labels=RED)
+    (first,) = await placed(lab, "shop")
+    await reserve(lab, first, "team=blue")
+    (second,) = await placed(lab, "shop")
+    await reserve(lab, second, "team=blue")
+    assert (second != first, await placed(lab, "shop")) == (True, set())
+    reason = lab.services.waiting(DEPLOYER, "shop")
+    assert "every node is reserved for a label that the service lacks" in reason
+    assert "blue" not in reason
+
+
+@pytest.mark.threat("T-142")
+async def test_confined_secret_follows_node_labels_and_specs(lab):
+    await lab.service("pay", "db", replicas=2)
+    await confine(lab, "db", PROD)
+    assert await placed(lab, "pay") == {"prod"}
+    assert "nodes that secret db is confined to" in lab.services.waiting(ADMIN, "pay")
+
+    await lab.services.update(lab.context(), "pay", drafted("pay", replicas=2))
+    assert await placed(lab, "pay") == {"prod", "laptop"}
+    await lab.services.rollback(lab.context(), "pay")
+    assert await placed(lab, "pay") == {"prod"}
+    await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"))
+    await lab.secrets.set_labels(lab.context(), "db", RED, (), keep_services=True)
+    await lab.nodes.update(lab.context(), "prod", add_labels={}, remove_labels=["env"])
+    assert await placed(lab, "pay") == set()
+    await confine(lab, "db", remove=(" node.labels.env == prod",))
+    assert await placed(lab, "pay") == {"prod", "laptop"}
+
+
+async def test_global_service_without_a_permitted_node_has_a_reason(lab):
+    await lab.secrets.create(lab.context(), "key", {}, SecretBytes(b"x"), confine=[PROD])
+    await lab.service("debug", "key", is_global=True, constraints=("node.name==laptop",))
+    assert await placed(lab, "debug") == set()
+    assert "secret key is confined to" in lab.services.waiting(ADMIN, "debug")
+
+
+async def test_change_that_ends_tasks_needs_confirmation_and_names_only_visible_services(lab):
+    alice = await member(lab, "alice", {"team=blue": Level.CONTROL})
+    await lab.service("pay", "db", labels=BLUE, is_global=True)
+    await lab.service("shop", "db", labels=RED, is_global=True, uid=21_001)
+    await lab.settle(lab.duty())
+    change = RestrictionChange(add=[PROD])
+    preview = Restrictions(lab.requests).preview_confinement(alice, "db", change)
+    assert preview["tasks"] == [{"service": "pay", "node": "laptop", "is_connected": True}]
+    assert (preview["hidden_tasks"], "shop" in str(preview)) == (1, False)
+    with pytest.raises(Conflict, match="--yes"):
+        await confine(lab, "db", PROD, by=alice, confirmed=False)
+    with pytest.raises(Conflict, match="--yes"):
+        await reserve(lab, "prod", "team=blue", confirmed=False)
+    assert await placed(lab, "shop") == {"prod", "laptop"}
+    await confine(lab, "db", PROD, by=alice)
+    assert await placed(lab, "shop") == {"prod"}
+
+
+async def test_use_of_a_secret_neither_lifts_its_confinement_nor_reserves_a_node(lab):
+    bob = await member(lab, "bob", {"team=red": Level.CONTROL, "team=blue": Level.USE})
+    await confine(lab, "db", PROD)
+    with pytest.raises(PermissionDenied):
+        await confine(lab, "db", remove=(PROD,), by=bob)
+    with pytest.raises(PermissionDenied):
+        await reserve(lab, "prod", "team=red", by=bob)
+
+
+@pytest.mark.threat("T-141")
+@pytest.mark.control(
+    "T-141", without="cluster/control/rules/reserved_labels.py::check_given_labels"
+)
+async def test_reserved_label_is_no_tag(lab, monkeypatch):
+    bob = await member(lab, "bob", {"team=red": Level.CONTROL, "zone=pci": Level.USE})
+    tagged = {**RED, "zone": "pci"}
+    await lab.service("old", labels=tagged)
+    await lab.services.update(lab.context(), "old", drafted("old", labels=RED))
+    await reserve(lab, "prod", "zone=pci")
+    for who in (bob, DEPLOYER):
+        for attempt in (
+            lambda context: lab.services.create(context, drafted("new", labels=tagged, uid=21_001)),
+            lambda context: lab.services.update(context, "old", drafted("old", labels=tagged)),
+            lambda context: lab.services.rollback(context, "old"),
+        ):
+            with pytest.raises(PermissionDenied, match="nodes are reserved for label zone=pci"):
+                await attempt(lab.context(who))
+    monkeypatch.setattr(service_operations, "check_given_labels", lambda *_: None)
+    draft = drafted("old", labels=tagged, is_global=True)
+    await lab.services.update(lab.context(DEPLOYER), "old", draft)
+    assert "prod" in await placed(lab, "old")
+
+
+async def test_control_of_the_label_or_a_scope_with_it_gives_it(lab):
+    await reserve(lab, "prod", "team=red", "zone=pci")
+    alice = await member(lab, "alice", {"zone=pci": Level.CONTROL})
+    draft = drafted("pay", labels={"zone": "pci"}, is_global=True)
+    await lab.services.create(lab.context(alice), draft)
+    draft = drafted("shop", labels=RED, is_global=True, uid=21_001)
+    await lab.services.create(lab.context(DEPLOYER), draft)
+    assert await placed(lab, "pay") == lab.placed("shop") == {"prod", "laptop"}
+
+
+async def test_tag_from_before_the_reservation_is_listed(lab):
+    await lab.service("shop", labels={**RED, "zone": "pci"})
+    await lab.service("pay", labels={"zone": "pci"}, uid=21_001)
+    with pytest.raises(Conflict):
+        await reserve(lab, "prod", "zone=pci", confirmed=False)
+    assert (await reserve(lab, "prod", "zone=pci"))["tagged_services"] == ["shop"]
+
+
+async def test_token_protects_its_label_and_reserves_its_nodes(lab):
+    token = await lab.token(reserved_for=["zone=pci"])
+    draft = drafted("shop", labels={**RED, "zone": "pci"})
+    with pytest.raises(PermissionDenied):
+        await lab.services.create(lab.context(DEPLOYER), draft)
+    reply = await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "vault", "127.0.0.1")
+    await lab.state(reply["node_id"], NodeState.READY)
+    await lab.service("shop", labels=RED, is_global=True)
+    assert await placed(lab, "shop") == {"prod", "laptop"}
+    assert lab.nodes.inspect(ADMIN, "vault")["reserved_for"] == ["zone=pci"]
+    with pytest.raises(InvalidRequest, match="only a worker token"):
+        await lab.token(TokenRole.MANAGER, reserved_for=["zone=pci"])
+
+
+async def test_mistakes_change_nothing(lab):
+    for wrong in ("team", "=blue", "team=a b", "team==blue"):
+        with pytest.raises(InvalidRequest):
+            await reserve(lab, "prod", wrong)
+    with pytest.raises(InvalidRequest, match=r"node\.labels\.KEY==VALUE"):
+        await confine(lab, "db", "env=prod")
+    with pytest.raises(Conflict, match="is not reserved for team=blue"):
+        await reserve(lab, "prod", remove=("team=blue",))
+    lab.view.format = 2
+    for attempt in (
+        lambda: reserve(lab, "prod", "team=blue"),
+        lambda: confine(lab, "db", PROD),
+        lambda: lab.token(reserved_for=["team=blue"]),
+        lambda: lab.secrets.create(lab.context(), "key", {}, SecretBytes(b"x"), confine=[PROD]),
+    ):
+        with pytest.raises(Conflict, match="upgrade finish"):
+            await attempt()
+
+
+async def test_status_advises_while_teams_share_unreserved_nodes(lab):
+    alice = await member(lab, "alice", {"team=blue": Level.CONTROL})
+    stranger = await member(lab, "sam", {"team=green": Level.CONTROL})
+    await member(lab, "ops", {"team=blue": Level.CONTROL, "team=red": Level.CONTROL})
+    await lab.service("pay", labels=BLUE, constraints=("node.name==prod",))
+    await lab.service("backup", is_global=True, uid=21_002)
+    await lab.settle(lab.duty())
+    assert advise_on_shared_nodes(lab.view, ADMIN) == []
+    await lab.service("shop", labels=RED, is_global=True, uid=21_001)
+    await lab.settle(lab.duty())
+    assert "--reserve" in advise_on_shared_nodes(lab.view, AUDITOR)[0]
+    assert "--confine" in advise_on_shared_nodes(lab.view, alice)[0]
+    assert advise_on_shared_nodes(lab.view, stranger) == []
+    await reserve(lab, "prod", "team=blue")
+    assert advise_on_shared_nodes(lab.view, ADMIN) == []
