@@ -34,6 +34,16 @@ except docker.errors.APIError as error:
     assert error.status_code == 409, error
 node.reload()
 assert node.attrs["Spec"]["Labels"] == {"zone": "a"}
+service = client.services.get("web")
+service.update(secrets=[docker.types.SecretReference(secret.id, "login")], fetch_current_spec=True)
+service.reload()
+service.scale(0)
+service.reload()
+spec = service.attrs["Spec"]
+assert spec["Mode"] == {"Replicated": {"Replicas": 0}}
+assert spec["TaskTemplate"]["ContainerSpec"]["Secrets"][0]["SecretID"] == secret.id
+service.remove()
+secret = client.secrets.create(name="unused", data=b"pw")
 secret.remove()
 try:
     client.api.inspect_secret(secret.id)
@@ -46,7 +56,8 @@ def test_docker_py_works_with_the_bundle():
     if not PACKAGES.exists():
         pytest.skip("no clients: run tools/setup_peers.sh")
     (packages,) = PACKAGES.glob("python*/site-packages")
-    with operator_with_docker() as (_cluster, ada):
+    with operator_with_docker() as (cluster, ada):
+        cluster.create_service("web", 24_401)
         ada.ok("context", "export", "--docker", "bundle")
         lines = (ada.home / "bundle/env.sh").read_text().splitlines()
         ada.env.update(shlex.split(line.removeprefix("export "))[0].split("=", 1) for line in lines)

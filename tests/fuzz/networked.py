@@ -19,7 +19,9 @@ from strongroom.agent.identity import check_leaf
 from strongroom.agent.local_http import read_request, server_side
 from strongroom.agent.plugin import server as plugin_server
 from strongroom.agent.workload import call, server, vault
+from strongroom.cluster.api.bodies import decode_body
 from strongroom.cluster.api.docker.filters import Filters
+from strongroom.cluster.api.docker.service_specs import changed_spec
 from strongroom.cluster.hook.mariadb_account import format_rules, parse_definition, parse_privileges
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.csr import OldLeaf, check_received
@@ -29,6 +31,7 @@ from strongroom.cluster.pki.tls import caller_from_der
 from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol import https_client, ids, responses, wire
 from strongroom.cluster.protocol.addresses import parse_loopback_url
+from strongroom.cluster.protocol.api.docker import DockerServiceUpdate
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
 from strongroom.cluster.protocol.https_client import Deadline
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
@@ -44,6 +47,7 @@ from tests.support.authority import ClusterAuthority
 from tests.support.entropy import SeededEntropy
 from tests.support.id_tokens import claims_of, id_token, new_signer, sign_on_record
 from tests.support.node import Held
+from tests.unit.api.test_docker_service_specs import PRESENT, shown
 
 ENTROPY: Final = SeededEntropy(5)
 AUTHORITY: Final = ClusterAuthority()
@@ -272,6 +276,14 @@ TARGETS: Final = (
         declared=(h11.ProtocolError,),
         words=(b"\r\n", b"Transfer-Encoding: chunked"),
         may_echo=True,  # nothing of the error is logged or answered
+    ),
+    Target(
+        "docker-service-spec",
+        lambda sent: changed_spec(PRESENT, decode_body(sent, DockerServiceUpdate), lambda *_: None),
+        (
+            json.dumps(shown()).encode(),
+            b'{"TaskTemplate": {"ContainerSpec": {"Env": ["A=c4n4ry77"]}}}',
+        ),
     ),
     Target(
         "docker-filters",

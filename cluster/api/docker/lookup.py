@@ -14,6 +14,7 @@ from strongroom.cluster.protocol.api.secrets import Secret
 from strongroom.cluster.protocol.api.services import Service
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import is_id
+from strongroom.cluster.store import tables
 from strongroom.cluster.store.records import ConfigRecord, SecretRecord, ServiceRecord
 from strongroom.cluster.store.view import Table
 
@@ -57,7 +58,7 @@ def name_of(principal: Principal, table: Named, text: str) -> str:
     if not names:
         return text
     first = next(iter(table.by_name(prefix=text)), None)
-    if first is not None and first.record.name == text:
+    if first is not None and tables.name_of(first.record) == text:
         return text
     return names[only_match(text, names) or ""]
 

@@ -212,7 +212,7 @@ def _known_fields(sent: object, hint: object, path: str) -> object:
         ]
     if not bodies or not isinstance(sent, dict):
         return sent
-    fields = body_fields(bodies[0])  # type: ignore[arg-type]  # a class, as tested above
+    fields = body_fields(bodies[0])
     names = {name.lower(): name for name in fields}
     known = {}
     for key, value in sent.items():
