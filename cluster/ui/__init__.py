@@ -8,5 +8,7 @@ so rights and audit are the operator's. No route of it fetches a secret's value.
     client     requests to the managers, and what the operator's role may not see
     pages      routes, templates, live updates
     commands   the commands that a page shows
-    views/     one module for each view: answers of the managers in, the template's values out
+    filters    what templates do to values
+    listing    search, order and pages of a list
+    views/     one module for each noun: answers of the managers in, the template's values out
 """

@@ -4,19 +4,22 @@ Only reads: it sends no request that writes, and none that fetches a value.
 """
 
 from argparse import Namespace
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Final, TypeVar
 
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.api.declaration import ApiRequest
-from strongroom.cluster.protocol.errors import InvariantViolation, PermissionDenied
+from strongroom.cluster.protocol.errors import InvariantViolation, NotFound, PermissionDenied
 
 AT_ONCE: Final = 8
 """Requests of one page that run at the same time."""
 
-FROM_DIGITS: Final = 7
+REFUSED_FOR: Final = timedelta(minutes=5)
+"""How long an optional request is not repeated after a refusal, which the audit log records."""
+SEEING_ALL: Final = frozenset({"admin", "auditor"})
+"""The roles that see nodes, operators and the audit log."""
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -37,6 +40,11 @@ class PageClient:
         self.kept = kept if kept is not None else {}
         """What a view keeps for its next drawing, for as long as the command runs."""
 
+    @property
+    def sees_all(self) -> bool:
+        """Whether the operator's role sees nodes, operators and the audit log."""
+        return self.context.role in SEEING_ALL
+
     def send(self, request: ApiRequest[R]) -> R:
         """Return a manager's response to a read."""
         if request.method != "GET":
@@ -51,6 +59,19 @@ class PageClient:
             self.hidden.append(what)
             return None
 
+    def send_optional(self, request: ApiRequest[R]) -> R | None:
+        """Return the response; None if the operator may not see it, or the managers lack it."""
+        key = f"refused {request.target}"
+        if key in self.kept and self.now() < self.kept[key] + REFUSED_FOR:
+            return None
+        try:
+            return self.send(request)
+        except PermissionDenied:
+            self.kept[key] = self.now()
+        except NotFound:
+            pass
+        return None
+
     def each(self, fetch: Callable[[T], R], wanted: Iterable[T]) -> Sequence[R]:
         """Return `fetch` of each, in order, asked at the same time."""
         with ThreadPoolExecutor(AT_ONCE) as threads:
@@ -63,9 +84,3 @@ class PageClient:
     def remember_managers(self, endpoints: Sequence[str]) -> None:
         """Store the managers' addresses, as `strongroom status` does."""
         self._connection.remember_managers(endpoints)
-
-
-def first_row(query: Mapping[str, str]) -> int:
-    """Return how many rows are before the page that `from` in an address selects."""
-    given = query.get("from", "")
-    return int(given) if given.isdecimal() and len(given) <= FROM_DIGITS else 0

@@ -13,6 +13,15 @@ _QUOTED: Final = re.compile(r"`([^`]+)`")
 _PROGRAM: Final = "strongroom "
 _ON_A_MACHINE: Final = frozenset({"doctor", "init", "join", "manager", "store", "ui", "unlock"})
 """Commands for a manager's machine, where the operator's contexts are not."""
+_PLAIN: Final = re.compile(r"(strongroom(-agent)?|systemctl start)( [\w.,:=/@+-]+)+", re.ASCII)
+"""One command with plain words: a shell does nothing with it but run that program."""
+_HARMFUL: Final = re.compile(
+    r" (secret|config|service|node|manager|team|project) (rm|remove)\b"
+    r"| (evict|prune|drain|restore|recover-quorum|accept|discard|--discard|--resume|--force|--yes"
+    r"|--abandon-revocation|--signed-by-rm|--give-up|--overlap|--uid|--rotate-every)\b"
+)
+"""Words that delete, cut off or give up a protection. A message may name such a command with its
+condition, but it gets no line of its own to copy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,9 +43,17 @@ class Commands:
         return f"{_PROGRAM}--context {shlex.quote(self.context)} {line.removeprefix(_PROGRAM)}"
 
     def named_in(self, message: str) -> list[str]:
-        """Return the commands that a manager's message names in backquotes."""
-        found = [text for text in _QUOTED.findall(message) if text.startswith("strongroom")]
-        return [self.for_context(text) for text in dict.fromkeys(found)]
+        """Return the commands that a message names in backquotes, and that can be offered."""
+        found = (text for text in _QUOTED.findall(message) if text.startswith("strongroom"))
+        return [line for text in dict.fromkeys(found) if (line := self.offered(text))]
+
+    def offered(self, line: str) -> str | None:
+        """Return a command from a manager's text, or None if it must not be offered for copying.
+
+        Such a text can quote a node, a hook or the page's own address.
+        """
+        is_safe = _PLAIN.fullmatch(line) and not _HARMFUL.search(line)
+        return self.for_context(line) if is_safe else None
 
 
 def explained(message: str) -> Markup:

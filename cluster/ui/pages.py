@@ -32,10 +32,20 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.printable import printable
 from strongroom.cluster.system import Clock
-from strongroom.cluster.ui import picture, views
-from strongroom.cluster.ui.client import PageClient
-from strongroom.cluster.ui.commands import Commands, explained
+from strongroom.cluster.ui import filters, picture
+from strongroom.cluster.ui.client import SEEING_ALL, PageClient
+from strongroom.cluster.ui.commands import Commands
 from strongroom.cluster.ui.forms.offers import Offers
+from strongroom.cluster.ui.views import (
+    audit,
+    cluster,
+    configs,
+    nodes,
+    rollouts,
+    secrets,
+    services,
+    teams,
+)
 
 PAUSE_S: Final = 2.0
 PICTURE_PAUSE_S: Final = 0.5
@@ -43,6 +53,8 @@ OK: Final = 200
 SHARE: Final = 10
 """A page that updates itself waits this many times as long as its last drawing took, so that
 several open pages load the managers little."""
+READING: Final = SEEING_ALL | {"deployer", "member"}
+"""All roles but `backup`, which reads nothing."""
 
 _HERE: Final = Path(__file__).parent
 
@@ -63,19 +75,46 @@ class Shown(NamedTuple):
     """The least time between two drawings while it updates itself."""
     without_cluster: Callable[[str], dict[str, object]] | None = None
     """For a page that has content of its own: takes why `view` failed, returns the values."""
+    roles: frozenset[str] = READING
+    """The roles that have its tab. The managers decide what a role gets at its address."""
+    group: str = ""
+    """Tabs of one group stand together."""
 
 
 VIEWS: Final = (
-    Shown("/", "attention.html", views.attention, "Attention"),
-    Shown("/picture", "picture.html", picture.picture, "Live picture", PICTURE_PAUSE_S),
-    Shown("/secrets", "secrets.html", views.secrets, "Secrets"),
-    Shown("/secrets/{name}", "secret.html", views.secret),
-    Shown("/nodes", "nodes.html", views.nodes, "Nodes"),
-    Shown("/nodes/{name}", "node.html", views.node),
-    Shown("/rollouts", "rollouts.html", views.rollouts, "Rollouts"),
-    Shown("/rollouts/{id}", "rollout.html", views.rollout),
-    Shown("/cluster", "cluster.html", views.cluster, "Managers and keys"),
-    Shown("/audit", "audit.html", views.audit, "Audit"),
+    Shown("/", "attention.html", cluster.attention, "Attention"),
+    Shown(
+        "/picture",
+        "picture.html",
+        picture.picture,
+        "Live picture",
+        PICTURE_PAUSE_S,
+        roles=SEEING_ALL,
+    ),
+    Shown("/secrets", "secrets.html", secrets.index, "Secrets", group="objects"),
+    Shown("/secrets/{name}", "secret.html", secrets.detail),
+    Shown("/configs", "configs.html", configs.index, "Configs", group="objects"),
+    Shown("/configs/{name}", "config.html", configs.detail),
+    Shown("/services", "services.html", services.index, "Services", group="objects"),
+    Shown("/services/{name}", "service.html", services.detail),
+    Shown("/deliveries", "deliveries.html", secrets.matrix, "Deliveries", group="objects"),
+    Shown("/rollouts", "rollouts.html", rollouts.index, "Rollouts", group="objects"),
+    Shown("/rollouts/{id}", "rollout.html", rollouts.detail),
+    Shown("/nodes", "nodes.html", nodes.index, "Nodes", roles=SEEING_ALL, group="machines"),
+    Shown("/nodes/{name}", "node.html", nodes.detail),
+    Shown("/cluster", "cluster.html", cluster.managers, "Managers and keys", group="machines"),
+    Shown("/teams", "teams.html", teams.index, "Teams", group="people"),
+    Shown("/teams/{name}", "team.html", teams.detail),
+    Shown(
+        "/operators",
+        "operators.html",
+        teams.operators,
+        "Operators",
+        roles=SEEING_ALL,
+        group="people",
+    ),
+    Shown("/operators/{name}", "operator.html", teams.operator),
+    Shown("/audit", "audit.html", audit.index, "Audit", roles=SEEING_ALL, group="people"),
 )
 
 
@@ -129,7 +168,7 @@ class Pages:
             trim_blocks=True,
             lstrip_blocks=True,
         )
-        self._templates.filters |= {"explained": explained, "cell": cell, "who": who}
+        self._templates.filters |= filters.FILTERS
         self._templates.globals |= {
             "command": self._commands.command,
             "named_in": self._commands.named_in,
@@ -191,17 +230,26 @@ class Pages:
             **values,
             here=shown.path,
             context=client.context if client else None,
+            sees_all=client is not None and client.sees_all,
             hidden=client.hidden if client else [],
         )
 
     def nothing_here(self, _request: Request, _error: Exception) -> Response:
         """Answer for an address without a page."""
         missing = NotFound("there is no such page; choose one above")
-        drawn = self._failure(missing, None, Shown("", "", views.attention))
+
+        def view(*_: object) -> dict[str, object]:
+            raise missing
+
+        drawn = self.draw(Shown("", "", view), {})
         return HTMLResponse(drawn.html, drawn.status)
 
     async def _updates(self, draw: Callable[[], Drawn], pause_s: float) -> AsyncIterator[str]:
-        """Yield the page as a server-sent event, now and whenever it has changed."""
+        """Yield the page as a server-sent event, now and whenever it has changed.
+
+        The event `drawn` follows each drawing with the seconds until the next, so that the browser
+        notices when the page falls behind.
+        """
         sent = ""
         while True:
             started_s = self._clock.monotonic_s()
@@ -211,7 +259,9 @@ class Pages:
                 sent = drawn.html
                 yield "".join(f"data: {line}\n" for line in sent.splitlines()) + "\n"
             # A failure takes its time by waiting for managers, not by loading them.
-            await asyncio.sleep(max(pause_s, SHARE * took_s) if drawn.status == OK else PAUSE_S)
+            wait_s = max(pause_s, SHARE * took_s) if drawn.status == OK else PAUSE_S
+            yield f"event: drawn\ndata: {wait_s:.1f}\n\n"
+            await asyncio.sleep(wait_s)
 
 
 def application(args: Namespace, clock: Clock, *more: Callable[[Pages], list[Route]]) -> Starlette:
@@ -222,12 +272,6 @@ def application(args: Namespace, clock: Clock, *more: Callable[[Pages], list[Rou
         routes=[*map(pages.route, VIEWS), *(one for add in more for one in add(pages)), static],
         exception_handlers={404: pages.nothing_here},
     )
-
-
-def who(caller: object) -> str:
-    """Return an identity without its trust domain, as the commands show it."""
-    name = cell(caller)
-    return name.removeprefix("spiffe://").partition("/")[2] if name.startswith("spiffe:") else name
 
 
 def _finalized(value: object) -> object:

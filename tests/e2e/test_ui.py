@@ -14,14 +14,17 @@ MAIN = "document.querySelector('main').innerText"
 VIEWS = {
     "/": "What needs attention",
     "/picture": "The same as text",
-    "/secrets": "mounted",
+    "/secrets": "in use",
+    "/deliveries": "mounted",
     "/secrets/new-secret": "strongroom secret rotate new-secret FILE",
     "/nodes": "ready",
-    "/nodes/n1": "strongroom node evict n1 --rotate",
+    "/nodes/n1": "strongroom node evict NAME --rotate",
     "/rollouts": "finished",
+    "/services": "new-secret",
+    "/services/web": "1 of 1 ready",
     "/cluster": "strongroom key rotate",
     "/audit": "secret.create",
-    "/secrets?at=2026-01-01T00:00": "The state at 2026-01-01 00:00",
+    "/deliveries?at=2026-01-01T00:00": "The state at 2026-01-01 00:00",
 }
 """Every view, and something that it shows."""
 

@@ -1,12 +1,11 @@
 """Who has which secret, on the pages of `strongroom ui`: from receipts, now and in the past."""
 
 import re
-from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
-from strongroom.cluster.ui import deliveries, views
+from strongroom.cluster.ui import deliveries
 from strongroom.cluster.ui.deliveries import Delivery, by_node, known_at, moment
 from tests.unit.cli.canned import Canned
 from tests.unit.ui.browser import Browser
@@ -82,6 +81,7 @@ MATRIX: dict[str, Any] = {
     "nodes": ["n1", "n2"],
     "nodes_found": 14,
     "nodes_next": "n2",
+    "searched": True,
 }
 
 
@@ -132,23 +132,31 @@ def test_what_a_node_keeps_is_never_understated() -> None:
 
 
 def test_matrix_shows_who_has_what_and_had(page: Browser, manager: Canned) -> None:
-    seen = page.get("/secrets?name=d&node=n&after=b&limit=9")
-    assert manager.only().path == "/v1/deliveries?prefix=d&after=b&node=n"
+    seen = page.get("/deliveries?name=d&label=a=b&node=n&after=b&limit=9")
+    assert manager.only().path == "/v1/deliveries?contains=d&label=a%3Db&after=b&node=n"
     assert re.search(r"v2 .*mounted", seen.text)
     assert re.search(r"v2 .*sent", seen.text)
     assert "2 of 14 nodes" in seen.text
     assert "after=db" in seen.text
     assert "nodes_after=n2" in seen.text
-    past = page.get("/secrets?at=2026-01-01T03:00").text
+    past = page.get("/deliveries?at=2026-01-01T03:00").text
     assert re.search(r"v1 .*mounted", past)
     assert not re.search(r"v2 ", past)
     assert f"{deliveries.KEPT_DAYS} days" in past
-    assert page.get("/secrets?at=yesterday").status == 400
+    assert page.get("/deliveries?at=yesterday").status == 400
 
 
 def test_older_managers_are_named(page: Browser, manager: Canned) -> None:
     manager.on("GET /v1/deliveries", (404, {"code": "not_found", "message": "no"}))
-    assert "<code data-copy>strongroom secret where NAME</code>" in page.get("/secrets").text
+    assert "<code data-copy>strongroom secret where NAME</code>" in page.get("/deliveries").text
+
+
+def test_matrix_of_a_manager_without_search_says_so(page: Browser, manager: Canned) -> None:
+    old = {key: value for key, value in MATRIX.items() if key != "searched"}
+    manager.on("GET /v1/deliveries", (200, old))
+    assert "only by the start of the name" not in page.get("/deliveries").text
+    assert "only by the start of the name" in page.get("/deliveries?name=d").text
+    assert manager.asked[-1].path == "/v1/deliveries?prefix=d"
 
 
 def test_moments_are_in_the_form_of_the_managers() -> None:
@@ -158,7 +166,8 @@ def test_moments_are_in_the_form_of_the_managers() -> None:
 
 def test_secret_has_its_versions_services_and_nodes(page: Browser, manager: Canned) -> None:
     text = page.get("/secrets/db").text
-    assert "web and 2 of others" in text
+    assert '<a href="/services/web">web</a>' in text
+    assert "2 of others" in text
     assert "strongroom secret rotate db FILE" in text
     assert text.count("<rect") == 2
     scheduled = {"every_s": 60, "next_at": at(9), "generator": "hex", "length": 1, "hook": ""}
@@ -177,21 +186,12 @@ def test_removed_secret_shows_its_receipts(page: Browser, manager: Canned) -> No
     assert (seen.status, "was removed" in seen.text, "/nodes/n1" in seen.text) == (200, True, True)
 
 
-def test_time_line_has_a_bar_for_each_version() -> None:
-    now = datetime(2026, 1, 1, 6, 59, 30, tzinfo=UTC)
-    first, second = views.timeline(SECRET["versions"], now)
-    assert (first.x, first.width, second.x, second.width) == (0, 500, 500, 500)
-    assert views.timeline([], now) == []
-    many = [{**VERSION, "number": number} for number in range(30)]
-    assert [bar.version for bar in views.timeline(many, now)] == [*range(18, 30)]
-
-
 def test_node_shows_what_an_eviction_would_rotate(page: Browser, manager: Canned) -> None:
     text = page.get("/nodes/n1").text
     assert "rotate it by hand" in text
     assert re.search(r"/secrets/key.*rotates at once<", text)
     assert [one.path for one in manager.asked] == ["/v1/nodes/n1/exposure", "/v1/nodes/n1"]
-    assert "strongroom node evict n1 --rotate" in text
+    assert "strongroom node evict NAME --rotate" in text
     assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2
 
 
@@ -199,16 +199,6 @@ def test_managers_of_0_1_0_do_not_say_what_has_a_schedule(page: Browser, manager
     old = {"name": "n1", "state": "ready", "receipts": HISTORY[:2]}
     manager.on("GET /v1/nodes/n1/exposure", (200, old))
     assert "rotates at once if it has a schedule" in page.get("/nodes/n1").text
-
-
-def test_nodes_are_searched_by_the_manager(page: Browser, manager: Canned) -> None:
-    text = page.get("/nodes?name=n&after=a").text
-    assert manager.only().path == "/v1/nodes?limit=50&name=n&after=a"
-    assert "/nodes/n1" in text
-    assert "First nodes" in text
-    assert "Next nodes" not in text
-    manager.on("GET /v1/nodes", (200, {"nodes": [NODE], "next": "n1"}))
-    assert 'href="?name=&amp;after=n1"' in page.get("/nodes").text
 
 
 def test_nodes_of_a_secret_are_paged_by_the_manager(page: Browser, manager: Canned) -> None:
@@ -222,11 +212,7 @@ def test_nodes_of_a_secret_are_paged_by_the_manager(page: Browser, manager: Cann
 
 def test_what_the_role_may_not_see_is_said(page: Browser, manager: Canned) -> None:
     denied = (403, {"code": "permission_denied", "message": "no"})
-    manager.on("GET /v1/nodes", denied)
     manager.on("GET /v1/nodes/n1/exposure", denied)
-    listed = page.get("/nodes")
-    assert listed.status == 200
-    assert "may not see it: nodes" in listed.text
     assert "the role admin may not see this" in page.get("/nodes/n1").text
 
 
@@ -253,8 +239,8 @@ def test_hostile_text_in_every_field_stays_text(page: Browser, manager: Canned) 
     manager.on("GET /v1/nodes", (200, {"nodes": [node]}))
     manager.on("GET /v1/nodes/n1", (200, node))
     manager.on("GET /v1/nodes/n1/exposure", (200, exposure))
-    for path in ("/secrets", "/secrets/db", "/nodes", "/nodes/n1?secret=%3Cimg%3E"):
+    for path in ("/deliveries", "/secrets/db", "/nodes", "/nodes/n1?secret=%3Cimg%3E"):
         text = page.get(path).text
         assert re.search(r"&lt;(script|img)", text), path
         assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", text), path
-        assert not re.search(r"=[^\s\"'>]*onerror", text), path
+        assert not re.search(r"=[^\s\"'>%]*onerror", text), path

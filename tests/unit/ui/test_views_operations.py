@@ -68,7 +68,7 @@ def test_rollouts_are_listed_with_their_progress(page: Browser, manager: Canned)
     assert '<progress value="1" max="3"' in text
     assert "1 to 50 of 61" in text
     assert "51 to 61 of 61" in page.get("/rollouts?from=50").text
-    assert "1 to 1 of 1" in page.get("/rollouts?name=db").text
+    assert "1 rollout found" in page.get("/rollouts?name=DB").text
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_audit_names_the_node_and_the_secrets_of_a_delivery(page: Browser, manag
     entry = {**ENTRY, "delivery": {"node": "n1", "objects": objects}}
     manager.on("GET /v1/audit", (200, {"entries": [entry], "next": None}))
     text = page.get("/audit?resource=secret/db").text
-    assert "<td>node/n1</td>" in text
+    assert '<a href="/nodes/n1">node/n1</a>' in text
     assert f"secret/db version 2, {'b' * 26} version 1" in text
 
 

@@ -1,0 +1,76 @@
+"""The time line of a secret's versions: bars and an axis, in percent of its width. Pure."""
+
+import math
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from strongroom.cluster.protocol.api.secrets import Version
+
+BARS: Final = 12
+"""Versions on the time line, the newest ones; the table below it has all."""
+NARROWEST: Final = 0.4
+MOST_TICKS: Final = 6
+_MINUTE, _HOUR, _DAY = 60, 3600, 86_400
+_STEPS_S: Final = (
+    *(1, 2, 5, 15, 30),
+    *(count * _MINUTE for count in (1, 2, 5, 15, 30)),
+    *(count * _HOUR for count in (1, 2, 6, 12)),
+    *(count * _DAY for count in (1, 2, 7, 14, 30, 90, 180, 365)),
+)
+
+
+class Bar(NamedTuple):
+    """The time in which a version was the newest one."""
+
+    version: int
+    state: str
+    x: float
+    width: float
+
+
+class Tick(NamedTuple):
+    """A mark on the axis."""
+
+    x: float
+    text: str
+
+
+class Timeline(NamedTuple):
+    """The bars, the oldest first, and their axis."""
+
+    bars: list[Bar]
+    ticks: list[Tick]
+
+
+def timeline(versions: Sequence[Version], now: datetime) -> Timeline:
+    """Return a bar for each of the newest versions, from its creation to that of the next."""
+    visible = versions[-BARS:]
+    if not visible:
+        return Timeline([], [])
+    starts_s = [datetime.fromisoformat(version["created_at"]).timestamp() for version in visible]
+    # To the minute, so that a page that updates itself is the same most of the time.
+    end = now.replace(second=0, microsecond=0) + timedelta(minutes=1)
+    first_s = min(starts_s)
+    end_s = max(end.timestamp(), max(starts_s) + 1)  # the manager's clock may be ahead
+
+    def percent(at_s: float) -> float:
+        return round(100 * (at_s - first_s) / (end_s - first_s), 1)
+
+    edges = pairwise(map(percent, (*starts_s, end_s)))
+    bars = [
+        Bar(version["number"], version["state"], x, max(NARROWEST, round(after - x, 1)))
+        for version, (x, after) in zip(visible, edges, strict=True)
+    ]
+    return Timeline(bars, [Tick(percent(at_s), text) for at_s, text in _ticks(first_s, end_s)])
+
+
+def _ticks(first_s: float, end_s: float) -> list[tuple[int, str]]:
+    """Return round times between two moments, and their texts."""
+    least_s = math.ceil((end_s - first_s) / MOST_TICKS)
+    step_s = next((step for step in _STEPS_S if step >= least_s), least_s)
+    form = "%H:%M:%S" if step_s < _MINUTE else "%H:%M" if step_s < 6 * _HOUR else "%m-%d %H:%M"
+    form = form if step_s < _DAY else "%Y-%m-%d"
+    moments = range(math.ceil(first_s / step_s) * step_s, math.ceil(end_s), step_s)
+    return [(at_s, datetime.fromtimestamp(at_s, UTC).strftime(form)) for at_s in moments]

@@ -1,0 +1,33 @@
+"""The list of rollouts, and one rollout with its tasks."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from strongroom.cluster.protocol.api.rollouts import Rollout, inspect_rollout, list_rollouts
+from strongroom.cluster.ui.client import PageClient
+from strongroom.cluster.ui.commands import Commands
+from strongroom.cluster.ui.listing import ROWS, Searchable, first_row
+
+_ROLLOUTS: Final = Searchable[Rollout](
+    "state",
+    {"started": lambda rollout: rollout["started_at"]},
+    lambda rollout: rollout["state"] == "paused",
+)
+
+
+def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a page of the rollouts that match: by default the paused ones, then the newest."""
+    return {"listing": _ROLLOUTS.select(client.send(list_rollouts())["rollouts"], query)}
+
+
+def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return one rollout with a page of its tasks, those that failed or wait first."""
+    progress = client.send(inspect_rollout(query["id"]))
+    targets = sorted(progress["targets"], key=lambda one: not one.get("error"))
+    first = first_row(query)
+    return {
+        "rollout": progress,
+        "targets": targets[first : first + ROWS],
+        "found": len(targets),
+        "first": first,
+    }
