@@ -1,4 +1,4 @@
-"""`strongroom operator login`: gets a certificate for hours from a sign-on at the provider.
+"""`strongroom operator login`: gets a certificate for hours from a provider or a directory.
 
 The key is made on this machine and stays here. The cluster proves itself by its root's digest: from
 the address that an admin gave, later from the context.
@@ -7,6 +7,7 @@ the address that an admin gave, later from the context.
 from collections.abc import Sequence
 from typing import Final
 
+from strongroom.cluster.cli.directory import sign_on_at_directory
 from strongroom.cluster.cli.login_provider import sign_on_at_provider
 from strongroom.cluster.client.context_files import (
     Context,
@@ -33,11 +34,17 @@ _ASK: Final = "ask an admin for the address that `strongroom sign-on show` print
 
 
 def login(
-    addresses: Sequence[LoginAddress], name: str | None, *, device: bool, opens_browser: bool
+    addresses: Sequence[LoginAddress],
+    name: str | None,
+    *,
+    user: str | None = None,
+    device: bool,
+    opens_browser: bool,
 ) -> Context:
     """Sign on, write the context and return it.
 
-    `addresses`: empty to sign on again in an existing context. `name`: of the context.
+    `addresses`: empty to sign on again in an existing context. `name`: of the context. `user`:
+    the person's name at a directory.
     """
     files = ContextFiles(read_settings())
     place = _given_place(addresses) if addresses else _known_place(files, name)
@@ -46,7 +53,12 @@ def login(
     offer = cluster.send(api.read_login_offer())
     key_pem = files.pending_key(wanted)
     csr = signing_request(key_pem)
-    reply = sign_on_at_provider(cluster, offer, csr, device=device, opens_browser=opens_browser)
+    if offer.get("takes_passwords"):
+        reply = sign_on_at_directory(cluster, user, csr)
+    elif user is None:
+        reply = sign_on_at_provider(cluster, offer, csr, device=device, opens_browser=opens_browser)
+    else:
+        raise InvalidRequest("people log in to this cluster in a browser; leave out --user")
     if warning := reply.get("warning"):
         warn(warning)
     if operator not in {"", reply["name"]}:
@@ -55,8 +67,9 @@ def login(
             f"the account of {operator}, or name another context with --context and --manager"
         )
     if reply["role"] == "member" and not reply["teams"]:
-        groups = ", ".join(reply["groups"][:_GROUPS_SHOWN]) or "none"
-        groups += ", ..." if len(reply["groups"]) > _GROUPS_SHOWN else ""
+        separator = ", " if user is None else " | "  # distinguished names have commas
+        groups = separator.join(reply["groups"][:_GROUPS_SHOWN]) or "none"
+        groups += f"{separator}..." if len(reply["groups"]) > _GROUPS_SHOWN else ""
         warn(
             "you are not in any team yet, so you have no access; ask an admin to add you, or one "
             f"of your groups at the provider ({groups}), to a team"

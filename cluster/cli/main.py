@@ -34,7 +34,7 @@ COMMANDS: Final = {
     "events": "show who created, changed or removed which objects",
     "token": "create, list and remove join tokens for nodes and managers",
     "operator": "add and remove operators; enrol or log in on this machine",
-    "sign-on": "set up single sign-on with an OpenID Connect provider",
+    "sign-on": "set up single sign-on with OpenID Connect, LDAP or Active Directory",
     "team": "manage teams: groups of operators with access to labelled objects",
     "project": "set quotas for the secrets, bytes and services that have a label",
     "context": "choose the cluster that commands talk to",

@@ -107,9 +107,9 @@ def add_commands(parser: Parser) -> None:
 
     login = verbs.add_parser(
         "login",
-        help="log in through the identity provider; the login is valid for a limited time",
-        description="Opens the provider's login page in a browser. Your private key is generated "
-        "on this machine and never leaves it.",
+        help="log in through the identity provider or directory, for a limited time",
+        description="Opens the provider's login page in a browser, or with --user asks for your "
+        "directory password. Your private key is generated on this machine and never leaves it.",
     )
     login.add_argument(
         "--manager",
@@ -120,7 +120,13 @@ def add_commands(parser: Parser) -> None:
         help="a manager's address, as `strongroom sign-on show` prints it; needed for the first "
         "login; repeatable",
     )
-    login.add_argument(
+    method = login.add_mutually_exclusive_group()
+    method.add_argument(
+        "--user",
+        metavar="NAME",
+        help="your name in the LDAP directory; the password comes from a prompt or standard input",
+    )
+    method.add_argument(
         "--device", action="store_true", help="show a code to enter in a browser on another machine"
     )
     login.add_argument(
@@ -234,7 +240,11 @@ def _login(args: Namespace) -> int:
     from strongroom.cluster.cli.login import login
 
     context = login(
-        args.manager, args.context, device=args.device, opens_browser=not args.no_browser
+        args.manager,
+        args.context,
+        user=args.user,
+        device=args.device,
+        opens_browser=not args.no_browser,
     )
     until = datetime.fromtimestamp(context.not_after).astimezone().strftime("%Y-%m-%d %H:%M")
     say(f"signed on as {context.operator} ({context.role}) until {until}; context {context.name}")

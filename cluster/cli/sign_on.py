@@ -1,9 +1,11 @@
-"""`strongroom sign-on`: connects the identity provider at which people sign on."""
+"""`strongroom sign-on`: connects the identity provider or directory at which people sign on."""
 
 from argparse import Namespace
 from datetime import timedelta
+from functools import partial
 from typing import Final
 
+from strongroom.cluster.cli import directory
 from strongroom.cluster.cli.arguments import (
     Parser,
     add_connection,
@@ -26,7 +28,12 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.parsing import path_flag
 
 _FILE_LIMIT: Final = 48 * 1024
-_SHOWN_OTHERWISE: Final = {"authorities", "login", "port", "revision", "ttl_s"}
+_SHOWN_OTHERWISE: Final = {"authorities", "login", "directory", "port", "revision", "ttl_s"}
+_SHOWN_FOR_DIRECTORY: Final = ("admin_group", "required_groups")
+_PROVIDER_FLAGS: Final = (
+    "--client-id", "--client-secret-file", "--scope", "--name-claim", "--groups-claim",
+    "--require-domain", "--device-codes", "--port",
+)  # fmt: skip
 
 
 def add_commands(parser: Parser) -> None:
@@ -34,17 +41,22 @@ def add_commands(parser: Parser) -> None:
     verbs = verbs_of(parser)
     connected = verbs.add_parser(
         "set",
-        help="set the identity provider, replacing the current one",
-        description="The provider must support OpenID Connect. Register a client with it, "
-        "with PKCE and the redirect URI http://127.0.0.1/signed-on on any port. All settings "
-        "are replaced: repeat those that are to stay.",
+        help="set the identity provider or LDAP directory, replacing the current one",
+        description="With --issuer, the provider must support OpenID Connect. Register a client "
+        "with it, with PKCE and the redirect URI http://127.0.0.1/signed-on on any port. With "
+        "--ldap, give --preset, --base and --reader, and name groups by their distinguished "
+        "names. All settings are replaced: repeat those that are to stay.",
     )
-    connected.add_argument(
-        "--issuer", required=True, metavar="URL", help="the provider's issuer URL (https)"
+    kind = connected.add_mutually_exclusive_group(required=True)
+    kind.add_argument("--issuer", metavar="URL", help="the provider's issuer URL (https)")
+    kind.add_argument(
+        "--ldap",
+        action="append",
+        metavar="URL",
+        help="a server of the directory: ldaps://HOST, or ldap://HOST for StartTLS; repeatable",
     )
     connected.add_argument(
         "--client-id",
-        required=True,
         metavar="ID",
         help="the client id registered with the provider",
     )
@@ -119,8 +131,11 @@ def add_commands(parser: Parser) -> None:
         metavar="N",
         help="the port of the redirect URI, if the provider requires a fixed one (default: any)",
     )
+    directory.add_directory_flags(connected)
     add_connection(connected)
-    connected.set_defaults(run=_set)
+    connected.set_defaults(run=partial(_set, connected))
+
+    directory.add_test(verbs)
 
     show = verbs.add_parser(
         "show", help="show the identity provider and the command for logging in"
@@ -137,23 +152,10 @@ def add_commands(parser: Parser) -> None:
     rm.set_defaults(run=_remove)
 
 
-def _set(args: Namespace) -> int:
-    draft = api.SignOnDraft(
-        issuer=args.issuer,
-        client_id=args.client_id,
-        name_claim=args.name_claim,
-        groups_claim=args.groups_claim,
-        admin_group=args.admin_group,
-        ttl_s=args.ttl,
-        authorities="" if args.ca_file is None else _certificates(args),
-        device_codes=args.device_codes,
-        port=args.port,
-        scopes=tuple(scope for given in args.scope for scope in given.split() or [given]),
-        client_secret=_read_client_secret(args.client_secret_file),
-        required_groups=tuple(args.require_group),
-        required_domains=tuple(args.require_domain),
-    )
-    response = connect(args).send(api.set_sign_on(body=draft.without_defaults()))
+def _set(parser: Parser, args: Namespace) -> int:
+    _check_flags(parser, args)
+    authorities = "" if args.ca_file is None else _certificates(args)
+    response = (directory.set_directory if args.ldap else _set_provider)(args, authorities)
     for warning in response.get("warnings") or ():
         warn(warning)
     print_result(args, response, "people sign on with:", name=response.get("issuer"))
@@ -162,14 +164,54 @@ def _set(args: Namespace) -> int:
     return ExitCode.DONE
 
 
+def _check_flags(parser: Parser, args: Namespace) -> None:
+    """End with a usage error unless the flags describe either a provider or a directory."""
+
+    def is_given(flag: str) -> bool:
+        name = flag.removeprefix("--").replace("-", "_")
+        return bool(getattr(args, name) != parser.get_default(name))
+
+    kind, required, foreign = (
+        ("--ldap", directory.REQUIRED_FLAGS, _PROVIDER_FLAGS)
+        if args.ldap
+        else ("--issuer", ("--client-id",), directory.FLAGS)
+    )
+    if missing := [flag for flag in required if not is_given(flag)]:
+        parser.error(f"the following arguments are required: {', '.join(missing)}")
+    if wrong := [flag for flag in foreign if is_given(flag)]:
+        parser.error(f"argument {wrong[0]}: not allowed with argument {kind}")
+
+
+def _set_provider(args: Namespace, authorities: str) -> api.SignOnSettings:
+    draft = api.SignOnDraft(
+        issuer=args.issuer,
+        client_id=args.client_id,
+        name_claim=args.name_claim,
+        groups_claim=args.groups_claim,
+        admin_group=args.admin_group,
+        ttl_s=args.ttl,
+        authorities=authorities,
+        device_codes=args.device_codes,
+        port=args.port,
+        scopes=tuple(scope for given in args.scope for scope in given.split() or [given]),
+        client_secret=_read_client_secret(args.client_secret_file),
+        required_groups=tuple(args.require_group),
+        required_domains=tuple(args.require_domain),
+    )
+    return connect(args).send(api.set_sign_on(body=draft.without_defaults()))
+
+
 def _show(args: Namespace) -> int:
     response = connect(args).send(api.show_sign_on())
     if args.format == "json" or args.quiet:
         print_object(args, response, name=response.get("issuer"))
         return ExitCode.DONE
-    shown = {key: value for key, value in response.items() if key not in _SHOWN_OTHERWISE}
+    if servers := response.get("directory"):
+        shown = {**servers, **{key: response.get(key) for key in _SHOWN_FOR_DIRECTORY}}
+    else:
+        shown = {key: value for key, value in response.items() if key not in _SHOWN_OTHERWISE}
+        shown["port"] = response.get("port") or "any"
     own = {
-        "port": response.get("port") or "any",
         "certificates": f"{response['ttl_s'] / 3600:g} hours",
         "provider's authority": "from --ca-file" if response.get("authorities") else "public",
     }
@@ -191,7 +233,9 @@ def _remove(args: Namespace) -> int:
 
 def _command(response: api.SignOnSettings) -> str:
     managers = " ".join(f"--manager {address}" for address in response["login"])
-    return f"strongroom operator login {managers}"
+    return f"strongroom operator login {managers}" + (
+        " --user NAME" if response.get("directory") else ""
+    )
 
 
 def _read_client_secret(source: str | None) -> str:

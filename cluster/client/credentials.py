@@ -26,6 +26,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.written_files import (
     CREDENTIAL_LIMIT,
     credential,
+    decoded,
     read_credential_file,
     read_secret_file,
 )
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from strongroom.cluster.protocol.api.tokens import OneTimeToken
 
 Issued = TypeVar("Issued", bound="OneTimeToken")
+_PASSWORD_LIMIT: Final = 1024
 
 
 def deliver_token(
@@ -134,6 +136,21 @@ def read_credential(source: str | None, what: str) -> SecretBytes:
 def read_unlock_key(source: str | None) -> SecretBytes:
     """Return the unlock key from a file, standard input, or a prompt that does not echo."""
     return read_credential(source, "unlock key")
+
+
+def read_password(source: str | None, what: str) -> str:
+    """Return a password for the body of a request, from a file, standard input or a prompt.
+
+    Only the line end and the byte-order mark are removed: blanks and quotes may belong to it.
+    """
+    if source is None or source == "-":
+        content = _read_stdin(_PASSWORD_LIMIT, what)
+    else:
+        content = read_secret_file(source, _PASSWORD_LIMIT, what)
+    text = decoded(content.reveal()).rstrip("\r\n")
+    if not text or "\n" in text or len(content) > _PASSWORD_LIMIT:
+        raise InvalidRequest(f"the {what} takes one line of 1 to {_PASSWORD_LIMIT:,} bytes")
+    return text
 
 
 def credential_text(secret: SecretBytes, what: str) -> str:

@@ -11,6 +11,7 @@ from strongroom.cluster.api import (
     routes_backup,
     routes_backup_files,
     routes_cluster,
+    routes_directory,
     routes_events,
     routes_join,
     routes_lost,
@@ -96,6 +97,7 @@ class Applications:
             routes_audit.checkpoint_routes(edge, self.audit_statements),
             routes_backup_files.export_routes(edge, self.export_copies),
             routes_metrics.routes(edge, cases.requests, self.read_metrics),
+            routes_directory.routes(edge, cases.directory),
             routes_teams.team_routes(edge, Teams(cases.requests)),
             routes_teams.project_routes(edge, Projects(cases.requests)),
             routes_search.routes(edge, Search(cases.requests)),
@@ -121,6 +123,7 @@ class Applications:
             ),
             routes_trust.join_routes(cases.node_trust),
             routes_sign_on.login_routes(cases.sign_on),
+            routes_directory.login_routes(cases.directory),
         )
 
     def create_local_api(self) -> FastAPI:

@@ -1,5 +1,6 @@
 """The duties, which one manager at a time performs: placement, rotations of secrets, authorities
-and the root key, trimming the audit, and marking nodes down whose manager has died.
+and the root key, trimming the audit, checking people against a directory, and marking nodes down
+whose manager has died.
 
 The holder won a campaign in the engine, and each of its writes compares the campaign's key. A
 holder that was replaced while it was paused or disconnected therefore cannot write. Each manager
@@ -44,6 +45,7 @@ from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
 from strongroom.cluster.protocol.errors import ClusterError, StorageFull
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
+from strongroom.cluster.sign_on.ldap.check import DirectoryDuty
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -210,6 +212,7 @@ class Duties:
             self._start("placement", PlacementDuty(holder).run),
             self._start("authorities", AuthorityDuty(holder).run),
             self._start("rotation", rotation.run),
+            self._start("directory", DirectoryDuty(holder).run),
             self._start("orphans", lambda: self._watch_orphans(guard)),
             asyncio.create_task(leadership.lost(), name="duty"),
             asyncio.create_task(self._until(able=False), name="able"),

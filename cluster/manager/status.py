@@ -53,6 +53,7 @@ from strongroom.cluster.protocol.api.status import ClusterSummary, ExpiringVersi
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
 from strongroom.cluster.seal.keyring import FORMAT_2, NEWEST_FORMAT
+from strongroom.cluster.sign_on.ldap.findings import directory_findings
 from strongroom.cluster.store.records import ManagerRecord, ManagerState, NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import iso_time
@@ -235,6 +236,7 @@ class ClusterStatus:
             map(
                 _weak_right, rights_findings.leftovers(view, principal, self.requests.clock.now_s())
             ),
+            directory_findings(view, principal),
             self._continued_elsewhere(),
             object_findings.exposed_secrets(view, principal),
             object_findings.failed_rotations(view, principal),

@@ -33,6 +33,7 @@ from strongroom.cluster.dispatcher.sessions import SessionParts
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.sign_on.ldap.operations import DirectorySignOn
 from strongroom.cluster.sign_on.operations import SignOn
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import Clock, Entropy
@@ -64,6 +65,7 @@ class UseCases:
     tokens: Tokens
     operators: Operators
     sign_on: SignOn
+    directory: DirectorySignOn
     keys: Keys
     root_key: RootKey
     authorities: Authorities
@@ -104,6 +106,7 @@ class UseCases:
         enrolment = Enrolment(requests, entropy, issuer)
         receipts = Receipts(store, clock, own_id, entropy)
         presence = Presence(store, clock, own_id)
+        sign_on = SignOn(requests, issuer)
         return cls(
             manager_id=own_id,
             own=Principal(identity, str(identity), Role.MANAGER),
@@ -125,7 +128,8 @@ class UseCases:
             hooks=hooks,
             tokens=Tokens(requests, entropy, admits_managers=admits_managers),
             operators=Operators(requests, entropy, issuer),
-            sign_on=SignOn(requests, issuer),
+            sign_on=sign_on,
+            directory=DirectorySignOn(requests, issuer, sign_on),
             keys=Keys(requests, entropy),
             root_key=RootKey(requests),
             authorities=Authorities(requests, entropy),

@@ -44,6 +44,7 @@ from strongroom.cluster.store.records import (
     name_id,
 )
 from strongroom.cluster.store.records.codec import encode, find_newer_field
+from strongroom.cluster.store.records.directory import Directory
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import View
 
@@ -134,12 +135,14 @@ class SignOn:
             "issuer": sign_on.issuer,
             "client_id": sign_on.client_id,
             "claims": list_claims(sign_on),
-            "authorities": sign_on.authorities,
+            # Only managers connect to a directory.
+            "authorities": "" if sign_on.directory else sign_on.authorities,
             "device_codes": sign_on.device_codes,
             "port": sign_on.port,
             "scopes": list(sign_on.scopes),
             "has_client_secret": bool(sign_on.client_secret),
             "reads_userinfo": True,
+            "takes_passwords": sign_on.directory is not None,
         }
 
     async def admit(
@@ -215,5 +218,18 @@ def _settings_response(view: View, sign_on: SignOnRecord) -> api.SignOnSettings:
         "has_client_secret": bool(sign_on.client_secret),
         "required_groups": list(sign_on.required_groups),
         "required_domains": list(sign_on.required_domains),
+        "directory": None if sign_on.directory is None else _directory_response(sign_on.directory),
         "login": [str(LoginAddress(manager.join_address, digest)) for manager in managers],
+    }
+
+
+def _directory_response(directory: Directory) -> api.DirectorySettings:
+    return {
+        "urls": list(directory.urls),
+        "preset": directory.preset,
+        "base": directory.base,
+        "group_base": directory.group_base,
+        "name_attribute": directory.name_attribute,
+        "reader": directory.reader,
+        "max_failures": directory.max_failures,
     }

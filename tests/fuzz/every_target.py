@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from tests.fuzz import adopted, asked, etcd_database, imported, networked, signed, stored
+from tests.fuzz import adopted, asked, directory, etcd_database, imported, networked, signed, stored
 
 TARGETS: Final = {
     target.name: target
-    for module in (networked, stored, asked, imported, adopted, signed, etcd_database)
+    for module in (networked, stored, asked, imported, adopted, signed, etcd_database, directory)
     for target in module.TARGETS
 }

@@ -14,7 +14,8 @@ import struct
 import subprocess
 import sys
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Self
@@ -55,6 +56,21 @@ def enter_own_network() -> None:
     assert threading.active_count() == 1, "threads would stay behind in the machine's network"
     _unshare()
     _run(["ip", "link", "set", "lo", "up"])
+
+
+@contextmanager
+def own_loopback() -> Iterator[None]:
+    """Give this thread, and the processes that it starts, a network that has only loopback."""
+    before = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+    try:
+        _unshare()
+        try:
+            _run(["ip", "link", "set", "lo", "up"])
+            yield
+        finally:
+            assert _libc.setns(before, CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+    finally:
+        os.close(before)
 
 
 @dataclass(slots=True)

@@ -214,7 +214,7 @@ def _find_creator(view: View, operator: OperatorRecord) -> str:
 
 def _list_people(view: View, creators: Mapping[str, str]) -> Iterator[_Made]:
     if (provider := view.sign_on.get_intact(SIGN_ON_ID)) is not None:
-        what = f"sign-on at {provider.record.issuer}, set by"
+        what = f"sign-on at {provider.record.place}, set by"
         yield _created("sign-on", provider.record.created_by, 0.0, what, "sign-on", "rm")
     for operator in (stored.record for stored in view.operators.intact()):
         how = "added by" if operator.person is None else "who signs on at a provider set by"

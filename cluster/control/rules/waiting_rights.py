@@ -192,7 +192,7 @@ def _show_operator(view: View, operator: OperatorRecord) -> Right:
 
 
 def _show_provider(view: View, provider: SignOnRecord) -> Right:
-    text = f"sign-on at {provider.issuer}{describe_origin(view, provider.created_by)}"
+    text = f"sign-on at {provider.place}{describe_origin(view, provider.created_by)}"
     text += "; it admits everybody there whom this cluster does not know"
     for required in (provider.required_groups, provider.required_domains):
         if required:

@@ -60,6 +60,18 @@ class CodeLogin(Body):
     port: Annotated[int, Bounds(ge=1, le=65_535)] | None = None
 
 
+class DirectorySettings(TypedDict):
+    """An LDAP directory. The reader's password is never shown."""
+
+    urls: list[str]
+    preset: str
+    base: str
+    group_base: str
+    name_attribute: str
+    reader: str
+    max_failures: int
+
+
 class SignOnSettings(Written):
     """The identity provider; `login` are the addresses at which people sign on. `warnings` say
     what a change means for the people who signed on before."""
@@ -78,6 +90,7 @@ class SignOnSettings(Written):
     has_client_secret: NotRequired[bool]
     required_groups: NotRequired[list[str]]
     required_domains: NotRequired[list[str]]
+    directory: NotRequired[DirectorySettings | None]
     warnings: NotRequired[list[str]]
 
 
@@ -106,6 +119,7 @@ class LoginOffer(TypedDict):
     scopes: NotRequired[list[str]]
     has_client_secret: NotRequired[bool]
     reads_userinfo: NotRequired[bool]
+    takes_passwords: NotRequired[bool]
 
 
 class DeviceCode(TypedDict):

@@ -247,6 +247,11 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     directory: Directory | None = None
     """Set if people sign on at an LDAP directory, and not at an OpenID Connect provider."""
 
+    @property
+    def place(self) -> str:
+        """Where people sign on, for an admin who decides whether to trust it."""
+        return ", ".join(self.directory.urls) if self.directory else self.issuer
+
     def __repr__(self) -> str:
         return f"SignOnRecord(issuer={self.issuer!r})"
 

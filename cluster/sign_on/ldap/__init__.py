@@ -1,0 +1,1 @@
+"""Sign-on with a name and a password at a directory: LDAP and Active Directory."""

@@ -1,0 +1,92 @@
+"""Limits failed logins, by the caller's address and by the entry, across all managers.
+
+A login is counted in the store before its password goes to the directory, and is taken out again if
+the password was right. So neither parallel requests, nor several managers, nor a restart give more
+guesses, and a manager that cannot write tests no password.
+"""
+
+import hashlib
+import math
+from collections.abc import Mapping
+from typing import Final
+
+from strongroom.cluster.protocol.errors import TooManyRequests
+from strongroom.cluster.protocol.networks import network_of
+from strongroom.cluster.store.records.directory import FailedLoginsRecord
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
+from strongroom.cluster.store.view import View
+
+PERIOD_S: Final = 15 * 60.0
+MAX_PER_ADDRESS: Final = 30
+MAX_RECORDS: Final = 10_000
+_SWEPT_PER_WRITE: Final = 60
+_NAME_DIGITS: Final = 3
+
+
+def address_key(peer_ip: str) -> str:
+    """Return the record id for a caller's address."""
+    return f"address/{network_of(peer_ip)}"
+
+
+def entry_key(subject: str) -> str:
+    """Return the record id for an entry, however its name was typed."""
+    return f"entry/{subject}"
+
+
+def unknown_name_key(name: str) -> str:
+    """Return the record id for a name without an entry, which is limited as if it had one.
+
+    People type passwords in place of names, so the digest is too short to test a guess.
+    """
+    return f"name/{hashlib.sha256(name.strip().lower().encode()).hexdigest()[:_NAME_DIGITS]}"
+
+
+def check_limits(view: View, limits: Mapping[str, int], now_s: float) -> None:
+    """Raise TooManyRequests if one of these records has reached its limit."""
+    for key, limit in limits.items():
+        times = _get_recent(view, key, now_s)
+        if len(times) >= limit:
+            minutes = math.ceil((sorted(times)[-limit] + PERIOD_S - now_s) / 60)
+            whose = "from this address" if key.startswith("address/") else "for this name"
+            raise TooManyRequests(f"too many failed logins {whose}; try again in {minutes} min")
+
+
+def count_attempt(view: View, limits: Mapping[str, int], now_s: float) -> Write:
+    """Return the write that counts a login as failed. Raises TooManyRequests."""
+    check_limits(view, limits, now_s)
+    steps: list[Step] = []
+    for key in limits:
+        record = FailedLoginsRecord(id=key, times=(*_get_recent(view, key, now_s), now_s))
+        stored = view.failed_logins.get(key)
+        if stored is None and len(view.failed_logins.rows) >= MAX_RECORDS:
+            raise TooManyRequests("too many failed logins at this cluster; try again in 15 min")
+        steps.append(Create(record) if stored is None else Replace(stored, record))
+    return Write(tuple(steps))
+
+
+def count_success(view: View, address: str, entry: str, counted_at_s: float) -> Write | None:
+    """Return the write that clears an entry's failures, and of an address only this login.
+
+    Otherwise a caller with one account could guess the passwords of others without end.
+    """
+    steps: list[Step] = []
+    if (stored := view.failed_logins.get(entry)) is not None:
+        steps.append(Remove(stored))
+    if (stored := view.failed_logins.get(address)) and counted_at_s in stored.record.times:
+        times = list(stored.record.times)
+        times.remove(counted_at_s)
+        after = FailedLoginsRecord(id=address, times=tuple(times))
+        steps.append(Replace(stored, after) if times else Remove(stored))
+    return Write(tuple(steps)) if steps else None
+
+
+def list_expired(view: View, now_s: float) -> list[Step]:
+    """Return the removals of records that limit nothing any more, as many as fit into a write."""
+    expired = (s for s in view.failed_logins.intact() if not _get_recent(view, s.record.id, now_s))
+    return [Remove(stored) for stored in expired][:_SWEPT_PER_WRITE]
+
+
+def _get_recent(view: View, key: str, now_s: float) -> list[float]:
+    stored = view.failed_logins.get(key)
+    # A time far in the future comes from a clock that was wrong, and must not lock anybody out.
+    return [at for at in stored.record.times if abs(now_s - at) < PERIOD_S] if stored else []
