@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Install the Debian packages without which some tests are skipped: servers, a browser, and tools that make roots.
-# This changes the machine, and may start the servers; it is meant for a machine or container of CI.
+# The tests start servers of their own, so none is started here. This changes the machine; it is meant for a machine or container of CI.
 set -euo pipefail
 
 missing=()
+services=()
 command -v mmdebstrap >/dev/null || missing+=(mmdebstrap)
 command -v ip >/dev/null || missing+=(iproute2)
 command -v ssh-keygen >/dev/null || missing+=(openssh-client)
@@ -18,11 +19,24 @@ command -v javac >/dev/null || missing+=(default-jdk-headless)
 command -v swtpm >/dev/null || missing+=(swtpm libtss2-esys-3.0.2-0 libtss2-rc0)
 command -v systemd-creds >/dev/null || missing+=(systemd)
 [[ -d /usr/lib/postgresql ]] || missing+=(postgresql)
+command -v ldapmodify >/dev/null || missing+=(ldap-utils)
+[[ -x /usr/sbin/slapd ]] || { missing+=(slapd); services+=(slapd); }
+[[ -x /usr/sbin/samba ]] || { missing+=(samba); services+=(smbd nmbd samba-ad-dc); }
+[[ -d /usr/share/samba/setup ]] || missing+=(samba-ad-provision samba-dsdb-modules samba-vfs-modules)
+# After Debian 12, the domain controller is a package of its own.
+[[ -x /usr/sbin/samba ]] || grep -q bookworm /etc/os-release || missing+=(samba-ad-dc)
 ((${#missing[@]})) || exit 0
 if [[ $(id -u) != 0 ]]; then
     echo "run: sudo apt-get install -y ${missing[*]}" >&2
     exit 1
 fi
 export DEBIAN_FRONTEND=noninteractive
+if [[ ! -e /usr/sbin/policy-rc.d ]]; then
+    trap 'rm /usr/sbin/policy-rc.d' EXIT
+    printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
+    chmod +x /usr/sbin/policy-rc.d
+fi
 install=(apt-get -qq -o Dpkg::Use-Pty=0 install -y --no-install-recommends "${missing[@]}")
 "${install[@]}" >/dev/null 2>&1 || { apt-get -qq update && "${install[@]}" >/dev/null; }
+# At the next boot, these would listen on every interface.
+((${#services[@]} == 0)) || systemctl --quiet disable "${services[@]}"

@@ -30,6 +30,7 @@ from strongroom.cluster.system import Entropy
 from tests.adversarial.test_authorisation import DOCKER_TABLE, SPEC, TABLE, joining_manager
 from tests.support.api_schema import SEEN, validate_response
 from tests.support.attacker import Insider, enrol_operator, join_node, stranger_call
+from tests.support.directory import password_of, running_slapd
 from tests.support.id_tokens import claims_of, id_token, signing_provider
 from tests.support.running import (
     TRUST_DOMAIN,
@@ -174,6 +175,20 @@ def sign_on(cluster: RunningCluster, directory: Path) -> None:
     cluster.ok("DELETE", "/v1/sign-on")
 
 
+def sign_on_at_a_directory(cluster: RunningCluster, directory: Path) -> None:
+    with running_slapd(directory) as server:
+        server.add_person("grace")
+        cluster.ok("PUT", "/v1/sign-on/directory", server.draft().to_json())
+        cluster.ok("GET", "/v1/sign-on/directory/person?user=grace")
+        login = {
+            "user": "grace",
+            "password": password_of("grace"),
+            "csr": text(make_csr(new_key())),
+        }
+        as_stranger(cluster, "POST", "/v1/login/password", login)
+        cluster.ok("DELETE", "/v1/sign-on")
+
+
 def sign_images(cluster: RunningCluster, directory: Path) -> None:
     member, signer = enrol_operator(cluster, "signer", "member"), SshSigner(directory / "key")
     cluster.ok("PATCH", "/v1/teams/reds", {"members": {"signer": "control"}})
@@ -274,6 +289,7 @@ def test_every_operation_responds_as_declared(tmp_path: Path) -> None:
         change_secrets_and_rollouts(cluster)
         change_members_and_keys(cluster)
         sign_on(cluster, tmp_path)
+        sign_on_at_a_directory(cluster, tmp_path / "slapd")
         sign_images(cluster, tmp_path)
         read_streams(cluster)
         restore(cluster, restored)
