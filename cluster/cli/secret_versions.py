@@ -310,7 +310,9 @@ def add_terms(parser: Parser, *, keep: bool, never: bool = False) -> None:
 def terms_of(args: Namespace) -> api.VersionTerms:
     """Return the values of these flags in the API's form."""
     keep = args.keep if "keep" in args else None
-    return api.VersionTerms(overlap_s=args.overlap, keep=keep).without_nulls().over(args.expires)
+    decides = args.owner_decides if "owner_decides" in args else None
+    terms = api.VersionTerms(overlap_s=args.overlap, keep=keep, owner_decides=decides)
+    return terms.without_nulls().over(args.expires)
 
 
 def expiry(text: str) -> api.VersionTerms:
@@ -357,6 +359,12 @@ def add_version_verbs(verbs: Verbs) -> None:
     add_schedule_change(update)
     add_confinement(update, change=True)
     add_signing_policy(update, change=True)
+    update.add_argument(
+        "--owner-decides",
+        action=argparse.BooleanOptionalAction,
+        help="services that have the secret by the level `use` alone cannot pause or roll back "
+        "its rotations; after an eviction they never can",
+    )
     update.add_argument(
         "--abandon-revocation",
         type=positive,
