@@ -96,8 +96,10 @@ def exposure_routes(edge: Edge, exposure: Exposure, evictions: Evictions) -> Rou
         )
 
     @router.read(topology.show_topology)
-    async def show_topology(principal: Principal) -> topology.Topology:
-        return exposure.topology(principal)
+    async def show_topology(
+        principal: Principal, *, services: int | None = None, secret: str = ""
+    ) -> topology.Topology:
+        return exposure.topology(principal, services, secret)
 
     @router.read(exposure_api.show_node_exposure)
     async def show_node_exposure(principal: Principal, name: str) -> exposure_api.NodeExposure:

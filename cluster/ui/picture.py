@@ -1,55 +1,67 @@
 """The view of the live picture: managers, nodes and services as they are, or as they were last."""
 
 import socket
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
-from strongroom.cluster.protocol.api.managers import Manager, list_managers
+from strongroom.cluster.protocol.api.managers import list_managers
 from strongroom.cluster.protocol.api.topology import Topology, show_topology
 from strongroom.cluster.protocol.errors import NotFound, Unavailable
 from strongroom.cluster.ui import drawing
 from strongroom.cluster.ui.client import PageClient
 from strongroom.cluster.ui.commands import Commands
+from strongroom.cluster.ui.drawing import Manager
 
 CONNECT_S: Final = 0.5
 KEPT: Final = "picture"
+SERVICES: Final = 40
+"""The most services of each node."""
+_NOTHING_KNOWN: Final[Topology] = {"found": 0, "nodes": []}
 
 
-def picture(
-    client: PageClient, _commands: Commands, _query: Mapping[str, str]
-) -> dict[str, object]:
-    """Return the live picture of managers, nodes and services, and the same as text.
+def picture(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return the live picture; `secret` in the query is highlighted.
 
     While no manager can answer, it shows the nodes as they were last: they keep their secrets then.
     """
-    is_old = False
+    chosen = query.get("secret", "").strip()
+    seen_at, is_answered = "", True
     try:
-        managers, topology = client.send(list_managers())["managers"], _topology(client)
+        managers = [
+            Manager(one["name"], one["api_address"], one["state"], one["leader"])
+            for one in client.send(list_managers())["managers"]
+        ]
+        topology = _topology(client, chosen)
         client.kept[KEPT] = (managers, topology, client.now())
     except Unavailable:
-        if KEPT not in client.kept:
-            raise
-        is_old = True
-        managers, topology, _ = client.kept[KEPT]
+        is_answered = False
+        if KEPT in client.kept:
+            managers, topology, at = client.kept[KEPT]
+            topology, seen_at = _unconnected(topology), at.strftime("%H:%M")
+        else:
+            managers, topology = _of_context(client.context.endpoints), _NOTHING_KNOWN
         managers = list(client.each(_alone, managers))
-        topology = _unconnected(topology)
     return {
-        "is_old": is_old,
-        "seen_at": client.kept[KEPT][2].strftime("%H:%M"),
-        "picture": drawing.picture(managers, topology),
-        "managers": managers,
+        "picture": drawing.picture(managers, topology, chosen, is_answered=is_answered),
         "topology": topology,
-        "away": drawing.away,
+        "chosen": chosen,
+        "is_answered": is_answered,
+        "seen_at": seen_at,
     }
 
 
-def _topology(client: PageClient) -> Topology:
+def _topology(client: PageClient, chosen: str) -> Topology:
     try:
-        return client.send(show_topology())
+        return client.send(show_topology(services=SERVICES, secret=chosen))
     except NotFound:
         raise NotFound(
             "the managers run an older release, which has no picture: use `strongroom node ls`"
         ) from None
+
+
+def _of_context(endpoints: Sequence[str]) -> list[Manager]:
+    """Return the managers before any has answered: only their addresses are known."""
+    return [Manager(endpoint, endpoint, drawing.LOCKED) for endpoint in endpoints]
 
 
 def _alone(manager: Manager) -> Manager:
@@ -57,16 +69,17 @@ def _alone(manager: Manager) -> Manager:
 
     A locked manager does not listen, so it looks like one that is down.
     """
-    host, _, port = manager["api_address"].rpartition(":")
+    host, _, port = manager.address.rpartition(":")
+    state = drawing.ALONE
     try:
         socket.create_connection((host.strip("[]"), int(port)), CONNECT_S).close()
     except (OSError, ValueError):
-        return {**manager, "state": "down or locked", "leader": False}
-    return {**manager, "state": "waits for others", "leader": False}
+        state = drawing.LOCKED
+    return manager._replace(state=state, is_leader=False)
 
 
 def _unconnected(topology: Topology) -> Topology:
     """Return what was known of the nodes, without their connections to managers."""
-    if topology.get("groups") is not None:
-        return topology
-    return {**topology, "nodes": [{**one, "manager": None} for one in topology["nodes"]]}
+    known: Topology = {**topology, "nodes": [{**one, "manager": None} for one in topology["nodes"]]}
+    known.pop("chosen", None)  # it may be of another secret
+    return known

@@ -13,7 +13,7 @@ from tests.support.web_page import served_page
 MAIN = "document.querySelector('main').innerText"
 VIEWS = {
     "/": "What needs attention",
-    "/picture": "The same as text",
+    "/picture": "new-secret",
     "/secrets": "in use",
     "/deliveries": "mounted",
     "/secrets/new-secret": "strongroom secret rotate new-secret FILE",

@@ -60,10 +60,14 @@ class Tab:
         """Set a preference of the reader, such as `prefers-reduced-motion`."""
         self._call("Emulation.setEmulatedMedia", features=[{"name": feature, "value": value}])
 
-    def picture(self, width: int, down_to: str = "body") -> bytes:
-        """Return the page as a PNG of this width, down to the end of an element."""
-        size = {"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": False}
+    def resize(self, width: int, height: int) -> None:
+        """Set the size of the window."""
+        size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
         self._call("Emulation.setDeviceMetricsOverride", **size)
+
+    def picture(self, width: int, down_to: str = "body", window_height: int = 900) -> bytes:
+        """Return the page as a PNG of this width, down to the end of an element."""
+        self.resize(width, window_height)
         found = f"document.querySelector({down_to!r}).getBoundingClientRect()"
         height = self.evaluate(f"Math.ceil({found}.bottom)")
         area = {"x": 0, "y": 0, "width": width, "height": height, "scale": 1}

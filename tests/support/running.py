@@ -372,9 +372,9 @@ class RunningCluster:
         steps = manager.admin_steps("/admin/join", body)
         assert steps[-1] == {"done": True}, steps
 
-    def add_agent(self, labels: Mapping[str, str] | None = None) -> AgentProcess:
+    def add_agent(self, labels: Mapping[str, str] | None = None, name: str = "") -> AgentProcess:
         """Join and start an agent, and wait until the managers call it ready."""
-        name = f"n{len(self.agents) + 1}"
+        name = name or f"n{len(self.agents) + 1}"
         agent = AgentProcess(name, self.base / name, self.env)
         self.agents.append(agent)
         token = self.ok("POST", "/v1/tokens", {"role": "worker"})["token"]

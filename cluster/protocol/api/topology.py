@@ -1,8 +1,8 @@
 """The cluster as a picture: which node is connected to which manager, and what was sent to it."""
 
-from typing import NotRequired, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
-from strongroom.cluster.protocol.api.declaration import operation
+from strongroom.cluster.protocol.api.declaration import Bounds, operation
 
 
 class SentVersion(TypedDict):
@@ -23,10 +23,12 @@ class PlacedService(TypedDict):
     secrets: list[SentVersion]
     more: int
     """The number of further secrets and configs."""
+    error: NotRequired[str]
+    """Present if its files, health check or on-change action fail on this node."""
 
 
 class TopologyNode(TypedDict):
-    """A node with some of its services."""
+    """A node with some of its services: those that fail, those with `secret`, then by name."""
 
     name: str
     state: str
@@ -48,7 +50,7 @@ class NodeGroup(TypedDict):
 
 
 class NewestChange(TypedDict):
-    """The secret version that was added last, with the number of its nodes."""
+    """The secret version that was added last, or the primary of `secret`, with its nodes."""
 
     secret: str
     version: int | None
@@ -56,19 +58,45 @@ class NewestChange(TypedDict):
     reached: int
 
 
+class FailingTask(TypedDict):
+    """A service whose files, health check or on-change action fail on a node."""
+
+    service: str
+    node: str
+    error: str
+
+
+class SecretSpread(TypedDict):
+    """How many nodes and services have some version of a secret."""
+
+    nodes: int
+    services: int
+
+
 class Topology(TypedDict):
     """The nodes one by one; of a large cluster, `groups` and the fields after it instead."""
 
     found: int
     nodes: list[TopologyNode]
+    waiting: NotRequired[list[str]]
+    """Some names of the services with tasks that have no node."""
+    waiting_found: NotRequired[int]
+    chosen: NotRequired[SecretSpread | None]
+    """Present if `secret` was given; null if there is no such secret."""
     groups: NotRequired[list[NodeGroup]]
     away: NotRequired[list[str]]
     """Some names of the nodes without a connection."""
     away_found: NotRequired[int]
     change: NotRequired[NewestChange | None]
+    failing: NotRequired[list[FailingTask]]
+    """Some of the tasks that fail."""
+    failing_found: NotRequired[int]
 
 
 @operation("GET", "/v1/topology")
-def show_topology() -> Topology:
+def show_topology(
+    *, services: Annotated[int | None, Bounds(ge=0, le=100)] = None, secret: str = ""
+) -> Topology:
     """Show which node is connected to which manager. Each has the newest version of every secret
-    that was sent there; of more than 12 nodes, show groups of them."""
+    that was sent there; of more than 12 nodes, show groups of them. `services`: the most of each
+    node, by default 4. `secret`: the name of a secret that is never left out."""

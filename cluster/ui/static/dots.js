@@ -1,60 +1,83 @@
-// Lets a dot travel through the live picture for each version that a manager sent since the picture
-// was drawn last. The picture is complete without this script, and for who wants no motion.
+// Draws a line from each manager to its nodes, and lets a dot travel for each version that a manager
+// sent since the picture was drawn last. The picture is complete without this script.
 "use strict";
 
-const TRAVEL_MS = 1600;
-const APART_MS = 250;
-const AT_ONCE = 24;
-const ROOM_UP_TO = 1100; // of 1600: further right, a dot has its name on the left
-const still = matchMedia("(prefers-reduced-motion: reduce)");
-let sent = null;
+(() => {
+  const TRAVEL_MS = 1600;
+  const APART_MS = 250;
+  const AT_ONCE = 24;
+  const still = matchMedia("(prefers-reduced-motion: reduce)");
+  let sent = null;
 
-function element(name, attributes) {
-  const made = document.createElementNS("http://www.w3.org/2000/svg", name);
-  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
-  return made;
-}
-
-// The picture is replaced while dots travel, so each frame looks for the present one.
-function travel(route, label, starts) {
-  const path = element("path", { d: route });
-  const length = path.getTotalLength();
-  const dot = element("g", { class: "dot" });
-  const last = Math.max(path.getPointAtLength(0).x, path.getPointAtLength(length).x);
-  const side = last > ROOM_UP_TO ? { x: -26, "text-anchor": "end" } : { x: 26 };
-  const text = element("text", { ...side, y: 11, "font-size": 32 });
-  text.textContent = label;
-  dot.append(element("circle", { r: 15 }), text);
-  const step = (now) => {
-    const way = (now - starts) / TRAVEL_MS;
-    const picture = document.querySelector("svg.picture");
-    if (way >= 1 || picture === null) {
-      dot.remove();
-      return;
-    }
-    if (way >= 0) {
-      const eased = way * way * (3 - 2 * way);
-      const at = path.getPointAtLength(length * eased);
-      dot.setAttribute("transform", `translate(${at.x} ${at.y})`);
-      if (dot.parentNode !== picture) picture.append(dot);
-    }
-    requestAnimationFrame(step);
-  };
-  requestAnimationFrame(step);
-}
-
-function follow() {
-  const present = new Map();
-  let started = 0;
-  for (const one of document.querySelectorAll("svg.picture [data-sent]")) {
-    const { sent: key, at, label, route } = one.dataset;
-    present.set(key, at);
-    if (sent === null || sent.get(key) === at || !route || still.matches) continue;
-    if (started < AT_ONCE) travel(route, label, performance.now() + APART_MS * started);
-    started += 1;
+  function element(name, attributes) {
+    const made = document.createElementNS("http://www.w3.org/2000/svg", name);
+    for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
+    return made;
   }
-  sent = present;
-}
 
-document.addEventListener("updated", follow);
-follow();
+  // Returns an SVG path from a manager to a node above or below it, or "" without that manager.
+  function route(name, node) {
+    const managers = [...document.querySelectorAll(".picture .manager:not(.lost)")];
+    const manager = managers.find((one) => one.dataset.manager === name);
+    if (manager === undefined) return "";
+    const [origin, from, to] = [node.closest(".picture"), manager, node].map((one) =>
+      one.getBoundingClientRect());
+    const [start, end] = (to.top > from.top ? [from.bottom, to.top] : [from.top, to.bottom])
+      .map((y) => y - origin.top);
+    const [left, right] = [from, to].map((box) => box.left + box.width / 2 - origin.left);
+    const half = (start + end) / 2;
+    return `M${left} ${start}C${left} ${half} ${right} ${half} ${right} ${end}`;
+  }
+
+  function drawCables() {
+    const nodes = [...document.querySelectorAll("#picture:not(.stale) .node")];
+    const routes = nodes.map((node) => route(node.dataset.to, node)).filter(Boolean);
+    document.querySelector(".cables")?.replaceChildren(...routes.map((d) => element("path", { d })));
+  }
+
+  function travel(d, label, starts) {
+    const path = element("path", { d });
+    const length = path.getTotalLength();
+    const size = parseFloat(getComputedStyle(document.getElementById("picture")).fontSize) * 1.2;
+    const dot = element("g", { class: "dot" });
+    const last = Math.max(path.getPointAtLength(0).x, path.getPointAtLength(length).x);
+    const isAtRight = last > document.querySelector(".picture").clientWidth * 0.6;
+    const side = isAtRight ? { x: -size, "text-anchor": "end" } : { x: size };
+    const text = element("text", { ...side, y: size / 3, "font-size": size });
+    text.textContent = label;
+    dot.append(element("circle", { r: size / 2 }), text);
+    const step = (now) => {
+      const way = (now - starts) / TRAVEL_MS;
+      const layer = document.querySelector(".dots"); // the page may have changed meanwhile
+      if (way >= 1 || layer === null) {
+        dot.remove();
+        return;
+      }
+      if (way >= 0) {
+        const at = path.getPointAtLength(length * way * way * (3 - 2 * way));
+        dot.setAttribute("transform", `translate(${at.x} ${at.y})`);
+        if (dot.parentNode !== layer) layer.append(dot);
+      }
+      requestAnimationFrame(step);
+    };
+    requestAnimationFrame(step);
+  }
+
+  function follow() {
+    drawCables();
+    const present = new Map();
+    let started = 0;
+    for (const one of document.querySelectorAll(".picture [data-sent]")) {
+      const { sent: key, at, label, from } = one.dataset;
+      present.set(key, at);
+      if (sent === null || sent.get(key) === at || still.matches || started >= AT_ONCE) continue;
+      const d = route(from, one.closest(".node"));
+      if (d) travel(d, label, performance.now() + APART_MS * started++);
+    }
+    sent = present;
+  }
+
+  document.addEventListener("updated", follow);
+  addEventListener("resize", drawCables);
+  follow();
+})();

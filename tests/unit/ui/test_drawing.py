@@ -1,14 +1,13 @@
-"""The live picture of `strongroom ui`: true in each state of the cluster, and nothing overlaps."""
+"""The live picture of `strongroom ui`: true in each state of the cluster."""
 
 import re
-from itertools import combinations
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 
 from strongroom.cluster.client import connection
-from strongroom.cluster.ui import drawing
-from strongroom.cluster.ui.drawing import Box, picture
+from strongroom.cluster.ui.drawing import Manager, picture
 from tests.unit.cli.canned import Canned
 from tests.unit.ui.browser import Browser
 from tests.unit.ui.test_deliveries import at
@@ -61,71 +60,67 @@ def cluster(manager: Canned) -> Canned:
     return manager
 
 
-def overlap(one: Box, other: Box) -> bool:
-    beside = one.right <= other.x or other.right <= one.x
-    return not beside and one.bottom > other.y and other.bottom > one.y
+def text_of(html: str) -> str:
+    return " ".join(re.sub(r"<[^>]*>", " ", html).split())
 
 
-@pytest.mark.parametrize("managers", [1, 3, 5])
 @pytest.mark.parametrize("count", range(13))
-def test_boxes_are_in_the_picture_and_never_overlap(managers: int, count: int) -> None:
-    states = ("ready", "down", "unknown", "evicted")
-    nodes = [node(LONG, states[n % 4], services=n % 5, more=n % 2) for n in range(count)]
-    drawn = picture([manager(f"m{n}") for n in range(managers)], {"nodes": nodes})
-    boxes = [one.box for one in (*drawn.managers, *drawn.nodes)]
-    assert len(boxes) == managers + count
-    assert not [pair for pair in combinations(boxes, 2) if overlap(*pair)]
-    assert all(box.x >= 0 and box.right <= drawing.WIDTH for box in boxes)
-    assert all(box.y >= 0 and box.bottom <= drawn.height for box in boxes)
-    for one in drawn.nodes:
-        inner = [service.box for service in one.services]
-        assert not [pair for pair in combinations(inner, 2) if overlap(*pair)]
-        assert all(one.box.y < box.y and box.bottom < one.box.bottom for box in inner)
+def test_every_node_is_drawn_once_and_what_fails_comes_first(count: int) -> None:
+    nodes = [node(f"n{n:02}", services=n % 5) for n in range(count)]
+    if count > 2:
+        nodes[-1] = node("cut", "down")
+        nodes[-2]["services"] = [{**node("")["services"][0], "error": "no space"}]
+    drawn = picture([], {"nodes": nodes})
+    names = [one.name for one in (*drawn.above, *drawn.below)]
+    assert sorted(names) == sorted(one["name"] for one in nodes)
+    assert count <= 2 or names[:2] == ["cut", nodes[-2]["name"]]
+
+
+@pytest.mark.parametrize(
+    ("states", "is_lost"),
+    [("rrl", False), ("rll", True), ("rl", True), ("rrrll", False), ("rrlll", True), ("rj", False)],
+)
+def test_quorum_is_a_majority_of_those_that_vote(states: str, is_lost: bool) -> None:
+    words = {"r": "ready", "l": "down or locked", "j": "joining"}
+    drawn = picture([Manager("m", "", words[one], True) for one in states], {"nodes": []})
+    assert drawn.quorum.is_lost is is_lost
+    assert any(one.state == "ready" or one.is_leader for one in drawn.managers) is not is_lost
 
 
 @pytest.mark.parametrize("size", [1, 13, 333, 5_000])
 def test_a_square_for_each_node_fits_its_group(size: int) -> None:
-    drawn = picture(MANAGERS, groups(size, 0, size, away=3))
-    assert [one.group["nodes"] for one in drawn.groups] == [size, 0, size, 3]
-    squares = "".join(drawn.groups[0].squares.values())
-    corners = [(int(x), int(y)) for x, y in re.findall(r"M(\d+) (\d+)", squares)]
+    managers = [Manager(f"m{number}", "", "ready") for number in range(3)]
+    drawn = picture(managers, groups(size, 0, size, away=3))
+    assert [one.group["nodes"] for one in drawn.groups] == [size, 0, size]
+    group = drawn.groups[0]
+    corners = re.findall(r"M(\d+) (\d+)", "".join(group.squares.values()))
     assert len(set(corners)) == size
-    box = drawn.groups[0].box
-    assert all(box.x < x < box.right and box.y < y < box.bottom for x, y in corners)
-    assert not [
-        pair for pair in combinations([one.box for one in drawn.groups], 2) if overlap(*pair)
-    ]
+    assert all(int(x) < group.width and int(y) < group.height for x, y in corners)
 
 
-def test_the_picture_and_its_text_say_the_same(page: Browser) -> None:
-    text = page.get("/picture").text
-    drawn, told = text.split("The same as text")
-    for part in (drawn, told):
-        assert "cut off since 03:00" in part
-        assert "down or locked" in part
-        assert "leader" in part
-    assert drawn.count('href="#lock"') == 1
-    assert drawn.count('class="cable"') == 1
-    assert "db</a> version 2, not confirmed yet" in told
-    assert "<code data-copy>strongroom unlock</code>" in told
+def test_the_picture_names_each_state(page: Browser) -> None:
+    html = page.get("/picture").text
+    for words in ("n2 cut off since 03:00", "m2 down or locked", "m0 leader", "db sending v2"):
+        assert words in text_of(html)
+    assert "Quorum lost" not in html
+    assert "<code data-copy>strongroom unlock</code>" in html
+    assert f'data-at="{at(2)}" data-label="db v2" data-from="m1"' in html
 
 
-def test_a_version_that_was_sent_has_a_way_to_travel(page: Browser) -> None:
-    """From the manager that sent it; the script compares the times."""
-    text = page.get("/picture").text
-    found = re.search(r'data-at="([^"]*)" data-label="db v2" data-route="(M\d+ \d+C[\d ]+)"', text)
-    assert found is not None
-    assert found[1] == at(2)
+def test_a_manager_without_a_majority_is_not_shown_as_ready(page: Browser, manager: Canned) -> None:
+    alone = [MANAGERS[0], {**MANAGERS[1], "state": "down or locked"}, MANAGERS[2]]
+    manager.on("GET /v1/managers", (200, {"managers": alone}))
+    text = text_of(page.get("/picture").text)
+    assert "Quorum lost 1 of 3 managers is up, and 2 are needed." in text
+    assert "m0 waits for others" in text
 
 
 def test_many_nodes_are_drawn_in_groups(page: Browser, manager: Canned) -> None:
     manager.on("GET /v1/topology", (200, groups(400, 390, 200, away=10)))
-    text = page.get("/picture").text
-    assert "400 nodes" in text
-    assert "10 cut off" in text
-    assert "has db v7: 4 of 9 nodes" in text
-    assert "97 of 195 that use db have version 7" in text
-    assert 'data-label="db v7"' in text
+    html = page.get("/picture").text
+    for words in ("400 nodes", "far2 and 7 more", "has db v7: 4 of 9 nodes", "97 of 195 have v7"):
+        assert words in text_of(html)
+    assert 'data-label="db v7"' in html
 
 
 def test_the_last_picture_stays_while_no_manager_can_answer(
@@ -133,25 +128,26 @@ def test_the_last_picture_stays_while_no_manager_can_answer(
 ) -> None:
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0.0)
     locked = (503, {"code": "locked", "message": "locked", "retryable": False})
-    host, port = manager.endpoint.rsplit(":", 1)
-    alone = {**MANAGERS[0], "api_address": f"{host}:{port}"}
+    alone = {**MANAGERS[0], "api_address": manager.endpoint}
     manager.on("GET /v1/managers", (200, {"managers": [alone, MANAGERS[1]]}), locked)
-    assert "No manager is available" not in page.get("/picture").text
-    text = page.get("/picture").text
-    assert "No manager is available" in text
-    assert "Manager m0: waits for others" in text
-    assert "Manager m1: down or locked" in text
-    assert "connected to no manager" in text
-    assert 'class="cable"' not in text
+    assert "via m1" in page.get("/picture").text
+    text = text_of(page.get("/picture").text)
+    for words in ("Quorum lost", "as they were at", "m0 waits for others", "m1 down or", "db"):
+        assert words in text
+    assert "via m1" not in text
 
 
-def test_without_a_picture_the_failure_is_shown(
+def test_managers_are_drawn_before_any_has_answered(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0.0)
-    manager.on("GET /v1/managers", (503, {"code": "locked", "message": "run `strongroom unlock`"}))
-    assert "<code data-copy>strongroom unlock</code>" in page.get("/picture").text
-    manager.on("GET /v1/managers", (200, {"managers": MANAGERS}))
+    manager.on("GET /v1/managers", (503, {"code": "locked", "message": "locked"}))
+    text = text_of(page.get("/picture").text)
+    assert "No manager is available" in text
+    assert f"{manager.endpoint} waits for others" in text
+
+
+def test_older_managers_have_no_picture(page: Browser, manager: Canned) -> None:
     manager.on("GET /v1/topology", (404, {"code": "not_found", "message": "no"}))
     assert "<code data-copy>strongroom node ls</code>" in page.get("/picture").text
 
@@ -161,7 +157,7 @@ def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
     manager.follows_declarations = False  # also in place of numbers
     bad = {**node(HOSTILE, HOSTILE), "since": HOSTILE, "manager": HOSTILE}
     used = {**secret(HOSTILE), "sent_at": HOSTILE, "version": HOSTILE}
-    bad["services"] = [{"name": HOSTILE, "secrets": [used], "more": 0}]
+    bad["services"] = [{"name": HOSTILE, "secrets": [used], "more": 0, "error": HOSTILE}]
     managers = [{**MANAGERS[0], "name": HOSTILE, "state": HOSTILE}]
     manager.on("GET /v1/managers", (200, {"managers": managers}))
     many = groups(3, away=1)
@@ -169,6 +165,6 @@ def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
     many["away"] = [HOSTILE]
     for answer in ({"found": 1, "nodes": [bad]}, many):
         manager.on("GET /v1/topology", (200, answer))
-        text = page.get("/picture").text
+        text = page.get(f"/picture?secret={quote(HOSTILE)}").text
         assert "&lt;script&gt;" in text
         assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", text)

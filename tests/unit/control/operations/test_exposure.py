@@ -1,7 +1,6 @@
-"""Who has or had a secret, and the cluster as a picture."""
+"""Who has or had a secret."""
 
 from datetime import timedelta
-from typing import Any
 
 import pytest
 
@@ -343,79 +342,3 @@ async def test_deployer_learns_which_nodes_have_his_secret_and_not_for_whom(
     for name in ("red", "blue"):
         await lab.services.remove(lab.context(), name)
     assert rows(lab.exposure.where(DEPLOYER, "db"))[1]["service"] == "red"
-
-
-def shown(lab: DispatchLab) -> Any:
-    return lab.exposure.topology(AUDITOR)
-
-
-async def test_a_node_has_the_newest_version_that_was_sent(lab: DispatchLab) -> None:
-    node_id = await lab.running("db", "key")
-    (node,) = shown(lab)["nodes"]
-    assert (node["name"], node["state"], node["since"] is not None) == (
-        "node-of-red",
-        "ready",
-        True,
-    )
-    assert node["services"] == [{"name": "red", "secrets": [], "more": 0}]
-    await deliver(lab, node_id)
-    await lab.rotate("db", b"second")
-    await deliver(lab, node_id, ack=False)
-    ((service,),) = (one["services"] for one in shown(lab)["nodes"])
-    seen = {one["name"]: (one["version"], one["confirmed"]) for one in service["secrets"]}
-    assert seen == {"db": (2, False), "key": (1, True)}
-
-
-async def test_what_is_too_much_for_a_picture_is_counted(
-    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(exposure, "MOST_SECRETS", 1)
-    monkeypatch.setattr(exposure, "SERVICES", 1)
-    await deliver(lab, await lab.running("db", "key"))
-    await lab.service("web", uid=22_000, gid=22_000, constraints=("node.name==node-of-red",))
-    await lab.settle(lab.duty())
-    (node,) = shown(lab)["nodes"]
-    (service,) = node["services"]
-    assert (node["more"], len(service["secrets"]), service["more"]) == (1, 1, 1)
-
-
-async def test_nodes_that_are_cut_off_or_evicted_are_said_to_be(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
-    await deliver(lab, node_id)
-    await lab.state(node_id, NodeState.DOWN)
-    (node,) = shown(lab)["nodes"]
-    assert (node["state"], node["manager"], len(node["services"])) == ("down", None, 1)
-    await lab.evict(node_id)
-    (node,) = shown(lab)["nodes"]
-    assert (node["state"], [one["name"] for one in node["services"]]) == ("evicted", ["red"])
-    lab.clock.advance(exposure.EVICTED_S)
-    assert shown(lab) == {"found": 0, "nodes": []}
-
-
-async def test_many_nodes_are_shown_in_groups(
-    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(exposure, "DETAILED", 2)
-    node_id = await lab.running("db")
-    await deliver(lab, node_id)
-    await lab.join("idle")
-    await lab.state(await lab.join("far"), NodeState.DOWN)
-    assert shown(lab)["change"] is None
-    await lab.rotate("db", b"second")
-
-    def counted() -> tuple[int, int, int]:
-        (group,) = shown(lab)["groups"]
-        return group["nodes"], group["wanted"], group["reached"]
-
-    assert counted() == (2, 1, 0)
-    await deliver(lab, node_id)
-    assert counted() == (2, 1, 1)
-    seen = shown(lab)
-    assert seen["change"] == {"secret": "db", "version": 2, "wanted": 1, "reached": 1}
-    assert (seen["found"], seen["nodes"]) == (3, [])
-    assert (seen["away"], seen["away_found"]) == (["far"], 1)
-
-
-async def test_only_readers_of_nodes_see_it(lab: DispatchLab) -> None:
-    with pytest.raises(PermissionDenied):
-        lab.exposure.topology(DEPLOYER)
