@@ -1,14 +1,18 @@
 """`strongroom operator login` at a real provider, typed as people type it."""
 
 import re
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 
 from tests.e2e.how_to_pages import commands_of
 from tests.support.command_line import CommandLine, Done
-from tests.support.provider import IdentityProvider, Visitor, identity_provider
+from tests.support.id_tokens import claims_of, id_token, signing_provider
+from tests.support.provider import CLIENT_SECRET, IdentityProvider, Visitor, identity_provider
+from tests.support.proxy import tunnel_proxy
 from tests.support.running import RunningCluster, running_cluster, wait_until
 
 pytestmark = pytest.mark.slow
@@ -26,6 +30,8 @@ class Stage:
     as_root: tuple[str, str]
     place: str
     """Where people sign on: what their admin tells them."""
+    connection: list[str]
+    """The command that connected the provider; a flag that is added to it overrides its own."""
 
     def shell(self, name: str) -> CommandLine:
         """Return the machine of a person."""
@@ -58,7 +64,17 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         words += ["--ca-file", str(provider.ca_file), "--admin-group", "platform"]
         printed = admin.ok(*words, "--device-codes")
         assert printed.splitlines()[-1] in admin.ok("sign-on", "show")
-        yield Stage(cluster, provider, admin, as_root, printed.split()[-1])
+        yield Stage(
+            cluster, provider, admin, as_root, printed.split()[-1], [*words, "--device-codes"]
+        )
+
+
+@pytest.fixture
+def changed(stage: Stage) -> Iterator[Stage]:
+    """The stage, for a test that changes its settings."""
+    yield stage
+    stage.provider.know(**PEOPLE)
+    stage.admin.ok(*stage.connection)
 
 
 def test_a_person_signs_on_every_day(stage: Stage) -> None:
@@ -110,12 +126,85 @@ def test_a_refusal_in_the_browser_ends_the_command(stage: Stage) -> None:
     assert (done.code, "did not sign you on" in done.stdout) == (3, True), done
 
 
-def test_a_machine_without_a_browser_shows_a_code(stage: Stage) -> None:
-    carol, browser = stage.shell("carol"), Visitor(stage.provider)
+def login_by_code(stage: Stage, name: str) -> Done:
+    shell, browser = stage.shell(name), Visitor(stage.provider)
 
     def enter(address: str) -> None:
-        shown = (carol.home / "operator.log").read_text()
-        browser.visit(address, login="carol", user_code=shown.split(address)[1].split()[0])
+        shown = (shell.home / "operator.log").read_text()
+        browser.visit(address, login=name, user_code=shown.split(address)[1].split()[0])
 
-    done = stage.login(carol, enter, "--device", "--manager", stage.place)
+    return stage.login(shell, enter, "--device", "--manager", stage.place)
+
+
+def login_in_browser(stage: Stage, name: str, shell: CommandLine | None = None) -> Done:
+    def sign_on(address: str) -> None:
+        Visitor(stage.provider).visit(address, login=name)
+
+    return stage.login(shell or stage.shell(name), sign_on, "--manager", stage.place)
+
+
+def test_a_machine_without_a_browser_shows_a_code(stage: Stage) -> None:
+    done = login_by_code(stage, "carol")
     assert (done.code, "signed on as carol-example.org" in done.stdout) == (0, True), done
+
+
+@pytest.mark.threat("T-154")
+def test_a_client_secret_stays_with_the_manager(changed: Stage) -> None:
+    stage, manager = changed, changed.cluster.managers[0]
+    stage.provider.know(dave={"groups": ["platform"]}, erin={})
+    connect = (*stage.connection, "--client-id", "with-secret")
+    stage.admin.ok(*connect)
+    done = login_in_browser(stage, "dave")
+    assert (done.code, "--client-secret-file" in done.stdout) == (1, True), done
+    connect = (*connect, "--client-secret-file", "-")
+    assert "refuses this client" in stage.admin.refused(1, *connect, stdin=b"wrong")
+    shown = stage.admin.ok(*connect, "--format", "json", stdin=f"{CLIENT_SECRET}\n".encode())
+    manager.stop()
+    manager.start()
+    stage.cluster.unlock_all()
+    assert "(admin)" in login_in_browser(stage, "dave").stdout
+    assert "dave-example.org" in stage.shell("dave").ok("operator", "ls")
+    assert "signed on as erin-example.org" in login_by_code(stage, "erin").stdout
+    shown += stage.admin.ok("sign-on", "show") + stage.admin.ok("audit", "query")
+    assert "c4n4ry" not in shown
+    files = [path for path in stage.cluster.base.rglob("*") if path.is_file()]
+    assert [path for path in files if b"c4n4ry+" in path.read_bytes()] == []
+
+
+def test_nested_groups_by_scope_and_proxy_are_required(changed: Stage) -> None:
+    stage = changed
+    stage.provider.know(
+        frank={"realm_access": {"roles": ["staff", "platform"]}},
+        grace={"realm_access": {"roles": ["guests"]}, "groups": ["staff"]},
+    )
+    connect = (*stage.connection, "--scope", "email", "--scope", "roles")
+    connect = (*connect, "--groups-claim", "realm_access.roles", "--require-group", "staff")
+    stage.admin.ok(*connect, "--require-domain", "Example.org")
+    with tunnel_proxy(stage.provider.issuer) as proxy:
+        frank = stage.shell("frank")
+        frank.env.update(https_proxy=proxy.url, no_proxy="")
+        assert "(admin)" in login_in_browser(stage, "frank", frank).stdout
+        assert len(proxy.requests) == 2  # the provider's description, and the tokens
+    done = login_in_browser(stage, "grace")
+    assert (done.code, "ask to be added to staff" in done.stdout) == (3, True), done
+    assert "grace" not in frank.ok("operator", "ls")
+    assert "frank-example.org" in stage.admin.run(*connect, "--admin-group", "root").stderr
+    frank.refused(3, "team", "create", "franks")
+
+
+def test_tokens_with_hundreds_of_groups_are_accepted(changed: Stage, tmp_path: Path) -> None:
+    """Some providers list the groups in the ID token, and in the access token too."""
+    with signing_provider(tmp_path) as provider:
+        (tmp_path / "ca.pem").write_text(provider.authorities)
+        other = ("--issuer", provider.issuer, "--ca-file", str(tmp_path / "ca.pem"))
+        changed.admin.ok(*changed.connection, *other)
+        groups = [f"{number:040}" for number in range(999)] + ["platform"]
+        claims = claims_of("heidi", "", time.time(), provider.issuer, groups=groups, nonce=None)
+        token = id_token(provider.signers[0], claims)
+        provider.replies = [
+            {"device_code": "d", "interval": 0},
+            {"id_token": token, "access_token": token},
+        ]
+        heidi = changed.shell("heidi")
+        heidi.ok("operator", "login", "--device", "--manager", changed.place)
+        assert "heidi-example.org" in heidi.ok("operator", "ls")

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlsplit
 
 from joserfc import jws
 from joserfc.jwk import ECKey, Key
@@ -86,6 +86,7 @@ class SigningProvider:
     def answer(self, path: str) -> tuple[int, bytes]:
         """Return status and body."""
         self.asked.append(path)
+        path = path.removeprefix(urlsplit(self.issuer).path)
         documents = {
             "/.well-known/openid-configuration": {
                 "issuer": self.issuer,
@@ -93,6 +94,7 @@ class SigningProvider:
                 "authorization_endpoint": f"{self.issuer}/authorise",
                 "token_endpoint": f"{self.issuer}/token",
                 "device_authorization_endpoint": f"{self.issuer}/device",
+                "userinfo_endpoint": f"{self.issuer}/userinfo",
                 **self.described,
             },
             "/keys": {"keys": [one.as_dict(private=False) for one in self.signers]},
@@ -136,7 +138,7 @@ def signing_provider(directory: Path) -> Iterator[SigningProvider]:
     server.socket = context.wrap_socket(server.socket, server_side=True)
     issuer = f"https://127.0.0.1:{server.server_port}"
     provider = SigningProvider(issuer, authority.write(directory).read_text())
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
     try:
         yield provider
     finally:

@@ -23,6 +23,8 @@ from tests.support.running import PATIENCE_S, wait_until
 
 PACKAGES = Path(__file__).parents[2] / "build/provider/node_modules"
 PROGRAM = Path(__file__).parent / "oidc/provider.mjs"
+CLIENT_SECRET = "c4n4ry+secret/of:the%client"
+"""Of the client `with-secret`."""
 
 
 @dataclass(frozen=True)
@@ -34,7 +36,7 @@ class IdentityProvider:
     accounts: Path
 
     def know(self, **people: Mapping[str, Any]) -> None:
-        """Set who may sign on, and what the ID token says of them."""
+        """Set who may sign on, and what the provider says of them."""
         self.accounts.write_text(json.dumps(people))
 
 

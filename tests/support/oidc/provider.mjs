@@ -1,6 +1,7 @@
 // An identity provider on loopback: node provider.mjs PACKAGES PORT CERTIFICATE KEY ACCOUNTS
 //
 // ACCOUNTS is a JSON file, read at each sign-on: {"ada": {"groups": ["platform"]}}. Every password is right.
+// As the standard has it, the claims of scopes are at the userinfo endpoint and not in the ID token.
 import { readFileSync } from 'node:fs';
 import { createServer } from 'node:https';
 import { pathToFileURL } from 'node:url';
@@ -17,9 +18,15 @@ const provider = new Provider(issuer, {
     token_endpoint_auth_method: 'none',
     redirect_uris: ['http://127.0.0.1/signed-on'],
     grant_types: ['authorization_code', device],
+  }, {
+    client_id: 'with-secret',
+    client_secret: 'c4n4ry+secret/of:the%client',
+    application_type: 'native',
+    redirect_uris: ['http://127.0.0.1/signed-on'],
+    grant_types: ['authorization_code', device],
   }],
-  claims: { openid: ['sub'], email: ['email', 'email_verified'], groups: ['groups'] },
-  scopes: ['openid', 'email', 'groups'],
+  claims: { openid: ['sub'], email: ['email', 'email_verified'], groups: ['groups'], roles: ['realm_access'] },
+  scopes: ['openid', 'email', 'groups', 'roles'],
   features: { deviceFlow: { enabled: true } },
   cookies: { keys: ['only for tests'] },
   findAccount: (_context, id) => {

@@ -3,18 +3,13 @@
 import asyncio
 import json
 from base64 import urlsafe_b64decode
-from collections.abc import AsyncIterator
-from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
-from strongroom.cluster.control.issuing import Request
 from strongroom.cluster.control.operations import operators
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.errors import (
     Conflict,
@@ -28,59 +23,15 @@ from strongroom.cluster.sign_on import admission
 from strongroom.cluster.sign_on import id_token as id_token_module
 from strongroom.cluster.sign_on.admission import MACHINES, MOST_TAKEN
 from strongroom.cluster.sign_on.identity import SignedOn
-from strongroom.cluster.sign_on.operations import SignOn
 from strongroom.cluster.sign_on.provider_keys import PAUSE_S
-from strongroom.cluster.store.records import OperatorRecord, OperatorRole, Person
+from strongroom.cluster.store.records import OperatorRole
 from strongroom.cluster.store.view import View
-from tests.support.clock import ManualClock
 from tests.support.id_tokens import (
-    SigningProvider,
-    claims_of,
-    id_token,
     new_signer,
-    signing_provider,
 )
-from tests.unit.manager.founded import Founded, founded_cluster
+from tests.unit.sign_on.scene import ADMIN, Scene, scene
 
-ADMIN = Principal(None, "ada", Role.ADMIN)
-
-
-@dataclass
-class Scene:
-    """A cluster and its provider."""
-
-    founded: Founded
-    provider: SigningProvider
-
-    @property
-    def sign_on(self) -> SignOn:
-        return self.founded.cases.sign_on
-
-    def context(self, principal: Principal = ADMIN) -> RequestContext:
-        return RequestContext(principal, self.founded.entropy.id(), "")
-
-    async def connect(self, **settings: Any) -> None:
-        await self.sign_on.set(self.context(), self.provider.record(**settings))
-
-    def proof(self, name: str, **claims: Any) -> tuple[str, bytes]:
-        """Return an ID token, and the request of the new key that it belongs to."""
-        csr = make_csr(new_key())
-        now_s = self.founded.clock.now_s()
-        said = claims_of(name, Request.of(csr).digest, now_s, self.provider.issuer, **claims)
-        return id_token(self.provider.signers[0], said), csr
-
-    async def login(self, name: str, **claims: Any) -> dict[str, Any]:
-        return dict(await self.sign_on.logins.login(*self.proof(name, **claims), "192.0.2.7"))
-
-    def operator(self, name: str) -> OperatorRecord:
-        return self.founded.store.view.operators.rows[name].record
-
-
-@pytest.fixture
-async def scene(tmp_path: Path, seed: int) -> AsyncIterator[Scene]:
-    with signing_provider(tmp_path) as provider:
-        async with founded_cluster(tmp_path, ManualClock(), seed) as founded:
-            yield Scene(founded, provider)
+__all__ = ["scene"]
 
 
 async def test_a_person_gets_a_certificate_for_hours(scene: Scene) -> None:
@@ -214,20 +165,12 @@ async def test_who_left_the_provider_has_no_access_after_hours(
     assert (await cases.operators.renew(principal, csr))["name"] == "bob-example.org"
 
 
-async def test_a_new_provider_knows_the_same_people_by_their_verified_addresses(
-    scene: Scene, tmp_path: Path
-) -> None:
+async def test_nobody_signs_on_after_the_provider_is_removed(scene: Scene) -> None:
     await scene.connect()
-    await scene.login("bob", email_verified=True)
-    (tmp_path / "new").mkdir()
-    with signing_provider(tmp_path / "new") as scene.provider:
-        await scene.connect()
-        await scene.login("bob", sub="7", email_verified=True)
-        assert scene.operator("bob-example.org").person == Person(scene.provider.issuer, "7")
-        assert scene.sign_on.show(ADMIN)["issuer"] == scene.provider.issuer
-        await scene.sign_on.remove(scene.context())
-        with pytest.raises(NotFound):
-            await scene.login("bob")
+    assert scene.sign_on.show(ADMIN)["issuer"] == scene.provider.issuer
+    await scene.sign_on.remove(scene.context())
+    with pytest.raises(NotFound):
+        await scene.login("bob")
 
 
 async def test_new_keys_are_fetched_once_and_seldom(scene: Scene) -> None:
@@ -287,6 +230,10 @@ async def test_a_provider_that_does_not_answer_is_named(scene: Scene) -> None:
         ({"ttl_s": 25 * 3600.0}, "5 minutes to 24 hours"),
         ({"client_id": ""}, "not empty"),
         ({"admin_group": "\x1b"}, "printable"),
+        ({"required_groups": ("",)}, "not empty"),
+        ({"required_domains": ("@example.org",)}, "reads example.org"),
+        ({"scopes": ("two words",)}, "one word"),
+        ({"client_secret": "two\nlines"}, "one line"),
     ],
 )
 async def test_wrong_settings_are_refused(scene: Scene, wrong: dict[str, Any], reason: str) -> None:
