@@ -134,7 +134,10 @@ class Client:
     def fetch_userinfo(self, access_token: str) -> dict[str, object]:
         """Return the claims at the userinfo endpoint. Raises Unavailable."""
         headers = {"authorization": f"Bearer {access_token}", "accept": "application/json"}
-        return self.web.get(self.provider.userinfo_endpoint, dict[str, object], headers)
+        claims = self.web.get(self.provider.userinfo_endpoint, dict[str, object], headers)
+        if "sub" not in claims:
+            raise Unavailable("the provider's userinfo has no sub; have it send that claim")
+        return claims
 
     def _post(self, url: str, fields: Mapping[str, str], shape: type[A]) -> A:
         if not self.secret:
