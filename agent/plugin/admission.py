@@ -29,7 +29,7 @@ class Admission:
 
     async def find_refusal(self, volume: Volume) -> str:
         """Return why no container may start with a volume now, with the next step; or ""."""
-        has_files = not self._deliveries.explain_missing(volume.service)
+        has_files = not self._explain_undelivered(volume)
         if has_files and (refusal := await self._gate.find_refusal(volume)):
             return refusal
         missing = self.explain_missing(volume)
@@ -39,7 +39,7 @@ class Admission:
 
     def explain_missing(self, volume: Volume) -> str:
         """Return why a volume lacks files of its service, with the next step; "" if it has all."""
-        if reason := self._deliveries.explain_missing(volume.service):
+        if reason := self._explain_undelivered(volume):
             return reason
         if not self._volumes.lacks_copies(volume.name):
             return ""
@@ -49,7 +49,7 @@ class Admission:
     def awaits_files(self, volume: Volume) -> bool:
         """Return whether a Mount should wait: for files, not for the check of its images."""
         if self._gate.is_restricted(volume.name):
-            return bool(self._deliveries.explain_missing(volume.service))
+            return bool(self._explain_undelivered(volume))
         return bool(self.explain_missing(volume))
 
     def get_wait_s(self, volume: Volume) -> float:
@@ -77,6 +77,10 @@ class Admission:
                 " one-off or was not created"
             )
         return f"volume {volume.name} is held: {reason}; {then}"
+
+    def _explain_undelivered(self, volume: Volume) -> str:
+        foreign = self._volumes.explain_foreign(volume)
+        return foreign or self._deliveries.explain_missing(volume.service)
 
     def _allows_empty(self, volume: Volume) -> bool:
         return volume.allow_empty and not self._gate.may_have_policy(volume)

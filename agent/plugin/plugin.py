@@ -6,6 +6,7 @@ import socket
 import structlog
 
 from strongroom.agent.config import AgentConfig, MountKind
+from strongroom.agent.demands import explain_unmet
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.plugin.admission import Admission
 from strongroom.agent.plugin.containers import Containers
@@ -18,7 +19,7 @@ from strongroom.agent.plugin.signing_policies import SigningPolicies
 from strongroom.agent.plugin.volume_sockets import VolumeApi, VolumeSockets
 from strongroom.agent.plugin.volumes import Volumes
 from strongroom.agent.workload.local_api import LocalApi
-from strongroom.cluster.protocol.errors import InvalidRequest, ServiceNotFound
+from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, ServiceNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import EngineReport, VolumeReport
 from strongroom.cluster.system import Clock
@@ -137,8 +138,10 @@ class DockerPlugin:
         self._engine_reported = link, report
         return report
 
-    def _secret(self, service: str, name: str) -> SecretBytes:
+    def _secret(self, service: str, name: str, demanded: tuple[str, ...]) -> SecretBytes:
         for service_id, found in self._table.mounted.items():
             if found.name == service:
+                if unmet := explain_unmet(service, found.labels, demanded):
+                    raise PermissionDenied(unmet)
                 return self._local.get(service_id, name)
         raise ServiceNotFound(f"service {service!r} is not placed on this node")

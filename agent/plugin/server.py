@@ -33,7 +33,7 @@ from strongroom.agent.plugin.admission import Admission
 from strongroom.agent.plugin.containers import Containers
 from strongroom.agent.plugin.held import HeldContainers
 from strongroom.agent.plugin.volume_sockets import VolumeSockets
-from strongroom.agent.plugin.volumes import Volume, Volumes, parse
+from strongroom.agent.plugin.volumes import Volume, Volumes, demanded_labels, parse
 from strongroom.cluster.protocol.addresses import short_address
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -55,11 +55,13 @@ _CREDENTIALS: Final = struct.Struct("3i")
 _REMAPPED: Final = re.compile(r"/([0-9]{5,10})\.([0-9]{5,10})/volumes/metadata\.db$")
 """The engine's open list of volumes, below its data directory."""
 _SERVICE_LABEL: Final = "strongroom.service"
+_DEMAND_LABEL: Final = "strongroom.label"
 
 _Request = Mapping[str, object]
 _Answer = Mapping[str, object]
-ReadSecret = Callable[[str, str], SecretBytes]
-"""Returns a value by the name of a service of this node and that of its secret."""
+ReadSecret = Callable[[str, str, tuple[str, ...]], SecretBytes]
+"""Returns a value by the names of a service of this node and of its secret, if the service has the
+labels."""
 
 
 class PluginServer:
@@ -218,12 +220,14 @@ class PluginServer:
         return {}
 
     def _secret(self, request: _Request) -> _Answer:
-        labels = request.get("SecretLabels")
-        label = labels.get(_SERVICE_LABEL) if isinstance(labels, dict) else None
+        sent = request.get("SecretLabels")
+        labels = sent if isinstance(sent, dict) else {}
+        label = labels.get(_SERVICE_LABEL)
         service, secret = label or request.get("ServiceName"), request.get("SecretName")
         if not isinstance(service, str) or not isinstance(secret, str):
             raise InvalidRequest(f"name the service in the label {_SERVICE_LABEL}")
-        return {"Value": b64encode(self._read_secret(service, secret).reveal()).decode()}
+        demanded = demanded_labels(_DEMAND_LABEL, labels.get(_DEMAND_LABEL))
+        return {"Value": b64encode(self._read_secret(service, secret, demanded).reveal()).decode()}
 
     async def _mount(self, name: str, writer: asyncio.StreamWriter) -> _Answer:
         """Return the volume's path. Raises Unavailable if no container may start with it now."""

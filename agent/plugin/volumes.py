@@ -24,6 +24,7 @@ import structlog
 
 from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig
+from strongroom.agent.demands import explain_unmet, split_labels
 from strongroom.agent.mounts.mounts import File, ServiceMount, attached_services
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.plugin.image_rules import Access
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
 
 OPTIONS: Final = (
     "service",
+    "label",
     "uid",
     "gid",
     "mode",
@@ -70,6 +72,9 @@ _MODE: Final = re.compile(r"0[0-7]{3}")
 _NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
 _BOOLEANS: Final = {"true": True, "false": False}
+_DEMANDS: Final = "?"
+"""Follows the service's name on disk if the volume demands labels. An earlier release ignores the
+labels, but then finds no such service."""
 
 
 class Volume(msgspec.Struct, frozen=True, kw_only=True):
@@ -93,6 +98,8 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a container may start without the files."""
     is_wait_given: bool = False
     """Whether `wait` was among the options. Earlier releases did not record it."""
+    labels: tuple[str, ...] = ()
+    """What the service must have, each as `KEY=VALUE`."""
     socket: bool = False
     """Whether it also holds the service's workload socket."""
 
@@ -125,7 +132,16 @@ def parse(name: str, options: Mapping[str, str]) -> Volume:
         allow_empty=_boolean("allow-empty", options),
         is_wait_given="wait" in options,
         socket=_boolean("socket", options),
+        labels=demanded_labels("label", options.get("label")),
     )
+
+
+def demanded_labels(option: str, text: object) -> tuple[str, ...]:
+    """Return the labels that an option demands; None: it is not given. Raises InvalidRequest."""
+    try:
+        return () if text is None else split_labels(str(text))
+    except ValueError as error:
+        raise InvalidRequest(f"{option} {error}") from None
 
 
 def _service(name: str, service: str) -> str:
@@ -332,6 +348,12 @@ class Volumes:
                 return service_id
         return None
 
+    def explain_foreign(self, volume: Volume) -> str:
+        """Return why the service that has a volume's name here is not the demanded one, or ""."""
+        named = (one for one in self._table.mounted.values() if one.name == volume.service)
+        service = next(named, None) if volume.labels else None
+        return explain_unmet(service.name, service.labels, volume.labels) if service else ""
+
     def lacks_copies(self, name: str) -> bool:
         """Return whether a mounted volume lacks files that its service has on this node."""
         if name not in self._mounts:
@@ -354,7 +376,7 @@ class Volumes:
         changed = []
         for name, mount in self._mounts.items():
             volume = self._known[name]
-            if self._follow_one(volume, mount, services.get(volume.service)):
+            if self._follow_one(volume, mount, _service_of(volume, services)):
                 changed.append(volume)
         return tuple(changed)
 
@@ -373,8 +395,8 @@ class Volumes:
         services = {service.name: service for service in self._table.mounted.values()}
         for name in self._mounts:
             volume = self._known[name]
-            if volume.service in services:
-                yield volume, services[volume.service]
+            if (service := _service_of(volume, services)) is not None:
+                yield volume, service
 
     def _follow_one(
         self, volume: Volume, mount: ServiceMount, service: ServiceAssignment | None
@@ -422,8 +444,20 @@ class Volumes:
         return changed
 
     def _save(self, known: dict[str, Volume]) -> None:
-        durable.replace(self._file, msgspec.json.encode(list(known.values())))
+        stored = [
+            msgspec.structs.replace(one, service=one.service + _DEMANDS) if one.labels else one
+            for one in known.values()
+        ]
+        durable.replace(self._file, msgspec.json.encode(stored))
         self._known = known
+
+
+def _service_of(
+    volume: Volume, services: Mapping[str, ServiceAssignment]
+) -> ServiceAssignment | None:
+    """Return the service whose files a volume gets. `services`: the mounted ones, by name."""
+    service = services.get(volume.service)
+    return service if service is not None and set(volume.labels) <= set(service.labels) else None
 
 
 def _options_of(volume: Volume) -> Volume:
@@ -432,12 +466,18 @@ def _options_of(volume: Volume) -> Volume:
 
 def _decoded(content: bytes, file: Path) -> list[Volume]:
     try:
-        return msgspec.json.decode(content, type=list[Volume])
+        stored = msgspec.json.decode(content, type=list[Volume])
     except UNDECODABLE:
         raise IntegrityError(
             f"{file} is damaged; remove it, restart the agent and create the volumes again with"
             " `docker volume create`"
         ) from None
+    return [
+        msgspec.structs.replace(one, service=one.service.removesuffix(_DEMANDS))
+        if one.labels
+        else one
+        for one in stored
+    ]
 
 
 def _directory(name: str) -> str:

@@ -239,6 +239,7 @@ def _computed(service: ServiceRecord, held: HeldSpec | None, sources: Sources) -
         # Removing an account takes effect at once, without waiting for the rollout.
         account=spec.account if spec.account == service.spec.account else "",
         own_ids=spec.own_ids,
+        labels=tuple(sorted(map("=".join, spec.labels.items()))),
     )
 
 

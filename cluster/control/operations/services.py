@@ -436,6 +436,7 @@ class Services:
             **service_response(view, service),
             **signed_by_field(view, service),
             "waiting": shortage_reason(view, service),
+            "owner_labels": _owner_labels(view, service),
         }
 
     def _respecified(
@@ -483,6 +484,12 @@ def service_resource(view: View, name: str) -> Resource:
     stored = view.service_by_name(check_service_name(name))
     labels = stored.record.spec.labels if stored is not None else {}
     return Resource(Kind.SERVICE.value, name, labels)
+
+
+def _owner_labels(view: View, service: ServiceRecord) -> list[str]:
+    """Return the keys of the labels that give rights; a damaged record may name any label."""
+    is_unknown = any(table.has_damage for table in (view.teams, view.operators, view.projects))
+    return [one[0] for one in service.spec.labels.items() if is_unknown or view.gives_rights(one)]
 
 
 def _changed(service: ServiceRecord, rollout: RolloutRecord) -> api.ServiceChanged:
