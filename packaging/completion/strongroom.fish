@@ -42,7 +42,7 @@ function __strongroom_words
         case 'strongroom secret rollback'
             string split -- ' ' '--to --timeout --detach --context --format --quiet --verbose'
         case 'strongroom secret update'
-            string split -- ' ' '--keep --overlap --expires --generate --length --rotate-every --hook --no-rotate-every --no-hook --confine --confine-rm --signed-by --signed-by-rm --dry-run --yes --abandon-revocation --context --format --quiet --verbose'
+            string split -- ' ' '--keep --overlap --expires --generate --length --rotate-every --hook --no-rotate-every --no-hook --confine --confine-rm --signed-by --signed-by-rm --dry-run --yes --owner-decides --no-owner-decides --abandon-revocation --context --format --quiet --verbose'
         case 'strongroom secret prune'
             string split -- ' ' '--all --keep --context --format --quiet --verbose'
         case 'strongroom secret label'
