@@ -81,6 +81,14 @@ def test_a_person_logs_in_and_works_in_their_team(office):
     assert "bob" in office.login("dan").ok("operator", "ls")
 
 
+@pytest.mark.threat("T-157")
+def test_no_password_is_read_before_the_cluster_is_proven(office):
+    *words, place, flag, name = office.login_words("bob")
+    other = f"{place.partition('sha256:')[0]}sha256:{'0' * 64}"
+    said = CommandLine(office.cluster.base / "misled").refused(3, *words, other, flag, name)
+    assert "does not belong to the cluster" in said  # and not that the password is empty
+
+
 def test_flags_of_the_other_kind_are_refused(office):
     ldap = ("sign-on", "set", "--ldap", office.server.url)
     complete = (*ldap, "--preset", "ad", "--base", "dc=x", "--reader", "x")

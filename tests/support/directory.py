@@ -233,6 +233,16 @@ class Samba(Server):
         )
         return dn
 
+    def hide_contents(self, unit: str) -> None:
+        """Deny ordinary accounts, such as the reader, the right to list what a unit contains."""
+        words = [
+            find_program("samba-tool"), "dsacl", "set", f"--objectdn={unit}",
+            "--sddl=(D;CI;LC;;;DU)", f"--configfile={self.directory}/etc/smb.conf",
+            f"--URL={self.directory}/private/sam.ldb",
+        ]  # fmt: skip
+        done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60)
+        assert done.returncode == 0, done.stderr
+
     def add_group(self, name: str, *members: str) -> str:
         lines = "".join(f"member: {member}\n" for member in members)
         self.apply(f"dn: CN={name},{GROUPS}\nobjectClass: group\n{lines}")

@@ -5,7 +5,8 @@
     a disabled or expired account                    loses all certificates
     none of the required groups                      loses all certificates
     no entry, but other people in the same unit      loses all certificates
-    no entry, and nobody else in that unit           stays; `status` warns
+    no entry, and none of their memberships          loses all certificates
+    no entry otherwise                               stays; `status` warns
     no membership, and no members of other groups    retains the group; `status` warns
     an error                                         stays; `status` warns
 
@@ -74,14 +75,15 @@ async def judge(reader: Reader, operator: OperatorRecord) -> Verdict:
         await reader.fetch_by_subject(operator.person.subject),
         operator.claim.entry,
     )
+    known = frozenset(filter(None, map(normalise_dn, operator.groups)))
     if account is None:
-        if await reader.proves_person_gone(last_seen):
+        if await reader.proves_person_gone(last_seen, known):
             return Verdict(last_seen, why_ended="the entry is gone")
         return Verdict(doubt=f"the reader sees nobody in {parent_of(last_seen)}")
     if account.why_disabled:
         return Verdict(account.normal_dn, why_ended=account.why_disabled)
     groups = await reader.fetch_groups(account.dn)
-    lost = sorted(set(filter(None, map(normalise_dn, operator.groups))) - groups)
+    lost = sorted(known - groups)
     unproven = [group for group in lost if not await reader.proves_group_left(group)]
     if not unproven:
         return Verdict(account.normal_dn, groups)

@@ -5,7 +5,7 @@ level by level, so no search needs paging, `memberOf` or Active Directory's chai
 limits paged searches too, and answers the other two with nothing. Source: docs/how-to/ldap.md.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -147,12 +147,17 @@ class Reader:
     # A reader without rights gets success and no entries. So absence counts only where the reader
     # still sees others of the same kind, or sees that the unit is empty.
 
-    async def proves_person_gone(self, dn: str) -> bool:
-        """Return whether the reader would have found the person who was last seen at this DN."""
+    async def proves_person_gone(self, dn: str, groups: Collection[str]) -> bool:
+        """Return whether a person who is not found has left; last seen at `dn`, in `groups`."""
         unit = parent_of(dn)
         if not is_within(dn, self._settings.base):
             unit = self._settings.base  # an admin has set another base since
-        return await self.sees_people(unit) or await self._is_empty(unit)
+        if await self.sees_people(unit) or await self._is_empty(unit):
+            return True
+        # Groups continue to list a hidden entry, but Active Directory takes a deleted one out.
+        if not groups or await self.fetch_groups(dn):
+            return False
+        return all([await self.proves_group_left(group) for group in groups])
 
     async def proves_group_left(self, group: str) -> bool:
         """Return whether the reader would have found a membership of this group."""

@@ -1,8 +1,11 @@
 """The preset for Active Directory, against Samba's domain controller."""
 
+from itertools import pairwise
+
 import pytest
 
 from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
+from tests.e2e.how_to_pages import commands_of
 from tests.support.directory import READER_PASSWORD, SUFFIX, password_of, running_samba
 from tests.unit.sign_on.ldap.scene import scene_with
 
@@ -18,7 +21,9 @@ def samba(tmp_path_factory):
 @pytest.fixture
 async def scene(samba, tmp_path, seed):
     async with scene_with(samba, tmp_path, seed) as scene:
-        await scene.connect()
+        (typed,) = commands_of("ldap#active-directory")
+        flags = dict(pairwise(typed.split()))
+        await scene.connect(**{name: flags[f"--{name}"] for name in ("preset", "base", "reader")})
         yield scene
 
 
@@ -84,6 +89,20 @@ async def test_a_deleted_account_loses_access(scene, samba):
     samba.delete(dn)
     await scene.check()
     assert (scene.access(stays), scene.access(leaves)) == (set(), None)
+
+
+@pytest.mark.threat("T-162")
+async def test_a_hidden_unit_is_told_from_one_whose_last_person_was_deleted(scene, samba):
+    hidden, emptied = samba.add_unit("hidden"), samba.add_unit("emptied")
+    ivy, jack = samba.add_person("ivy", hidden), samba.add_person("jack", emptied)
+    await scene.add_team("ops", samba.add_group("Ops", ivy, jack))
+    stays, leaves = await scene.login("ivy"), await scene.login("jack")
+    samba.hide_contents(hidden)
+    samba.delete(jack)
+    with pytest.raises(NotFound):
+        await scene.test("ivy")
+    assert f"for ivy: the reader sees nobody in {hidden}" in (await scene.check())[0]
+    assert (scene.access(stays), scene.access(leaves)) == ({"ops"}, None)
 
 
 async def test_a_computer_is_not_a_person(scene):
