@@ -20,6 +20,7 @@ class ChosenSecret(NamedTuple):
 
     name: str
     labels: dict[str, str]
+    confined_to: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +48,7 @@ class SecretExport:
             if isinstance(secret, SecretRecord) and (not wanted or secret.name.lower() in wanted):
                 record_id = value_id(SecretId(secret.id), secret.primary.number)
                 key = backup.keyring.engine_key(Kind.SECRET_VALUE.value, record_id)
-                chosen[key] = ChosenSecret(secret.name, secret.labels)
+                chosen[key] = ChosenSecret(secret.name, secret.labels, secret.confined_to)
         found = {secret.name.lower() for secret in chosen.values()}
         if missing := [name for name in names if name.lower() not in found]:
             raise NotFound(

@@ -47,7 +47,7 @@ def export_secrets(args: Namespace, read_key: Callable[[], OpeningKey | None]) -
         paths = stack.enter_context(backup_files(args.files))
         export = SecretExport.choose(OpenBackup.open(paths[0], key, *paths[1:]), names)
         secrets = (
-            ExportedSecret(secret.name, secret.labels, value.reveal())
+            ExportedSecret(secret.name, secret.labels, value.reveal(), secret.confined_to)
             for secret, value in export.read_values()
         )
         if directory is not None:
@@ -134,7 +134,7 @@ def _write_files(directory: int, secrets: Iterable[ExportedSecret]) -> None:
     def write_values() -> Iterator[ExportedSecret]:
         for secret in secrets:
             _write_file(directory, check_name(secret.name), (secret.value,))
-            yield ExportedSecret(secret.name, secret.labels)
+            yield ExportedSecret(secret.name, secret.labels, confined_to=secret.confined_to)
 
     _write_file(directory, INDEX, encode_batches(write_values()))
 

@@ -35,6 +35,7 @@ class ExportedSecret(msgspec.Struct, frozen=True, omit_defaults=True):
     labels: dict[str, str] = msgspec.field(default_factory=dict)
     value: bytes = b""
     """Empty in an index."""
+    confined_to: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
         return f"ExportedSecret(name={self.name!r})"

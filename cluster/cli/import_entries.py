@@ -25,6 +25,8 @@ class Entry(NamedTuple):
     """Of a Kubernetes Secret; it tells entries with the same key apart in messages."""
     labels: Mapping[str, str] | None = None
     """Of a secret from `backup export`, whose key is its name as it is; None for other entries."""
+    confined_to: tuple[str, ...] = ()
+    """The constraints of a secret from `backup export`."""
 
 
 class JsonObject(tuple[tuple[str, object], ...]):

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from strongroom.cluster.cli.export_format import BATCH_BYTES, INDEX, decode_batches
+from strongroom.cluster.cli.export_format import BATCH_BYTES, INDEX, ExportedSecret, decode_batches
 from strongroom.cluster.cli.import_entries import Entry, is_chosen
 from strongroom.cluster.client.credentials import VALUE_LIMIT
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.written_files import open_secret_file, read_sec
 def read_export_stream(start: bytes, rest: BinaryIO, keys: Collection[str] = ()) -> list[Entry]:
     """Return the chosen entries of a stream; `start` was read from it already."""
     return [
-        Entry(f"batch {number}", secret.name, SecretBytes(secret.value), labels=secret.labels)
+        _entry(number, secret, SecretBytes(secret.value))
         for number, secret in decode_batches(_read_lines(start, rest))
         if is_chosen(secret.name, keys)
     ]
@@ -42,8 +42,13 @@ def read_export_folder(folder: Path, keys: Collection[str] = ()) -> list[Entry]:
                 "imported; export it again, or name the secrets to import as KEYs"
             )
         value = read_secret_file(str(path), VALUE_LIMIT, "secret")
-        entries.append(Entry(f"batch {number}", secret.name, value, labels=secret.labels))
+        entries.append(_entry(number, secret, value))
     return entries
+
+
+def _entry(batch: int, secret: ExportedSecret, value: SecretBytes) -> Entry:
+    where = f"batch {batch}"
+    return Entry(where, secret.name, value, labels=secret.labels, confined_to=secret.confined_to)
 
 
 def _read_lines(start: bytes, rest: BinaryIO) -> Iterator[bytes]:

@@ -6,6 +6,7 @@ them has changed nothing. A name that another team has is found only by its writ
 interrupted import, run it again: `cluster.pki.value_mark` recognises the values that arrived.
 """
 
+import shlex
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
@@ -14,6 +15,7 @@ from typing import Final, NamedTuple, NotRequired, TypedDict
 from strongroom.cluster.cli.import_entries import STORE_WHOLE_FILE, Entry
 from strongroom.cluster.cli.import_formats import read_entries
 from strongroom.cluster.cli.ownership import explain_lacking_labels
+from strongroom.cluster.cli.restrictions import require_confinement
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.credentials import VALUE_LIMIT
@@ -72,6 +74,8 @@ def run(args: Namespace) -> int:
     """Import the values of a file, a folder or standard input."""
     named = _named(args, read_entries(args.file, args.form, args.keys))
     connection = connect(args)
+    if any(entry.confined_to for entry in named.values()):
+        require_confinement(connection)
     steps = _planned(connection, named, dict(args.label), rotate=args.rotate)
     if args.dry_run:
         _report(args, [_line(args, step, step.plan) for step in steps])
@@ -169,8 +173,10 @@ def _planned(
             steps.append(_Step(name, entry, _Plan.SKIP))
         elif there is None:
             steps.append(_Step(name, entry, _Plan.CREATE))
-        elif foreign := _explain_foreign(there, entry, labels):
-            problems.append(f"{entry.where}: {foreign}")
+        elif obstacle := _explain_foreign(there, entry, labels) or _explain_unconfined(
+            there, entry
+        ):
+            problems.append(f"{entry.where}: {obstacle}")
         else:
             show_progress(f"comparing {count} of {len(named)}")
             step = _Step(there["name"], entry, _Plan.ROTATE)
@@ -204,6 +210,16 @@ def _explain_foreign(secret: api.Secret, entry: Entry, given: Mapping[str, str])
     return reason and (
         f"{name} exists already and {reason}, so it may be another team's; import it under another "
         f"name with --prefix, or if it is yours, {step}"
+    )
+
+
+def _explain_unconfined(secret: api.Secret, entry: Entry) -> str:
+    """Return why an existing secret could take a confined value to other nodes, or ""."""
+    name, lacking = secret["name"], set(entry.confined_to) - set(secret.get("confined_to", ()))
+    flags = " ".join(f"--confine {shlex.quote(one)}" for one in sorted(lacking))
+    return flags and (
+        f"{name} exists already, and is not confined as in the export; run `strongroom secret "
+        f"update {name} {flags}` first, or import it under another name with --prefix"
     )
 
 
@@ -262,7 +278,9 @@ def _store(args: Namespace, connection: Connection, step: _Step) -> int:
         given = dict(args.label)
         exported = (pair for pair in (step.entry.labels or {}).items() if pair[0] not in given)
         labels = [f"{key}={item}" for key, item in (*exported, *args.label)]
-        creation = api.create_secret(body=value, name=step.name, label=labels)
+        creation = api.create_secret(
+            body=value, name=step.name, label=labels, confine=step.entry.confined_to
+        )
         response = connection.send(creation, request_id=request_id)
     else:
         response = connection.send(api.rotate_secret(step.name, body=value), request_id=request_id)

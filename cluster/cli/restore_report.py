@@ -32,8 +32,8 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
     say("the root key is new, and no other unlock keys or recovery keys are valid now")
     warn(
         "the commands below may include nodes, operators and keys that were removed after the "
-        "backup. Do not admit those, and evict compromised nodes again; see "
-        "docs/how-to/backup.md#restore"
+        "backup. Do not admit those, and evict compromised nodes again. Before you admit nodes, "
+        "repeat any later --reserve and --confine; see docs/how-to/backup.md#restore"
     )
     commands = _select_context(context)
     commands.show_rights(result.get("rights", []))
