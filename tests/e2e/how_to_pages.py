@@ -50,6 +50,7 @@ ELSEWHERE: Final = {
     ("restore-running-nodes", ""): "tests/e2e/test_restore_running_nodes.py",
     ("clients#docker", ""): "tests/containers/test_docker_command.py",
     ("clients#vault-and-openbao", ""): "tests/e2e/test_vault_clients.py",
+    ("reserve-nodes", ""): "tests/e2e/test_reserve_nodes.py",
     ("somebody-leaves", ""): "tests/e2e/test_somebody_leaves.py",
     ("restored-rights", ""): "tests/e2e/test_restored_rights.py",
     ("managers#unlock-keys", "strongroom"): "tests/e2e/test_unlock_keys.py",
