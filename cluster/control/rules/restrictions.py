@@ -129,5 +129,5 @@ def explain_exclusion(view: View, service: ServiceRecord, nodes: Iterable[NodeRe
             is_reserved = True
     reasons = ["reserved for a label that the service lacks"] if is_reserved else []
     if names:
-        reasons.append(f"not among the nodes that secret {', '.join(sorted(names))} is confined to")
+        reasons.append(f"ruled out by the confined secret {', '.join(sorted(names))}")
     return ", or ".join(reasons)

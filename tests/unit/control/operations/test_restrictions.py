@@ -95,7 +95,7 @@ async def test_confined_secret_follows_node_labels_and_specs(lab):
     await lab.service("pay", "db", replicas=2)
     await confine(lab, "db", PROD)
     assert await placed(lab, "pay") == {"prod"}
-    assert "nodes that secret db is confined to" in lab.services.waiting(ADMIN, "pay")
+    assert "ruled out by the confined secret db" in lab.services.waiting(ADMIN, "pay")
 
     await lab.services.update(lab.context(), "pay", drafted("pay", replicas=2))
     assert await placed(lab, "pay") == {"prod", "laptop"}
@@ -113,7 +113,7 @@ async def test_global_service_without_a_permitted_node_has_a_reason(lab):
     await lab.secrets.create(lab.context(), "key", {}, SecretBytes(b"x"), confine=[PROD])
     await lab.service("debug", "key", is_global=True, constraints=("node.name==laptop",))
     assert await placed(lab, "debug") == set()
-    assert "secret key is confined to" in lab.services.waiting(ADMIN, "debug")
+    assert "the confined secret key" in lab.services.waiting(ADMIN, "debug")
 
 
 async def test_change_that_ends_tasks_needs_confirmation_and_names_only_visible_services(lab):
