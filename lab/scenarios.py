@@ -145,6 +145,7 @@ TWO_TEAMS = Scenario(
         two_teams.LEAVE_BEHIND,
         two_teams.TAKE_BACK,
         two_teams.BE_SLOW,
+        two_teams.KEEP_OFF,
         two_teams.CROWD,
     ),
     managers=("m1",),

@@ -166,6 +166,48 @@ def _be_slow(lab: Lab) -> None:
     )
 
 
+def _keep_off(lab: Lab) -> None:
+    if lab.capabilities.isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+        return
+    server, laptop = NODES[0], NODES[1]
+    lab.narrator.say(f"{server} is a production server, and {laptop} is a developer's laptop.")
+    lab.shell.run("strongroom", "node", "update", server, "--label-add", "env=prod")
+    _create_secret(lab, "blue", "staging-db")
+    _create_secret(lab, "blue", "prod-db", "--confine", "node.labels.env==prod")
+    everywhere = (*_labelled("blue"), "--global", "--secret")
+    _must(lab, "blue", "service", "create", "staging", *everywhere, "staging-db")
+    _must(lab, "blue", "service", "create", "ledger", *everywhere, "prod-db")
+    lab.narrator.say("A developer of blue wants to debug on the laptop, with the real password.")
+    on_laptop = ("--constraint", f"node.name=={laptop}", "--detach")
+    debug = ("service", "create", "debug", *_labelled("blue"), "--secret", "prod-db")
+    _must(lab, "blue", *debug, *on_laptop)
+    waiting = _as(lab, "blue", "service", "ps", "debug")
+    lab.narrator.observe("the task waits, and says why", seen="confined" in waiting.stdout)
+    lab.narrator.observe(
+        "the production secret is on", seen=_nodes_with(lab, "prod-db"), expected=[server]
+    )
+    lab.narrator.observe(
+        "control: the secret that is not confined is on",
+        seen=_nodes_with(lab, "staging-db"),
+        expected=[server, laptop],
+    )
+    lab.narrator.say("An admin also reserves the laptop for blue, which keeps red's commands off.")
+    lab.shell.run("strongroom", "node", "update", laptop, "--reserve", "team=blue")
+    _must(lab, "red", "service", "create", "guest", *_labelled("red"), *on_laptop)
+    waiting = _as(lab, "red", "service", "ps", "guest")
+    lab.narrator.observe("red's task waits, and says why", seen="reserved" in waiting.stdout)
+    _must(lab, "red", "service", "rm", "guest")
+    _must(lab, "blue", "service", "rm", "staging", "ledger", "debug")
+
+
+def _nodes_with(lab: Lab, secret: str) -> list[str]:
+    """Return the nodes on which any service has a file with the secret's value."""
+    value = lab.value_file(secret).read_bytes()
+    found = {node: (lab.layout.run_dir(node) / "secrets").glob(f"*/{secret}") for node in NODES}
+    return [node for node, files in found.items() if any(f.read_bytes() == value for f in files)]
+
+
 def _crowd(lab: Lab) -> None:
     crowd = (LAB_PYTHON, "-m", "strongroom.lab.probes.crowd", "red")
     with lab.shell.beside(*crowd, str(_CROWD), "hold") as holding:
@@ -198,10 +240,10 @@ def _labelled(team: str) -> tuple[str, str]:
     return "--label", f"team={team}"
 
 
-def _create_secret(lab: Lab, team: str, name: str) -> None:
+def _create_secret(lab: Lab, team: str, name: str, *words: str) -> None:
     make_value(lab, name)
     file = str(lab.value_file(name))
-    _must(lab, team, "secret", "create", name, file, *_labelled(team))
+    _must(lab, team, "secret", "create", name, file, *_labelled(team), *words)
 
 
 def _create_service(lab: Lab, team: str, name: str, *words: str) -> None:
@@ -246,6 +288,13 @@ BE_SLOW = Step(
     """A rotation waits until the service's health check passes. Red tries to delay blue's rotation
     by creating many services whose health checks hang.""",
     _be_slow,
+    _INVOLVED,
+)
+KEEP_OFF = Step(
+    "A production secret stays off a developer's node",
+    """Whoever may use a secret chooses the nodes of their services, and root on a node reads its
+    files. So blue confines its production password to production nodes.""",
+    _keep_off,
     _INVOLVED,
 )
 CROWD = Step(
