@@ -59,7 +59,7 @@ def _evict(submission: Submission) -> Outcome:
     if entries.text("confirm") != name:
         raise FieldError("confirm", f"to evict this node, type {name}")
     body = api.Eviction(rotate=entries.text("rotate") == "yes")
-    report = submission.change(api.evict_node(exposure["id"], body=body))
+    report = submission.change(api.evict_node(entries.text("node"), body=body))
     warnings = [*cautions.of_damage(report), *cautions.of_removed_secrets(exposure)]
     return Outcome(f"Node {name} evicted", warnings=warnings, eviction=report)
 

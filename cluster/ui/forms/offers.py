@@ -9,7 +9,6 @@ from typing import Final
 
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.api import teams
-from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.system import Clock
 
 CACHED_S: Final = 5.0
@@ -19,7 +18,10 @@ _BY_ROLE: Final = frozenset({"admin", "deployer"})
 
 
 class Offers:
-    """The operator's role and the grants of their teams, cached for a few seconds."""
+    """The operator's role and the grants of their teams, cached for a few seconds.
+
+    Every method raises the errors of a request to the managers.
+    """
 
     def __init__(self, args: Namespace, clock: Clock) -> None:
         self._args = args
@@ -58,14 +60,10 @@ class Offers:
         now_s = self._clock.monotonic_s()
         if self._fetched_s is not None and now_s - self._fetched_s < CACHED_S:
             return
-        try:
-            connection = connect(self._args)
-            context = connection.context
-            found = connection.send(teams.list_teams())["teams"] if context.role == "member" else []
-        except (ClusterError, OSError):
-            pass  # The view reports the failure; the offers stay as they were.
-        else:
-            self._role, self._grants = context.role, _granted(found, context.operator)
+        connection = connect(self._args)
+        context = connection.context
+        found = connection.send(teams.list_teams())["teams"] if context.role == "member" else []
+        self._role, self._grants = context.role, _granted(found, context.operator)
         self._fetched_s = now_s
 
 

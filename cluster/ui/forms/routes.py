@@ -33,6 +33,7 @@ from strongroom.cluster.protocol.errors import (
     InvariantViolation,
     NotFound,
     PayloadTooLarge,
+    Unavailable,
 )
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.system import Entropy
@@ -116,7 +117,13 @@ class Forms:
         attempt = self._attempts.get(query.get("again", ""))
         if attempt is not None and isinstance(attempt.result, FieldError):
             entries, errors = attempt.entries, {attempt.result.name: attempt.result.message}
-        values = form.view(client, self._offers, entries)
+        try:
+            values = form.view(client, self._offers, entries)
+        except (ClusterError, OSError):
+            # Why the submission failed matters more: its outcome may be unknown.
+            for message in errors.values():
+                raise Unavailable(message) from None
+            raise
         if isinstance(defaults := values.get("defaults"), dict):
             entries = Entries({**defaults, **entries.texts})
         return values | {

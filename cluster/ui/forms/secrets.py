@@ -46,10 +46,11 @@ def _create(submission: Submission) -> Outcome:
     notes: list[str] = []
     if values.is_generated(entries):
         body = api.GeneratedSecret(
-            generator=values.kind_of(entries), labels=labels, terms=api.VersionTerms()
-        )
-        if (length := values.length_of(entries)) is not None:
-            body = api.GeneratedSecret(generator=body.generator, length=length).over(body)
+            generator=values.kind_of(entries),
+            labels=labels,
+            terms=api.VersionTerms(),
+            length=values.length_of(entries),
+        ).without_nulls()
         request, checked = api.generate_secret(name, body=body), "length"
     else:
         value, warnings, notes = values.given_value(submission)

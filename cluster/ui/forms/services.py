@@ -78,9 +78,9 @@ def _create(submission: Submission) -> Outcome:
         name = check_service_name(entries.required("name", "enter a name"))
     body = ServiceDraft(
         name=name,
-        references=[ReferenceDraft(source=one) for one in _chosen_secrets(entries)],
-        constraints=entries.lines("constraints"),
-        labels=entries.labels(),
+        references=[ReferenceDraft(source=one) for one in _chosen_secrets(entries)] or None,
+        constraints=entries.lines("constraints") or None,
+        labels=entries.labels() or None,
         global_=_is_global(entries),
         replicas=None if _is_global(entries) else entries.number("replicas"),
     ).without_nulls()
@@ -161,7 +161,7 @@ def _attach(submission: Submission) -> Outcome:
     with beside("service", ServiceNotFound, PermissionDenied):
         service = _fetch_service(submission)
     name, references = service["name"], references_of(service["spec"])
-    added = ReferenceDraft(source=secret, target=target)
+    added = ReferenceDraft(source=secret, target=entries.text("target") or None).without_nulls()
     if (occupant := _occupant(service, entries)) is None:
         references.append(added)
     elif entries.text("replace") == f"{name}/{target}":
