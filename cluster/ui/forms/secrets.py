@@ -45,12 +45,12 @@ def _create(submission: Submission) -> Outcome:
     warnings: list[str] = []
     notes: list[str] = []
     if values.is_generated(entries):
+        recipe = api.GeneratedSecret(
+            generator=values.kind_of(entries), length=values.length_of(entries) or 0
+        ).without_defaults()
         body = api.GeneratedSecret(
-            generator=values.kind_of(entries),
-            labels=labels,
-            terms=api.VersionTerms(),
-            length=values.length_of(entries),
-        ).without_nulls()
+            generator=recipe.generator, labels=labels, terms=api.VersionTerms()
+        ).over(recipe)
         request, checked = api.generate_secret(name, body=body), "length"
     else:
         value, warnings, notes = values.given_value(submission)

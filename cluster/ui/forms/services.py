@@ -78,12 +78,14 @@ def _create(submission: Submission) -> Outcome:
         name = check_service_name(entries.required("name", "enter a name"))
     body = ServiceDraft(
         name=name,
-        references=[ReferenceDraft(source=one) for one in _chosen_secrets(entries)] or None,
-        constraints=entries.lines("constraints") or None,
-        labels=entries.labels() or None,
-        global_=_is_global(entries),
-        replicas=None if _is_global(entries) else entries.number("replicas"),
-    ).without_nulls()
+        references=tuple(ReferenceDraft(source=one) for one in _chosen_secrets(entries)),
+        constraints=tuple(entries.lines("constraints")),
+        labels=entries.labels(),
+    ).without_defaults()
+    if _is_global(entries):
+        body = ServiceDraft(global_=True).over(body)
+    elif (replicas := entries.number("replicas")) is not None:
+        body = ServiceDraft(global_=False, replicas=replicas).over(body)
     with (
         beside("labels", PermissionDenied),
         beside("name", AlreadyExists),
@@ -161,7 +163,7 @@ def _attach(submission: Submission) -> Outcome:
     with beside("service", ServiceNotFound, PermissionDenied):
         service = _fetch_service(submission)
     name, references = service["name"], references_of(service["spec"])
-    added = ReferenceDraft(source=secret, target=entries.text("target") or None).without_nulls()
+    added = ReferenceDraft(source=secret, target=entries.text("target")).without_defaults()
     if (occupant := _occupant(service, entries)) is None:
         references.append(added)
     elif entries.text("replace") == f"{name}/{target}":
