@@ -2,10 +2,27 @@
 
 from typing import Final
 
-from tests.fuzz import adopted, asked, directory, etcd_database, imported, networked, signed, stored
+from tests.fuzz import (
+    adopted,
+    asked,
+    directory,
+    etcd_database,
+    imported,
+    networked,
+    signed,
+    stored,
+    web_form,
+)
 
-TARGETS: Final = {
-    target.name: target
-    for module in (networked, stored, asked, imported, adopted, signed, etcd_database, directory)
-    for target in module.TARGETS
-}
+_MODULES: Final = (
+    networked,
+    stored,
+    asked,
+    imported,
+    adopted,
+    signed,
+    etcd_database,
+    directory,
+    web_form,
+)
+TARGETS: Final = {target.name: target for module in _MODULES for target in module.TARGETS}

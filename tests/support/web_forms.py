@@ -102,12 +102,12 @@ class Sender:
         """Open a form, and return its hidden fields."""
         reply = self.get(path)
         assert reply.status == 200, reply.text
-        return dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', reply.text))
+        return hidden_fields(reply.text)
 
-    def post(self, path: str, fields: Mapping[str, str | bytes], **headers: str) -> Reply:
-        """Send a form; an empty header is left out."""
-        sent = {**self.headers, "content-type": MULTIPART, **headers}
-        return self._send("POST", path, multipart(fields), {k: v for k, v in sent.items() if v})
+    def post(self, path: str, fields: Mapping[str, str | bytes]) -> Reply:
+        """Send a form."""
+        headers = {**self.headers, "content-type": MULTIPART}
+        return self._send("POST", path, multipart(fields), headers)
 
     def submit(self, path: str, fields: Mapping[str, str | bytes]) -> str:
         """Send a form, and return the page that follows."""
@@ -125,6 +125,11 @@ class Sender:
             connection.close()
         self.headers.setdefault("cookie", response.getheader("set-cookie", "").partition(";")[0])
         return Reply(response.status, response.getheader("location", ""), text)
+
+
+def hidden_fields(page: str) -> dict[str, str]:
+    """Return what a form sends besides its entries."""
+    return dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page))
 
 
 def error_of(page: str, name: str) -> str:
