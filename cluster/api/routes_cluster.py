@@ -82,6 +82,7 @@ def exposure_routes(edge: Edge, exposure: Exposure, evictions: Evictions) -> Rou
         prefix: str = "",
         contains: str = "",
         label: Sequence[str] = (),
+        delivered: bool = False,
         node: str = "",
         nodes_after: str = "",
     ) -> exposure_api.DeliveryMatrix:
@@ -91,6 +92,7 @@ def exposure_routes(edge: Edge, exposure: Exposure, evictions: Evictions) -> Rou
             prefix=prefix,
             contains=contains,
             labels=label,
+            only_delivered=delivered,
             node=node,
             nodes_after=nodes_after,
         )

@@ -5,7 +5,7 @@ have no search, are selected here by the same rules.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Generic, TypeVar, cast
 from urllib.parse import urlencode
 
@@ -70,8 +70,8 @@ class Listing(Generic[T]):
     selection: Selection
     rows: Sequence[T]
     found: int
-    attention: Sequence[str] = ()
-    """The names of the rows that the managers say need attention."""
+    attention: Mapping[str, str] = field(default_factory=dict)
+    """Why rows need attention, by name, if the managers say so."""
     searched_only: int | None = None
     """How many objects were searched, if that is not all."""
 
@@ -137,7 +137,7 @@ class Searchable(Generic[T]):
     def _search_lists(
         self,
         client: PageClient,
-        field: str,
+        key: str,
         query: Mapping[str, str],
         list_page: Callable[..., ApiRequest[Any]],
     ) -> Listing[T]:
@@ -145,7 +145,7 @@ class Searchable(Generic[T]):
         after = ""
         for _ in range(OLD_PAGES):
             page = client.send(list_page(limit=OLD_PAGE, after=after))
-            rows += page[field]
+            rows += page[key]
             if not (after := page.get("next")):
                 return self.select(rows, query)
         return replace(self.select(rows, query), searched_only=len(rows))

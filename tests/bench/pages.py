@@ -6,7 +6,7 @@ depends less on what else the machine does than the time until the answer, which
 
 import os
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from http.client import HTTPConnection
 from typing import Final
@@ -17,12 +17,14 @@ from tests.bench.rows import MEDIAN, Row, percentile
 from tests.bench.stage import UID, VALUE_BYTES, Size, Stage, processor_s
 from tests.scale.filling import fill, name_of
 from tests.scale.fleet import SimulatedFleet
-from tests.support.running import running_cluster, wait_until
+from tests.support.running import RunningCluster, running_cluster, wait_until
 from tests.support.web_page import served_page
 
 USED: Final = tuple(f"used-{number}" for number in range(5))
-"""Secrets that every node has; the others have no service."""
+"""Secrets that every node has; the others are on no node."""
 SERVICE: Final = "everywhere"
+TEAMS: Final = 10
+OTHERS: Final = 60
 ASKED: Final = 5
 """Requests of a sample: the kernel counts processor time in steps of 10 ms."""
 PATIENCE_S: Final = 900.0
@@ -34,11 +36,12 @@ def pages(size: Size) -> Iterator[Row]:
     with running_cluster(engine="sqlite") as cluster:
         (manager,) = cluster.managers
         manager.stop()
-        fill(manager, cluster.unlock_key, 0, secrets, 0)
+        fill(manager, cluster.unlock_key, 0, secrets, 0, TEAMS)
         manager.start()
         with suppress(OutcomeUnknown):  # on a busy machine it takes longer than the answer may
             manager.unlock(cluster.unlock_key)
         wait_until(lambda: manager.state() == "serving", "the manager serves", PATIENCE_S)
+        _add_other_objects(cluster)
         with SimulatedFleet.of(cluster) as agents:
             agents.start(nodes, PATIENCE_S)
             for name in USED:
@@ -55,23 +58,55 @@ def pages(size: Size) -> Iterator[Row]:
                 PATIENCE_S,
             )
             with served_page(cluster) as (command, address):
-                views = {
-                    "attention": "/",
-                    "live picture": "/picture",
-                    "secrets": "/secrets",
-                    "secrets, searched": f"/secrets?name={USED[0][:-2]}",
-                    "secrets, the last page": f"/secrets?after={name_of(secrets - 10)}",
-                    "one secret": f"/secrets/{USED[0]}",
-                    "nodes": "/nodes",
-                    "nodes, searched": f"/nodes?name={agents.names[-1]}",
-                    "one node": f"/nodes/{agents.names[0]}",
-                    "rollouts": "/rollouts",
-                    "one rollout": f"/rollouts/{rollout}",
-                    "managers and keys": "/cluster",
-                    "audit": "/audit",
-                    "audit, searched": "/audit?action=secret.rotate",
-                }
+                views = _views(secrets, agents.names, rollout)
                 yield from _measured(Stage(cluster, size), command.pid, address, views)
+
+
+def _add_other_objects(cluster: RunningCluster) -> None:
+    """Add configs, services without tasks, operators and teams: more than a page of each."""
+    for number in range(OTHERS):
+        name, team = f"other-{number}", f"t{number % TEAMS}"
+        cluster.ok("POST", f"/v1/configs?name={name}&label=team={team}", b"content")
+        draft = {"name": name, "replicas": 0, "labels": {"team": team}}
+        cluster.ok("POST", "/v1/services", {**draft, "references": [{"source": name_of(number)}]})
+        cluster.ok("POST", "/v1/operators", {"name": name, "role": "member"})
+        rights = {"members": {name: "use"}, "grants": {f"team={team}": "use"}}
+        cluster.ok("POST", "/v1/teams", {"name": name, **rights})
+
+
+def _views(secrets: int, nodes: Sequence[str], rollout: str) -> dict[str, str]:
+    """Return the address of every view, by its name."""
+    return {
+        "attention": "/",
+        "live picture": "/picture",
+        "secrets": "/secrets",
+        "secrets, searched": "/secrets?name=t-0",
+        "secrets, by label": "/secrets?label=team=t1",
+        "secrets, sorted by change": "/secrets?sort=-changed",
+        "secrets, sorted by expiry": "/secrets?sort=expires",
+        "secrets, searched, by label and sorted": "/secrets?name=t-0&label=team&sort=-changed",
+        "secrets, the last page": f"/secrets?from={secrets - 10}",
+        "one secret": f"/secrets/{USED[0]}",
+        "deliveries": "/deliveries",
+        "deliveries, searched": "/deliveries?name=ed-4",
+        "configs": "/configs",
+        "one config": "/configs/other-0",
+        "services": "/services",
+        "services, searched, by label and sorted": "/services?name=er&label=team&sort=-changed",
+        "one service": f"/services/{SERVICE}",
+        "nodes": "/nodes",
+        "nodes, searched": f"/nodes?name={nodes[-1]}",
+        "one node": f"/nodes/{nodes[0]}",
+        "rollouts": "/rollouts",
+        "one rollout": f"/rollouts/{rollout}",
+        "managers and keys": "/cluster",
+        "teams": "/teams",
+        "one team": "/teams/other-0",
+        "operators": "/operators",
+        "one operator": "/operators/other-0",
+        "audit": "/audit",
+        "audit, searched": "/audit?action=secret.rotate",
+    }
 
 
 def _measured(stage: Stage, pid: int, address: str, views: Mapping[str, str]) -> Iterator[Row]:

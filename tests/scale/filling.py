@@ -1,6 +1,6 @@
 """Fills a manager's store with secrets, as many as a long-lived cluster has.
 
-    python -m tests.scale.filling DATA_DIRECTORY ENGINE FIRST COUNT SEED    the unlock key on stdin
+    python -m tests.scale.filling DATA_DIRECTORY ENGINE FIRST COUNT SEED TEAMS < UNLOCK_KEY
 
 The records are the API's own, written through the manager's own store in larger transactions than
 callers make: a hundred thousand creations over the API take minutes of two processes. A process of
@@ -47,18 +47,23 @@ def name_of(number: int) -> str:
     return f"secret-{number:06}"
 
 
-def fill(manager: ManagerProcess, unlock_key: str, first: int, count: int, seed: int) -> None:
+def fill(
+    manager: ManagerProcess, unlock_key: str, first: int, count: int, seed: int, teams: int = 0
+) -> None:
     """Write secrets into the store of a manager: on SQLite of one that does not run, on etcd of one
-    that does, as its engine runs with it."""
+    that does, as its engine runs with it.
+
+    `teams`: the secrets get as many different labels `team=tN`, and different times of change.
+    """
     data = manager.base / "data"
     engine = engine_socket(manager) if manager.running else data / "engine" / SQLITE_FILE
-    words = [str(data), str(engine), str(first), str(count), str(seed)]
+    words = [str(data), str(engine), str(first), str(count), str(seed), str(teams)]
     command = [sys.executable, "-m", "tests.scale.filling", *words]
     subprocess.run(command, input=unlock_key.encode(), check=True)
 
 
 async def _fill(
-    data_dir: Path, path: Path, unlock_key: bytes, first: int, count: int, seed: int
+    data_dir: Path, path: Path, unlock_key: bytes, first: int, count: int, seed: int, teams: int
 ) -> None:
     key = UnlockKey.parse(SecretBytes(unlock_key))
     contents, _ = open_seal_file(data_dir / "seal", key)
@@ -86,17 +91,17 @@ async def _fill(
             waiting = (numbers[start : start + _SECRETS_PER_WRITE] for start in starts)
             async with asyncio.TaskGroup() as group:
                 for _ in range(_WRITES_AT_ONCE):
-                    group.create_task(_work(store, waiting, seed))
+                    group.create_task(_work(store, waiting, seed, teams))
         finally:
             await store.close()
     finally:
         await engine.close()
 
 
-async def _work(store: SealedStore, waiting: Iterator[range], seed: int) -> None:
+async def _work(store: SealedStore, waiting: Iterator[range], seed: int, teams: int) -> None:
     now_s = Clock().now_s()
     for numbers in waiting:
-        steps = tuple(step for number in numbers for step in _steps(number, seed, now_s))
+        steps = tuple(step for number in numbers for step in _steps(number, seed, now_s, teams))
         entry = AuditEntry(
             at=now_s, caller="operator/admin", action="secret.create",
             resource=f"secret/{name_of(numbers[0])}", allowed=True, detail=f"{len(numbers)} more",
@@ -104,7 +109,7 @@ async def _work(store: SealedStore, waiting: Iterator[range], seed: int) -> None
         await store.commit(Write(steps, (entry,)))
 
 
-def _steps(number: int, seed: int, now_s: float) -> list[Step]:
+def _steps(number: int, seed: int, now_s: float, teams: int) -> list[Step]:
     """Return what `Secrets.create` writes."""
     name, secret_id = name_of(number), SecretId(format_id(Entropy().token(16)))
     value = SecretBytes(value_of(seed, name, 1))
@@ -114,7 +119,8 @@ def _steps(number: int, seed: int, now_s: float) -> list[Step]:
         versions=(first_version(len(value), now_s, "admin"),),
         next_number=2,
         created_at=now_s,
-        updated_at=now_s,
+        updated_at=now_s - (int(secret_id[:4], 36) if teams else 0),
+        labels={"team": f"t{number % teams}"} if teams else {},
     )
     return [
         Create(record),

@@ -127,6 +127,7 @@ class Exposure:
         prefix: str = "",
         contains: str = "",
         labels: Sequence[str] = (),
+        only_delivered: bool = False,
         node: str = "",
         nodes_after: str = "",
     ) -> api.DeliveryMatrix:
@@ -140,12 +141,14 @@ class Exposure:
         self._requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
         view = self._requests.store.view
         part = contains.lower()
+        sent = {one.record.secret_id for one in view.receipts.values()} if only_delivered else None
         page = page_of(
             view.secrets,
             paging,
             prefix,
             lambda secret: (
-                part in secret.name.lower()
+                (sent is None or secret.id in sent)
+                and part in secret.name.lower()
                 and carries(secret.labels, labels)
                 and in_reach(principal, secret.labels)
             ),

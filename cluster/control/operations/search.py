@@ -6,7 +6,7 @@ of the caller's reach are neither returned nor counted.
 """
 
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar, assert_never
 
@@ -27,6 +27,7 @@ from strongroom.cluster.control.rules.receipts import must_rotate
 from strongroom.cluster.control.rules.retention import expiring
 from strongroom.cluster.protocol.api import search as api
 from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.store.records import (
     ConfigRecord,
@@ -66,8 +67,8 @@ class _Searched(Generic[R]):
 
     records: Sequence[R]
     labels_of: Callable[[R], Mapping[str, str]]
-    troubled: Collection[str]
-    """The ids of those that need attention."""
+    troubled: Mapping[str, str]
+    """Why some need attention, by id."""
     times: Mapping[api.SearchOrder, Callable[[R], float]]
 
     def select(self, query: Query) -> tuple[Sequence[R], api.SearchResult]:
@@ -90,8 +91,8 @@ class _Searched(Generic[R]):
         else:
             raise InvalidRequest(f"only secrets are sorted by `{query.sort}`; choose another order")
         page = found[query.skip : query.skip + query.limit]
-        names = [one.name for one in page if one.id in troubled]
-        return page, {"found": len(found), "attention": names}
+        reasons = {one.name: troubled[one.id] for one in page if one.id in troubled}
+        return page, {"found": len(found), "attention": reasons}
 
 
 class Search:
@@ -144,11 +145,13 @@ def _service_labels(service: ServiceRecord) -> Mapping[str, str]:
 def _secrets(view: View, principal: Principal, now_s: float) -> _Searched[SecretRecord]:
     with_deadlines = (stored.record for stored in view.secrets_with_deadlines())
     rotating = (stored.record for stored in (*view.secrets_scheduled(), *view.secrets_owing()))
-    troubled = {
-        *(stored.record.id for stored in view.secrets_exposed() if must_rotate(stored.record)),
-        *responses.secrets_failing_rotation(view),
-        *(one.secret.id for one in expiring(with_deadlines, now_s)),
-        *(one.id for one in rotating if rotation_report.has_findings(view, one, now_s)),
+    pending = (one for one in rotating if rotation_report.has_findings(view, one, now_s))
+    exposed = (stored.record for stored in view.secrets_exposed() if must_rotate(stored.record))
+    troubled = {  # the worst last
+        **{one.secret.id: "a version expires" for one in expiring(with_deadlines, now_s)},
+        **{secret.id: "rotation unfinished" for secret in pending},
+        **dict.fromkeys(responses.secrets_failing_rotation(view), "rotation fails"),
+        **{secret.id: "must be rotated" for secret in exposed},
     }
     # Only these secrets can expire, and finding the primary version of all would take long.
     expiries = {
@@ -168,17 +171,22 @@ def _secrets(view: View, principal: Principal, now_s: float) -> _Searched[Secret
 
 def _configs(view: View, principal: Principal) -> _Searched[ConfigRecord]:
     configs = _visible(view.configs, principal, _labels)
-    return _Searched(configs, _labels, (), {"changed": lambda config: config.updated_at})
+    return _Searched(configs, _labels, {}, {"changed": lambda config: config.updated_at})
 
 
 def _services(view: View, principal: Principal) -> _Searched[ServiceRecord]:
     services = _visible(view.services, principal, _service_labels)
-    troubled = {service.id for service in services if short_of_tasks(view, service)}
+    troubled = {one.id: _shortage(view, one) for one in services if short_of_tasks(view, one)}
     for status in (stored.record for stored in view.task_statuses.intact()):
         problem = responses.failure_of(status) or responses.notification_failure_of(status)
         if (problem or status.warning) and (task := view.tasks.get(status.id)) is not None:
-            troubled.add(task.record.service_id)
+            troubled.setdefault(task.record.service_id, "failing" if problem else "lacks room")
     return _Searched(services, _service_labels, troubled, {"changed": lambda one: one.updated_at})
+
+
+def _shortage(view: View, service: ServiceRecord) -> str:
+    placed = len(view.tasks_of_service(ServiceId(service.id)))
+    return "node down" if placed >= (service.spec.replicas or 1) else "lacks tasks"
 
 
 def _nodes(view: View, principal: Principal) -> _Searched[NodeRecord]:
@@ -189,5 +197,5 @@ def _nodes(view: View, principal: Principal) -> _Searched[NodeRecord]:
     def changed_at(node: NodeRecord) -> float:
         return statuses[node.id].since if node.id in statuses else node.created_at
 
-    troubled = {node.id for node in nodes if node.waits or node.id not in fine}
+    troubled = {node.id: "not ready" for node in nodes if node.waits or node.id not in fine}
     return _Searched(nodes, _labels, troubled, {"changed": changed_at})

@@ -89,7 +89,7 @@ class DeliveryMatrix(TypedDict):
     nodes_found: int
     nodes_next: str | None
     searched: NotRequired[bool]
-    """Absent if the manager is of a release that ignores `contains` and `label`."""
+    """Absent if the manager is of a release that ignores `contains`, `label` and `delivered`."""
 
 
 class EvictionPreview(TypedDict):
@@ -168,12 +168,14 @@ def list_deliveries(
     prefix: str = "",
     contains: str = "",
     label: Sequence[str] = (),
+    delivered: bool = False,
     node: str = "",
     nodes_after: str = "",
 ) -> DeliveryMatrix:
     """Show a page of secrets with a page of the nodes that may have had any of them. `node` is a
     part of the nodes' names; `nodes_next` is the `nodes_after` of the next nodes, or null.
-    `contains` and `label` select secrets as in `GET /v1/search`."""
+    `contains` and `label` select secrets as in `GET /v1/search`, and `delivered` only those that
+    were sent to a node."""
 
 
 @operation("GET", "/v1/nodes/{name}/exposure")

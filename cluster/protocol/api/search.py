@@ -21,8 +21,8 @@ class SearchResult(TypedDict):
 
     found: int
     """The number of all that match."""
-    attention: list[str]
-    """The names on this page that need attention."""
+    attention: dict[str, str]
+    """The names on this page that need attention, each with a few words on why."""
     secrets: NotRequired[list[Secret]]
     configs: NotRequired[list[Config]]
     services: NotRequired[list[Service]]

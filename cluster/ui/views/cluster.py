@@ -1,34 +1,33 @@
 """The start page with its findings, and the page of managers and keys."""
 
+import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from strongroom.cluster.client.summaries import list_api_addresses
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyState, list_recovery_keys
-from strongroom.cluster.protocol.api.status import Finding, read_status
+from strongroom.cluster.protocol.api.status import Finding, FindingObject, read_status
 from strongroom.cluster.protocol.errors import NotFound
 from strongroom.cluster.ui.client import PageClient
 from strongroom.cluster.ui.commands import Commands
 
 _WITH_STATE: Final = frozenset({"secret", "service", "node", "rollout"})
 """Kinds whose list can show only what needs attention."""
-_FOR_ALL: Final = frozenset({"secret", "config", "service", "rollout", "team"})
+_FOR_ALL: Final = frozenset({"cluster", "secret", "config", "service", "rollout", "team"})
 _RESTRICTED: Final = frozenset({"node", "operator"})
-
-
-class Link(NamedTuple):
-    """A link to an object or a list."""
-
-    text: str
-    path: str
+_ORDER: Final = ("cluster", "node", "service", "rollout")
+"""Kinds whose findings come first: one of them is often the cause of many others."""
+_SEE: Final = re.compile(r"[;:] see `strongroom [^`]+`$")
 
 
 class ShownFinding(NamedTuple):
     """A finding with its links and commands."""
 
-    why: str
-    links: list[Link]
+    parts: list[tuple[str, str]]
+    """Its text in pieces, each with the path that it links to, or ""."""
+    links: list[tuple[str, str]]
+    """Text and path for the objects that the text does not name."""
     commands: list[tuple[str, str]]
     """Each line, and when it is the right one."""
 
@@ -40,7 +39,7 @@ def attention(
     status = client.send(read_status())
     client.remember_managers(list_api_addresses(status))
     shown: dict[bool, list[ShownFinding]] = {True: [], False: []}
-    for finding in status["findings"]:
+    for finding in sorted(status["findings"], key=_rank):
         shown[finding.get("level") == "unhealthy"].append(_shown(finding, client, commands))
     return {
         "unhealthy": shown[True],
@@ -51,32 +50,60 @@ def attention(
     }
 
 
+def _rank(finding: Finding) -> int:
+    kind = next((one["kind"] for one in finding.get("objects") or []), "")
+    return _ORDER.index(kind) if kind in _ORDER else len(_ORDER)
+
+
 def _shown(finding: Finding, client: PageClient, commands: Commands) -> ShownFinding:
-    why = finding.get("why") or ""
     kinds = _FOR_ALL | _RESTRICTED if client.sees_all else _FOR_ALL
-    links = [
-        _link(one["kind"], one["name"])
-        for one in finding.get("objects") or []
-        if one["kind"] in kinds or one["kind"] == "cluster"
-    ]
-    # A link shows what a command after "see" would.
-    named = commands.named_in(why.replace("see `", "`see ") if links else why)
+    objects = [one for one in finding.get("objects") or [] if one["kind"] in kinds]
+    why = finding.get("why") or ""
+    if any(one["name"] for one in objects):
+        why = _SEE.sub("", why)  # the object's page shows the same
+    parts = [(why, "")]
+    unnamed = [one for one in objects if not _link_name(parts, one)]
+    links = [(_title(one), _path(one)) for one in unnamed]
     fixes = [
         (line, one["when"])
         for one in finding.get("fixes") or []
         if (line := commands.offered(one["command"]))
     ]
-    may_run = client.context.role != "auditor" or not links
-    return ShownFinding(why, links, [*fixes, *((line, "") for line in named if may_run)])
+    return ShownFinding(parts, links, [*fixes, *((line, "") for line in commands.named_in(why))])
 
 
-def _link(kind: str, name: str) -> Link:
+def _link_name(parts: list[tuple[str, str]], named: FindingObject) -> bool:
+    """Make a link of an object's name in the text; return whether the text has the name.
+
+    The name must follow its kind or stand in a list, because it may be an ordinary word as well.
+    """
+    kind, name = re.escape(named["kind"]), re.escape(named["name"])
+    pattern = re.compile(rf"(?:\b{kind}s? |\(|, )({name})(?=[ ,:;)]|$)")
+    for at, (text, path) in enumerate(parts):
+        found = pattern.search(text) if name and not path else None
+        if found is not None and text.count("`", 0, found.start()) % 2 == 0:
+            before, after = text[: found.start(1)], text[found.end(1) :]
+            parts[at : at + 1] = [(before, ""), (found[1], _path(named)), (after, "")]
+            return True
+    return False
+
+
+def _title(named: FindingObject) -> str:
+    kind, name = named["kind"], named["name"]
     if kind == "cluster":
-        return Link("Managers and keys", "/cluster")
+        return "Managers and keys"
     if not name:
-        return Link(f"{kind.capitalize()}s", f"/{kind}s" + "?attention=1" * (kind in _WITH_STATE))
-    text = "The rollout" if kind == "rollout" else f"{kind.capitalize()} {name}"
-    return Link(text, f"/{kind}s/{quote(name, safe='')}")
+        return f"{kind.capitalize()}s"
+    return "The rollout" if kind == "rollout" else f"{kind.capitalize()} {name}"
+
+
+def _path(named: FindingObject) -> str:
+    kind, name = named["kind"], named["name"]
+    if kind == "cluster":
+        return "/cluster"
+    if name:
+        return f"/{kind}s/{quote(name, safe='')}"
+    return f"/{kind}s?attention=1" if kind in _WITH_STATE else f"/{kind}s"
 
 
 def managers(

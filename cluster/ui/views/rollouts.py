@@ -16,8 +16,10 @@ _ROLLOUTS: Final = Searchable[Rollout](
 
 
 def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a page of the rollouts that match: by default the paused ones, then the newest."""
-    return {"listing": _ROLLOUTS.select(client.send(list_rollouts())["rollouts"], query)}
+    """Return a page of the rollouts that match: by default paused, running, then the newest."""
+    listed = client.send(list_rollouts())["rollouts"]
+    listed.sort(key=lambda one: bool(one.get("finished_at")))
+    return {"listing": _ROLLOUTS.select(listed, query)}
 
 
 def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:

@@ -86,6 +86,7 @@ def _fetch_matrix(
         prefix=name if by_prefix else "",
         contains="" if by_prefix else name,
         label=() if by_prefix else tuple(label_filters(query.get("label", ""))),
+        delivered=True,
         after=query.get("after", ""),
         node=query.get("node", ""),
         nodes_after=query.get("nodes_after", ""),

@@ -133,7 +133,9 @@ def test_what_a_node_keeps_is_never_understated() -> None:
 
 def test_matrix_shows_who_has_what_and_had(page: Browser, manager: Canned) -> None:
     seen = page.get("/deliveries?name=d&label=a=b&node=n&after=b&limit=9")
-    assert manager.only().path == "/v1/deliveries?contains=d&label=a%3Db&after=b&node=n"
+    assert (
+        manager.only().path == "/v1/deliveries?contains=d&label=a%3Db&delivered=true&after=b&node=n"
+    )
     assert re.search(r"v2 .*mounted", seen.text)
     assert re.search(r"v2 .*sent", seen.text)
     assert "2 of 14 nodes" in seen.text
@@ -156,7 +158,7 @@ def test_matrix_of_a_manager_without_search_says_so(page: Browser, manager: Cann
     manager.on("GET /v1/deliveries", (200, old))
     assert "only by the start of the name" not in page.get("/deliveries").text
     assert "only by the start of the name" in page.get("/deliveries?name=d").text
-    assert manager.asked[-1].path == "/v1/deliveries?prefix=d"
+    assert manager.asked[-1].path == "/v1/deliveries?prefix=d&delivered=true"
 
 
 def test_moments_are_in_the_form_of_the_managers() -> None:

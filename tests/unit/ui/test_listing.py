@@ -19,13 +19,13 @@ def names(page: Browser, path: str) -> list[str]:
 
 
 def test_the_manager_searches_and_links_keep_the_search(page: Browser, manager: Canned) -> None:
-    found = {"found": 120, "attention": ["db"], "secrets": [secret("db")]}
+    found = {"found": 120, "attention": {"db": "rotation unfinished"}, "secrets": [secret("db")]}
     manager.on("GET /v1/search", (200, found))
     text = page.get("/secrets?name=+d+&label=team=red,env&sort=-changed&from=50").text
     asked = "contains=d&label=team%3Dred&label=env&sort=changed&reverse=true&skip=50"
     assert manager.only().path == f"/v1/search?{asked}"
     assert "120 secrets found" in text
-    assert "needs attention</span>" in text
+    assert "rotation unfinished</span>" in text
     search = "?name=d&amp;label=team%3Dred%2Cenv"
     assert f'aria-sort="descending"><a class="sort" href="{search}&amp;sort=changed"' in text
     assert f'href="{search}&amp;sort=-changed&amp;from=51">Next' in text

@@ -183,6 +183,7 @@ def test_findings_and_counters_link_to_their_objects(page: Browser, manager: Can
     counters = ["/cluster", "/nodes?attention=1", "/nodes", "/secrets", "/services"]
     objects = ["/services/web", "/nodes/n1", "/secrets?attention=1"]
     assert re.findall('href="(.*?)"', main) == counters + objects
+    assert 'service <a href="/services/web">web</a> fails on node <a href="/nodes/n1">' in main
     commands = re.findall("<code data-copy>strongroom (.*?)<", main)
     assert commands == ["service rollback web", "status"]
 

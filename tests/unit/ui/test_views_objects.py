@@ -105,7 +105,7 @@ def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
     tasks = {"tasks": [task], "ended": [task], "waiting": HOSTILE.replace("`", "")}
     team = common | dict.fromkeys(("members", "groups", "grants"), pairs) | {"people": [HOSTILE]}
     operator = common | hostile("role", "provider", "created_by") | {"name": "x"}
-    found = {"found": 1, "attention": [], "configs": [config], "services": [service]}
+    found = {"found": 1, "attention": {}, "configs": [config], "services": [service]}
     responses = {
         "search": found | {"secrets": [SECRET | common]}, "configs/x": config,
         "services/x": service, "services/x/tasks": tasks, "teams": {"teams": [team]},

@@ -33,6 +33,7 @@ async def test_any_part_of_a_name_and_labels_select(filled: ControlLab) -> None:
     assert find(filled, only_attention=True) == (["d-token"], 1)
     matrix = filled.exposure.matrix(ADMIN, Paging(20), contains="STRIPE", labels=["team=red"])
     assert [one["name"] for one in matrix["secrets"]] == ["b-Stripe"]
+    assert filled.exposure.matrix(ADMIN, Paging(20), only_delivered=True)["secrets"] == []
 
 
 @pytest.mark.parametrize(
