@@ -56,7 +56,9 @@ def add_arguments(parser: Parser) -> None:
     _add_place_flags(shell)
     task = verbs.add_parser("task", help="set up a task for you, and check your solution")
     _add_task_flags(task)
-    _add_class_verbs(verbs.add_parser("class", help="for trainers: students, results, CTFd"))
+    _add_class_verbs(
+        verbs.add_parser("class", help="join a class; for trainers: its board, results, CTFd")
+    )
     reset = verbs.add_parser(
         "reset", help="stop the processes that a killed lab left behind, and remove its files"
     )
@@ -90,8 +92,8 @@ def _add_cluster_flags(parser: Parser) -> None:
         "--page",
         action=BooleanOptionalAction,
         default=SUPPRESS,
-        help="serve a live picture of the cluster for a browser (default: only if the output is a "
-        "terminal)",
+        help="serve a live picture of the cluster for a browser, in a task with its text and hints "
+        "(default: only if the output is a terminal)",
     )
 
 
@@ -130,7 +132,7 @@ def _add_task_flags(task: Parser) -> None:
         "--student",
         type=Path,
         metavar="FILE",
-        help="the file with your line from the trainer (default: student.key)",
+        help="the file with your key, from `class join` or from the trainer (default: student.key)",
     )
     _add_cluster_flags(task)
     _add_place_flags(task)
@@ -140,18 +142,28 @@ def _add_class_verbs(parser: Parser) -> None:
     file_help = "the file with the students' keys and results (default: class.key)"
     parser.add_argument("--file", type=Path, metavar="FILE", help=file_help)
     verbs = verbs_of(parser, "class_verb")
+    join = verbs.add_parser("join", help="as a student: join the class at the trainer's board")
+    join.add_argument("address", metavar="ADDRESS", help="the board's address, as HOST:PORT")
+    join.add_argument("code", metavar="CODE", help="the code of the class")
+    join.add_argument("name", nargs="+", metavar="NAME", help="your name on the board")
+    join.add_argument(
+        "--student",
+        type=Path,
+        metavar="FILE",
+        help="the file to save your key in (default: student.key)",
+    )
     add = verbs.add_parser(
         "add", help="add students, and print the line to put on each student's machine"
     )
     add.add_argument("names", nargs="+", metavar="NAME", help="a student's name")
-    board = verbs.add_parser("board", help="show who solved which task")
+    board = verbs.add_parser("board", help="show who solved which task, and who is stuck")
     board.add_argument(
         "results",
         nargs="*",
         metavar="FILE",
         help="record the results in these files first; - is standard input",
     )
-    page = verbs.add_parser("page", help="serve the board, with a form for results")
+    page = verbs.add_parser("page", help="serve the board, which students join and report to")
     page.add_argument(
         "--listen",
         default=HOST,
@@ -164,6 +176,17 @@ def _add_class_verbs(parser: Parser) -> None:
         default=BOARD_PORT,
         metavar="PORT",
         help=f"the port to listen on (default: {BOARD_PORT})",
+    )
+    page.add_argument(
+        "--advertise",
+        default="",
+        metavar="HOST",
+        help="this machine's name or address on the room's network, for the students' command",
+    )
+    page.add_argument(
+        "--solutions",
+        action=BooleanOptionalAction,
+        help="whether students who joined may read solutions (default: as before, at first yes)",
     )
     ctfd = verbs.add_parser("ctfd", help="write the tasks as CSV for CTFd 3.7.1 or later")
     ctfd.add_argument(

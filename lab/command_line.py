@@ -11,7 +11,7 @@ from strongroom.lab.layout import Layout, default_runtime, default_state
 from strongroom.lab.scenarios import SCENARIOS, scenario_named
 from strongroom.lab.shell import LabError
 from strongroom.lab.storage import choose_storage
-from strongroom.lab.tasks import desk, trainer, verdict
+from strongroom.lab.tasks import desk, membership, trainer, verdict
 from strongroom.lab.tasks.registry import TASKS, task_named
 from strongroom.lab.tasks.results import Student
 
@@ -65,6 +65,8 @@ def _run(arguments: argparse.Namespace, layout: Layout) -> int:
         case "task":
             return _task(arguments, layout)
         case "class":
+            if arguments.class_verb == "join":
+                return _join(arguments, layout)
             return trainer.run(arguments, (layout.repository or Path()) / "class.key")
         case "reset":
             return leftovers.reset(layout)
@@ -74,6 +76,18 @@ def _run(arguments: argparse.Namespace, layout: Layout) -> int:
             scenario = scenario_named(arguments.scenario)
             storage = choose_storage(arguments.engine, layout.repository)
             return conductor.run(scenario, layout, storage, _options(arguments))
+
+
+def _join(arguments: argparse.Namespace, layout: Layout) -> int:
+    file = (arguments.student or (layout.repository or Path()) / "student.key").resolve()
+    if "LAB" in os.environ and file.is_relative_to(os.environ["LAB"]):
+        raise LabError("this directory ends with the task; type `exit`, and join then")
+    name = " ".join(arguments.name)
+    membership.join(file, arguments.address, arguments.code, name)
+    told = f"You are in the class as {name}. Start a task with `strongroom lab task NAME`"
+    place = "" if layout.repository or arguments.student else ", in this directory"
+    sys.stdout.write(f"{adapt_commands(told)}{place}.\n")
+    return 0
 
 
 def _task(arguments: argparse.Namespace, layout: Layout) -> int:

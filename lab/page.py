@@ -5,9 +5,12 @@ the reader's own, and stays.
 """
 
 import os
+import pwd
 import shutil
 import subprocess
 import sys
+from collections.abc import Sequence
+from contextlib import suppress
 
 from strongroom.lab.shell import LabError
 from strongroom.lab.stage import Lab
@@ -17,10 +20,15 @@ COMMAND = ("strongroom", "ui", "--quiet", "--picture")
 
 
 def show(lab: Lab) -> None:
-    """Start the page once there is a cluster, tell its address, and open a browser if possible."""
+    """Start the live picture, once there is a cluster."""
     if NAME in lab.processes or not (lab.layout.config / "strongroom").is_dir():
         return
-    page = lab.processes.start(NAME, COMMAND)
+    start(lab, COMMAND, "The live picture of this cluster")
+
+
+def start(lab: Lab, command: Sequence[str], what: str) -> None:
+    """Start a page that prints its address, tell the address, and open a browser if possible."""
+    page = lab.processes.start(NAME, command)
 
     def read_last_line() -> str:
         return "".join(page.last_lines(1))
@@ -34,11 +42,25 @@ def show(lab: Lab) -> None:
         lab.narrator.say(f"There is no live picture: {reason}; see {page.log}.")
         return
     address = read_last_line()
-    lab.narrator.say("The live picture of this cluster, for one browser on this machine:")
+    lab.narrator.say(f"{what}, for one browser on this machine:")
     lab.narrator.output(address)
     if sits_at_a_desktop():
+        open_browser(address)
+
+
+def open_browser(address: str) -> None:
+    """Open an address as the person at the desktop: under sudo, that is not root."""
+    command, environment = ["xdg-open", address], dict(os.environ)
+    caller = _find_sudo_caller()
+    if caller is not None:
+        identity = [f"--reuid={caller.pw_uid}", f"--regid={caller.pw_gid}", "--init-groups"]
+        command = ["setpriv", *identity, *command]
+        environment |= {"HOME": caller.pw_dir, "USER": caller.pw_name, "LOGNAME": caller.pw_name}
+        environment.setdefault("XDG_RUNTIME_DIR", f"/run/user/{caller.pw_uid}")
+    with suppress(OSError):  # the address was printed
         subprocess.Popen(
-            ["xdg-open", address],
+            command,
+            env=environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -46,16 +68,24 @@ def show(lab: Lab) -> None:
         )
 
 
+def _find_sudo_caller() -> pwd.struct_passwd | None:
+    """Return the ordinary account that started the lab with sudo."""
+    with suppress(KeyError, ValueError):
+        if os.geteuid() == 0 and (uid := int(os.environ["SUDO_UID"])):
+            return pwd.getpwuid(uid)
+    return None
+
+
 def sits_at_a_desktop() -> bool:
     """Return whether somebody can see a browser that this process opens.
 
-    Not for root, whose browser would have all rights of the machine.
+    Not for somebody who logged in as root, whose browser would have all rights of the machine.
     """
     here = os.environ
     return (
         sys.stdin.isatty()
         and sys.stdout.isatty()
-        and os.geteuid() != 0
+        and (os.geteuid() != 0 or _find_sudo_caller() is not None)
         and bool(here.get("DISPLAY") or here.get("WAYLAND_DISPLAY"))
         and not any(here.get(name) for name in ("CI", "SSH_CONNECTION"))
         and shutil.which("xdg-open") is not None

@@ -6,6 +6,7 @@ socket, which stands for the provider's console:
     third_party_api.py issue SOCKET FILE     a new credential, into a new file of mode 0600
     third_party_api.py revoke SOCKET [NUMBER]    without a number: all but the newest
     third_party_api.py usage SOCKET          calls accepted for each credential, and calls refused
+    third_party_api.py list SOCKET           each credential's number, beginning, state and calls
     third_party_api.py knows SOCKET FILE     exit code 0 if a credential is good; counts no call
     third_party_api.py hook SOCKET           one call of a rotation, as JSON on standard input
 """
@@ -26,6 +27,8 @@ from typing import Any
 
 HOST = "127.0.0.1"
 REQUEST_LIMIT = 4096
+BEGINNING = 6
+"""Characters of a credential that the console shows, so that a customer can tell them apart."""
 
 
 class Ledger:
@@ -37,13 +40,20 @@ class Ledger:
         self._revoked: set[int] = set()
         self._accepted: list[int] = []
         self._refused = 0
+        self._beginnings: list[str] = []
+        self._refused_before: list[int] = []
+
+    def _add(self, credential: str) -> None:
+        self._digests.append(_digest(credential))
+        self._accepted.append(0)
+        self._beginnings.append(credential[:BEGINNING])
+        self._refused_before.append(self._refused)
 
     def issue(self) -> str:
         """Return a new credential; it is accepted from now on."""
         credential = secrets.token_urlsafe(30)
         with self._lock:
-            self._digests.append(_digest(credential))
-            self._accepted.append(0)
+            self._add(credential)
         return credential
 
     def revoke(self, number: int) -> None:
@@ -61,8 +71,7 @@ class Ledger:
         digest = _digest(credential)
         with self._lock:
             if digest not in self._digests:
-                self._digests.append(digest)
-                self._accepted.append(0)
+                self._add(credential)
 
     def drop(self, credential: str) -> None:
         """Refuse a credential from now on, whether it is known or not."""
@@ -93,9 +102,44 @@ class Ledger:
         with self._lock:
             return {"accepted": list(self._accepted), "refused": self._refused}
 
+    def credentials(self) -> list[dict[str, object]]:
+        """Return what is known of each credential; `refused_since` counts calls with any value."""
+        with self._lock:
+            return [
+                {
+                    "number": at + 1,
+                    "beginning": self._beginnings[at],
+                    "sha256": digest.hex(),
+                    "is_valid": at + 1 not in self._revoked,
+                    "calls": self._accepted[at],
+                    "refused_since": self._refused - self._refused_before[at],
+                }
+                for at, digest in enumerate(self._digests)
+            ]
+
 
 def _digest(credential: str) -> bytes:
     return hashlib.sha256(credential.encode()).digest()
+
+
+def _operate(ledger: Ledger, request: dict[str, Any]) -> dict[str, object]:
+    """Carry out one request of the console."""
+    match request["do"]:
+        case "issue":
+            return {"credential": ledger.issue()}
+        case "knows":
+            return {"knows": ledger.knows(request["credential"])}
+        case "list":
+            return {"credentials": ledger.credentials()}
+        case "revoke":
+            ledger.revoke(int(request["number"]))
+        case "revoke-older":
+            ledger.revoke_older()
+        case "adopt":
+            ledger.adopt(request["credential"])
+        case "drop":
+            ledger.drop(request["credential"])
+    return {}
 
 
 def serve(port: int, path: str, host: str = HOST) -> None:
@@ -116,20 +160,7 @@ def serve(port: int, path: str, host: str = HOST) -> None:
     class Console(socketserver.StreamRequestHandler):
         def handle(self) -> None:
             request = json.loads(self.rfile.readline(REQUEST_LIMIT))
-            answer: dict[str, object] = {}
-            if request["do"] == "issue":
-                answer = {"credential": ledger.issue()}
-            elif request["do"] == "revoke":
-                ledger.revoke(int(request["number"]))
-            elif request["do"] == "revoke-older":
-                ledger.revoke_older()
-            elif request["do"] == "adopt":
-                ledger.adopt(request["credential"])
-            elif request["do"] == "drop":
-                ledger.drop(request["credential"])
-            elif request["do"] == "knows":
-                answer = {"knows": ledger.knows(request["credential"])}
-            answer |= ledger.usage()
+            answer = _operate(ledger, request) | ledger.usage()
             self.wfile.write(json.dumps(answer).encode() + b"\n")
 
     early = f"{path}.new"  # whoever sees the console at its path reaches it, and the API
@@ -143,13 +174,13 @@ def serve(port: int, path: str, host: str = HOST) -> None:
         api.serve_forever()
 
 
-def ask(path: str, **request: object) -> dict[str, object]:
+def ask(path: str, **request: object) -> dict[str, Any]:
     """Return the console's answer."""
     with socket.socket(socket.AF_UNIX) as console:
         console.connect(path)
         console.sendall(json.dumps(request).encode() + b"\n")
         with console.makefile("rb") as answer:
-            found: dict[str, object] = json.loads(answer.readline())
+            found: dict[str, Any] = json.loads(answer.readline())
             return found
 
 
@@ -189,6 +220,14 @@ def issue(path: str, file: str) -> dict[str, object]:
     return answer
 
 
+def write_list(path: str) -> None:
+    """Print the credentials as a table."""
+    sys.stdout.write("NUMBER  BEGINS WITH  STATE    CALLS\n")
+    for one in ask(path, do="list")["credentials"]:
+        state = "valid" if one["is_valid"] else "revoked"
+        sys.stdout.write(f"{one['number']:<8}{one['beginning']:<13}{state:<9}{one['calls']}\n")
+
+
 def main(words: list[str]) -> None:
     """Run one of the commands."""
     match words:
@@ -203,7 +242,10 @@ def main(words: list[str]) -> None:
         case ["hook", path]:
             sys.exit(0 if rotate(path, json.load(sys.stdin)) else 1)
         case ["knows", path, file]:
-            sys.exit(0 if ask(path, do="knows", credential=Path(file).read_text())["knows"] else 1)
+            credential = Path(file).read_text().strip()
+            sys.exit(0 if ask(path, do="knows", credential=credential)["knows"] else 1)
+        case ["list", path]:
+            write_list(path)
         case ["usage", path]:
             sys.stdout.write(f"{json.dumps(ask(path, do='usage'))}\n")
         case _:

@@ -9,7 +9,9 @@ _SIDES = {NODES[0]: "left", NODES[1]: "right"}
 
 
 def _run(lab: Lab) -> None:
-    _start_third_party(lab)
+    start_third_party(lab)
+    socket = str(lab.layout.third_party_socket)
+    lab.shell.run(*lab.third_party("issue", socket, str(lab.value_file(TWITTER.secret))))
     _create_secrets(lab)
     if lab.capabilities.delivery:
         lab.narrator.not_shown("services get their secrets", lab.capabilities.delivery)
@@ -24,7 +26,8 @@ def _run(lab: Lab) -> None:
     )
 
 
-def _start_third_party(lab: Lab) -> None:
+def start_third_party(lab: Lab) -> None:
+    """Start the third party's API, and wait until it is up."""
     socket = str(lab.layout.third_party_socket)
     words = lab.third_party("serve", str(lab.layout.third_party_port), socket)
     lab.narrator.say(
@@ -37,7 +40,6 @@ def _start_third_party(lab: Lab) -> None:
         return lab.shell.look(*lab.third_party("usage", socket)).code == 0
 
     lab.wait_until("the third party's API is up", answers, "third-party")
-    lab.shell.run(*lab.third_party("issue", socket, str(lab.value_file(TWITTER.secret))))
 
 
 def _create_secrets(lab: Lab) -> None:

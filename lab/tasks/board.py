@@ -1,32 +1,45 @@
-"""The board of a class: rows of students, columns of tasks. A table, or a page for the room.
+"""The board of a class on the room's network: students join and report, the trainer looks.
 
-The page takes result lines from anybody who reaches it: a line proves itself. It has no login, and
-shows the students' names to everybody there.
+    who                   needs                     gets
+    anybody               nothing                   names, solved tasks, the form for result lines
+    a new student         the class's code          a key, for a name that is free
+    a student's lab       a proof made of that key  to report its own progress and flags
+    the trainer           a secret address          who is stuck, the code, the switch for solutions
+
+It is plain HTTP, and holds nothing but a class's progress.
 """
 
+import hmac
 import socket
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import TextIO
 from urllib.parse import parse_qs
 
+import msgspec
 import uvicorn
 from jinja2 import Environment, FileSystemLoader
 from starlette.applications import Starlette
 from starlette.requests import Request
-from starlette.responses import HTMLResponse, Response
+from starlette.responses import FileResponse, HTMLResponse, RedirectResponse, Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
 from strongroom.cluster import ui
+from strongroom.cluster.ui.commands import explained
 from strongroom.cluster.ui.guard import HEADERS
+from strongroom.lab.installation import format_command
 from strongroom.lab.shell import LabError
+from strongroom.lab.tasks import progress
+from strongroom.lab.tasks.progress import BODY_LIMIT
 from strongroom.lab.tasks.registry import TASKS
 from strongroom.lab.tasks.results import Class
 
-BODY_LIMIT = 2000
 _CONNECTIONS = 200
+_HERE = Path(__file__).parent
 _STYLE = Path(ui.__file__).parent / "static"
+_EVERY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104  # compared, not bound
 
 
 def write(group: Class, out: TextIO) -> None:
@@ -40,58 +53,138 @@ def write(group: Class, out: TextIO) -> None:
         out.write(f"{name:<{width}}  {marks}  {len(solved)}\n")
     out.write("\n")
     out.writelines(f"{number:>2}  {task.name}\n" for number, task in enumerate(TASKS, 1))
+    stuck = [one for one in group.list_standings(time.time()) if one.stuck]
+    out.write("\nStuck:\n" if stuck else "")
+    for one in stuck:
+        assert one.progress is not None
+        out.write(f"{one.name:<{width}}  {one.progress.task}: {one.stuck}\n")
 
 
-def application(file: Path) -> Starlette:
-    """Return the page of the class in a file."""
-    templates = Environment(
-        loader=FileSystemLoader(Path(__file__).parent / "templates"), autoescape=True
-    )
+class Board:
+    """The routes of the class in a file."""
 
-    def board(_request: Request) -> Response:
-        html = templates.get_template("board.html").render(group=Class.load(file), tasks=TASKS)
-        return HTMLResponse(html, headers=HEADERS)
+    def __init__(self, file: Path, address: str) -> None:
+        self._file = file
+        self._address = address
+        loader = FileSystemLoader(_HERE / "templates")
+        self._templates = Environment(loader=loader, autoescape=True)
+        self._templates.filters["explained"] = explained
 
-    async def hand_in(request: Request) -> Response:
-        told, status = "", 200
-        if request.method == "POST":
-            told, status = _accept(file, await _line(request))
-        html = templates.get_template("hand_in.html").render(told=told)
+    def _render(self, template: str, status: int = 200, **values: object) -> Response:
+        html = self._templates.get_template(template).render(tasks=TASKS, **values)
         return HTMLResponse(html, status, HEADERS)
 
+    async def show(self, _request: Request) -> Response:
+        """Show who solved what."""
+        return self._render("board.html", group=Class.load(self._file))
+
+    async def hand_in(self, request: Request) -> Response:
+        """Take a result line from a form."""
+        if request.method != "POST":
+            return self._render("hand_in.html")
+        line = _read_field(await _read_body(request), "line")
+        try:
+            with Class.changing(self._file) as group:
+                name, task = group.accept(line)
+        except LabError as error:
+            return self._render("hand_in.html", 400, told=f"Not recorded: {error}.")
+        return self._render("hand_in.html", told=f"Recorded: {name} solved {task}.")
+
+    async def join(self, request: Request) -> Response:
+        """Give a student their key."""
+        try:
+            joining = msgspec.json.decode(await _read_body(request), type=progress.Joining)
+            with Class.changing(self._file) as group:
+                student = group.admit(joining)
+        except (LabError, ValueError, RecursionError) as error:
+            return _refuse(error)
+        return _respond(progress.Response(key=student.key, solutions=group.solutions))
+
+    async def report(self, request: Request) -> Response:
+        """Record a student's progress and flags."""
+        try:
+            report = msgspec.json.decode(await _read_body(request), type=progress.Report)
+            with Class.changing(self._file) as group:
+                group.record(report, time.time())
+        except (LabError, ValueError, RecursionError) as error:
+            return _refuse(error)
+        return _respond(progress.Response(solutions=group.solutions))
+
+    async def show_to_trainer(self, request: Request) -> Response:
+        """Show who is stuck, or turn solutions on or off."""
+        group = Class.load(self._file)
+        if not is_trainer(group, request.path_params["token"]):
+            told = "this is not the trainer's address; `class page` prints it\n"
+            return Response(told, 403, HEADERS, "text/plain")
+        if request.method == "POST":
+            wanted = _read_field(await _read_body(request), "solutions")
+            with Class.changing(self._file) as group:
+                group.solutions = wanted == "on"
+            return RedirectResponse(request.url.path, 303, HEADERS)
+        return self._render(
+            "trainer.html",
+            group=group,
+            is_trainer=True,
+            standings=group.list_standings(time.time()),
+            invitation=_format_invitation(group, self._address),
+        )
+
+
+def is_trainer(group: Class, token: str) -> bool:
+    """Return whether this is the secret part of the trainer's address."""
+    return hmac.compare_digest(token.encode(), group.trainer_token.encode())
+
+
+def application(file: Path, address: str = "ADDRESS") -> Starlette:
+    """Return the pages of the class in a file. `address`: where students reach them."""
+    board = Board(file, address)
     return Starlette(
         routes=[
-            Route("/", board),
-            Route("/hand-in", hand_in, methods=["GET", "POST"]),
+            Route("/", board.show),
+            Route("/hand-in", board.hand_in, methods=["GET", "POST"]),
+            Route("/join", board.join, methods=["POST"]),
+            Route("/report", board.report, methods=["POST"]),
+            Route("/trainer/{token}", board.show_to_trainer, methods=["GET", "POST"]),
+            Route("/static/board.css", FileResponse(_HERE / "static" / "board.css")),
             Mount("/static", StaticFiles(directory=_STYLE)),
         ]
     )
 
 
-async def _line(request: Request) -> str:
-    """Return the result line of a form, or what there is of it."""
+async def _read_body(request: Request) -> bytes:
+    """Return a request's body, or nothing if it is too large."""
     body = b""
     async for part in request.stream():
         body += part
         if len(body) > BODY_LIMIT:
-            return ""
-    return parse_qs(body.decode(errors="replace")).get("line", [""])[0]
+            return b""
+    return body
 
 
-def _accept(file: Path, line: str) -> tuple[str, int]:
-    # Loaded, changed and written without a pause in between: no other request comes in.
+def _read_field(body: bytes, name: str) -> str:
+    return parse_qs(body.decode(errors="replace")).get(name, [""])[0]
+
+
+def _respond(response: progress.Response, status: int = 200) -> Response:
+    return Response(msgspec.json.encode(response), status, HEADERS, "application/json")
+
+
+def _refuse(error: Exception) -> Response:
+    malformed = "the board cannot read the request; use the same release as the trainer"
+    why = str(error) if isinstance(error, LabError) else malformed
+    return _respond(progress.Response(error=why), 400)
+
+
+def _format_invitation(group: Class, address: str) -> str:
+    return format_command(f"class join {address} {group.code} NAME")
+
+
+def serve(file: Path, address: str, port: int, advertised: str, out: TextIO) -> None:
+    """Serve the page until Ctrl-C; raise LabError if it cannot listen there.
+
+    `advertised`: the host name or address of this machine for students, if it is known.
+    """
     group = Class.load(file)
-    try:
-        name, task = group.accept(line)
-    except LabError as error:
-        return f"Not recorded: {error}.", 400
-    group.save(file)
-    return f"Recorded: {name} solved {task}.", 200
-
-
-def serve(file: Path, address: str, port: int, out: TextIO) -> None:
-    """Serve the page until Ctrl-C; raise LabError if it cannot listen there."""
-    Class.load(file)
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
         listener = socket.create_server((address, port), family=family)
@@ -102,11 +195,18 @@ def serve(file: Path, address: str, port: int, out: TextIO) -> None:
         ) from None
     with listener, suppress(KeyboardInterrupt):
         taken = listener.getsockname()[1]
-        host = f"[{address}]" if ":" in address else address
-        out.write(f"The board is at http://{host}:{taken}/ until Ctrl-C\n")
+        is_everywhere = address in _EVERY_ADDRESS
+        public = _with_port(advertised or ("ADDRESS" if is_everywhere else address), taken)
+        own = _with_port("localhost" if is_everywhere else address, taken)
+        out.write(f"The board is at http://{_with_port(address, taken)}/ until Ctrl-C\n")
+        out.write(f"Each student types, with their own name: {_format_invitation(group, public)}\n")
+        if is_everywhere and not advertised:
+            out.write("ADDRESS is this machine's on the room's network; --advertise fills it in\n")
+        out.write(f"Who is stuck, for you only: http://{own}/trainer/{group.trainer_token}\n")
+        out.write(f"Solutions are {'on' if group.solutions else 'off'}\n")
         out.flush()
         config = uvicorn.Config(
-            application(file),
+            application(file, public),
             lifespan="off",
             log_config=None,
             access_log=False,
@@ -115,3 +215,7 @@ def serve(file: Path, address: str, port: int, out: TextIO) -> None:
             timeout_graceful_shutdown=1,
         )
         uvicorn.Server(config).run([listener])
+
+
+def _with_port(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

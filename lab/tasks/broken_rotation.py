@@ -4,9 +4,8 @@ from collections.abc import Iterator
 
 from strongroom.lab.stage import TWITTER, Lab
 from strongroom.lab.steps.placing import make_value
+from strongroom.lab.tasks import outcomes
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
-
-_CALLS = 5
 
 
 def _set_up(lab: Lab) -> Facts:
@@ -16,21 +15,7 @@ def _set_up(lab: Lab) -> Facts:
 
 
 def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
-    before = lab.usage()
-
-    def called() -> bool:
-        return _calls(lab.usage()) >= _calls(before) + _CALLS
-
-    lab.wait_until(f"{TWITTER.name} has called {_CALLS} times", called)
-    if lab.usage()["refused"] > before["refused"]:
-        yield f"the third party refuses {TWITTER.name}'s calls"
-
-
-def _calls(usage: dict[str, object]) -> int:
-    accepted, refused = usage["accepted"], usage["refused"]
-    assert isinstance(accepted, list)
-    assert isinstance(refused, int)
-    return sum(accepted) + refused
+    return outcomes.watch_twitter(lab)
 
 
 TASK = Task(

@@ -17,7 +17,6 @@ COLUMNS = (
     *("max_attempts", "flags", "tags", "hints", "type_data"),
 )
 _POINTS = {Difficulty.EASY: 100, Difficulty.MEDIUM: 200, Difficulty.HARD: 300}
-_HINT_COSTS = 0.2
 
 
 def write(group: Class, out: TextIO) -> None:
@@ -30,7 +29,8 @@ def write(group: Class, out: TextIO) -> None:
 
 def _challenge(group: Class, task: Task) -> dict[str, object]:
     points = _POINTS[task.difficulty]
-    hints = [{"content": _line(one), "cost": int(points * _HINT_COSTS)} for one in task.hints]
+    # Hints are free, as they are in the task's shell and on its page.
+    hints = [{"content": _line(one), "cost": 0} for one in task.hints]
     flags = [group.student(name).flag(task.name) for name in group.students]
     return {
         "name": task.title,

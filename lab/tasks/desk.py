@@ -19,7 +19,8 @@ from strongroom.lab.shell import LabError
 from strongroom.lab.stage import Lab
 from strongroom.lab.steps import founding, placing
 from strongroom.lab.storage import NEEDS_THREE_MANAGERS, Storage
-from strongroom.lab.tasks import verdict
+from strongroom.lab.tasks import learner, shop, verdict
+from strongroom.lab.tasks.memory import Memory
 from strongroom.lab.tasks.task import Task
 
 _STAGE = (
@@ -28,20 +29,26 @@ _STAGE = (
 )
 _THIRD_PARTY = """\
 case "$1 $#" in
-    'issue 2' | 'revoke 1' | 'revoke 2' | 'usage 1')
+    'issue 2' | 'revoke 1' | 'revoke 2' | 'list 1' | 'usage 1')
         do=$1
         shift
         exec {staff} "$do" {console} "$@"
         ;;
+    'try 2')
+        cat -- "$2" >/dev/null || exit 2
+        {staff} knows {console} "$2" && echo accepted && exit 0
+        echo refused
+        exit 1
+        ;;
 esac
-echo 'usage: third-party issue FILE | revoke [NUMBER] | usage' >&2
+echo 'usage: third-party issue FILE | revoke [NUMBER] | list | try FILE | usage' >&2
 exit 2"""
 
 
 def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, shows: bool) -> int:
     """Run a task until the learner leaves; return 0 if it was solved.
 
-    `student`: the file with the student's line, if they have one. `shows`: the live picture.
+    `student`: the file with the student's line, if they have one. `shows`: the task's page.
     Raises LabError where the task cannot be set up.
     """
     narrator = Narrator()
@@ -49,15 +56,21 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
         narrator.not_shown(f"the task {task.name}", NEEDS_THREE_MANAGERS)
         narrator.say(f"To do it, {storage.why_sqlite}.")
         return explain_exit_code(narrator, narrator.exit_code)
+    for program in task.programs:
+        if shutil.which(program, path=learner.environment_for(layout)["PATH"]) is None:
+            narrator.not_shown(f"the task {task.name}", f"{program} is not installed")
+            return explain_exit_code(narrator, narrator.exit_code)
     try:
         with lab_up(layout, narrator, storage, task.managers) as lab:
             set_stage(lab, task)
-            if shows and task.managers:
-                page.show(lab)
             set_up(lab, task, student)
+            learner.report(layout)
             verdict.tell(layout)
+            if shows:
+                _show_page(lab)
             _work(lab)
             code = _judge(layout, task, student)
+            learner.report(layout, "left")
     except KeyboardInterrupt:
         return INTERRUPTED
     if code != verdict.SOLVED:
@@ -65,8 +78,15 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
     return explain_exit_code(narrator, code, "the task is not solved")
 
 
+def _show_page(lab: Lab) -> None:
+    layout = lab.layout
+    place = map(str, (layout.state, layout.runtime, layout.first_port))
+    command = [sys.executable, "-P", "-m", "strongroom.lab.tasks.task_page", *place]
+    page.start(lab, command, "This task with its hints and a Check button")
+
+
 def _judge(layout: Layout, task: Task, student: Path | None) -> int:
-    if verdict.Memory.load(layout).solved:
+    if Memory.load(layout).solved:
         return verdict.SOLVED
     if sys.stdin.isatty():
         return verdict.UNSOLVED
@@ -99,7 +119,7 @@ def set_up(lab: Lab, task: Task, student: Path | None) -> None:
     lab.layout.task.mkdir(mode=0o700)
     with lab.narrator.briefly():
         facts = task.set_up(lab)
-    verdict.Memory(task.name, facts).save(lab.layout)
+    Memory(task.name, facts, str(student.resolve()) if student else "").save(lab.layout)
     _write_words(lab, student)
 
 
@@ -118,6 +138,7 @@ def _write_words(lab: Lab, student: Path | None) -> None:
     real = layout.programs / "strongroom-agent"
     agent = shlex.join(map(str, [*wrapper, layout.runtime, real]))
     _write_program(words / "strongroom-agent", f'exec {agent} "$@"')
+    _write_program(words / "shop", f'exec {shlex.join(shop.command(layout))} "$@"')
     staff = shlex.join([PYTHON, "-I", str(layout.apps / "third_party_api.py")])
     console = shlex.quote(str(layout.third_party_socket))
     _write_program(words / "third-party", _THIRD_PARTY.format(staff=staff, console=console))
@@ -131,7 +152,7 @@ def _write_program(file: Path, script: str) -> None:
 def environment(lab: Lab) -> dict[str, str]:
     """Return the environment of the learner's shell, where the words are programs."""
     layout = lab.layout
-    found = verdict.environment_for(layout)
+    found = learner.environment_for(layout)
     found["PATH"] = f"{layout.apps / 'words'}:{found['PATH']}"
     found["LAB_ENGINE"] = lab.storage.engine
     found["LAB_PORT"] = str(layout.first_port)

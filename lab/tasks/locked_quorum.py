@@ -5,28 +5,30 @@ from collections.abc import Iterator
 
 from strongroom.lab.layout import MANAGERS
 from strongroom.lab.stage import Lab
+from strongroom.lab.tasks import outcomes
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 
 def _set_up(lab: Lab) -> Facts:
     shutil.copy(lab.layout.unlock_key, lab.layout.task / "unlock.key")
+    nodes = outcomes.list_names(lab, "node")
     for name in lab.managers:
         lab.processes.kill(name)
     *left, lost = lab.managers
     shutil.rmtree(lab.layout.manager_data(lost))
     lab.start_managers(*left)
-    return {}
+    return {"nodes": nodes}
 
 
-def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
+def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     *left, lost = lab.managers
     for name in left:
-        socket = str(lab.layout.admin_socket(name))
-        if not lab.shell.ask("strongroom", "status", "--admin-socket", socket)["ready"]:
+        if not outcomes.is_serving(lab, name):
             yield f"{name} is not serving requests"
             return
     if lost in [manager["name"] for manager in lab.status()["managers"]]:
         yield f"{lost} is still a member of the cluster"
+    yield from outcomes.await_nodes(lab, facts["nodes"])
 
 
 TASK = Task(

@@ -4,8 +4,10 @@ import hashlib
 import secrets
 from collections.abc import Iterator
 
+from strongroom.lab.apps import spy
 from strongroom.lab.layout import NODES
 from strongroom.lab.stage import Lab, Service
+from strongroom.lab.tasks import outcomes
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _SERVICE = "shop"
@@ -23,16 +25,22 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     password = facts["password"].encode()
     if not any(_has(lab, node, hashlib.sha256(password).hexdigest()) for node in NODES):
         yield f"no service `{_SERVICE}` reads the password in /run/secrets on any node"
+    elif _is_in_config(lab, facts["password"]):
+        yield "the password is in a config, which every operator can read"
     for file in lab.layout.task.rglob("*"):
         if file.is_file() and password in file.read_bytes():
             yield f"{file.relative_to(lab.layout.task)} contains the password in clear text"
 
 
+def _is_in_config(lab: Lab, password: str) -> bool:
+    names = outcomes.list_names(lab, "config")
+    show = ("strongroom", "config", "inspect", "--content")
+    return any(password in lab.shell.look(*show, name).stdout for name in names)
+
+
 def _has(lab: Lab, node: str, digest: str) -> bool:
     """Return whether the service reads this value on a node, under whatever name."""
-    service = Service(_SERVICE, node, 0, "", "")
-    files = lab.mount_of(service).glob("[!.]*")
-    return any(lab.digest_of(file) == digest for file in files)
+    return digest in spy.read_digests(lab.mount_of(Service(_SERVICE, node, 0, "", "")))
 
 
 TASK = Task(

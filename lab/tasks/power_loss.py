@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 from strongroom.lab.layout import LAB_PYTHON
 from strongroom.lab.stage import Lab
+from strongroom.lab.tasks import outcomes
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 
@@ -15,17 +16,19 @@ def _set_up(lab: Lab) -> Facts:
     lab.shell.run(
         LAB_PYTHON, "-m", "strongroom.lab.probes.other_unlock_key", str(safe / "envelope-1")
     )
+    nodes = outcomes.list_names(lab, "node")
     (name,) = lab.managers
     lab.processes.kill(name)
     lab.start_managers(name)
-    return {}
+    return {"nodes": nodes}
 
 
-def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
+def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     (name,) = lab.managers
-    socket = str(lab.layout.admin_socket(name))
-    if not lab.shell.ask("strongroom", "status", "--admin-socket", socket)["ready"]:
+    if not outcomes.is_serving(lab, name):
         yield f"{name} is not serving requests"
+        return
+    yield from outcomes.await_nodes(lab, facts["nodes"])
 
 
 TASK = Task(

@@ -3,9 +3,13 @@
 from strongroom.lab.shell import LabError
 from strongroom.lab.tasks import (
     broken_rotation,
+    git_history,
+    in_the_environment,
+    in_the_log,
     leaked_password,
     locked_quorum,
     move_it,
+    never_revoked,
     power_loss,
     restore,
     rotate,
@@ -18,6 +22,10 @@ from strongroom.lab.tasks.task import Task
 
 TASKS = (
     leaked_password.TASK,
+    git_history.TASK,
+    in_the_environment.TASK,
+    in_the_log.TASK,
+    never_revoked.TASK,
     move_it.TASK,
     rotate.TASK,
     who_had_it.TASK,

@@ -4,16 +4,16 @@ import shutil
 from collections.abc import Iterator
 
 from strongroom.lab.stage import Lab
+from strongroom.lab.tasks import outcomes
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
+
+_KINDS = ("secret", "service", "node")
 
 
 def _set_up(lab: Lab) -> Facts:
     (name,) = lab.managers
-    facts = {
-        "cluster": lab.status()["cluster_id"],
-        "secrets": _names(lab, "secret"),
-        "nodes": _names(lab, "node"),
-    }
+    facts = {"cluster": lab.status()["cluster_id"]}
+    facts |= {kind: outcomes.list_names(lab, kind) for kind in _KINDS}
     lab.shell.run("strongroom", "backup", "create", str(lab.layout.task / "monday.backup"))
     shutil.copy(lab.layout.unlock_key, lab.layout.task / "unlock.key")
     damaged = bytearray((lab.layout.task / "monday.backup").read_bytes())
@@ -26,25 +26,18 @@ def _set_up(lab: Lab) -> Facts:
     return facts
 
 
-def _names(lab: Lab, kind: str) -> list[str]:
-    return sorted(one["name"] for one in lab.shell.ask("strongroom", kind, "ls"))
-
-
 def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     (name,) = lab.managers
-    socket = str(lab.layout.admin_socket(name))
-    if not lab.shell.ask("strongroom", "status", "--admin-socket", socket)["ready"]:
+    if not outcomes.is_serving(lab, name):
         yield f"{name} is not serving requests"
         return
     if lab.status()["cluster_id"] != facts["cluster"]:
         yield "this is not the cluster that was lost; leave with `exit` and start the task again"
         return
-    for kind in ("secret", "node"):
-        for name in sorted(set(facts[f"{kind}s"]) - set(_names(lab, kind))):
+    for kind in _KINDS:
+        for name in sorted(set(facts[kind]) - set(outcomes.list_names(lab, kind))):
             yield f"the {kind} {name} is missing"
-    for node in lab.shell.ask("strongroom", "node", "ls"):
-        if node["waits_for_admission"] or node["state"] != "ready":
-            yield f"{node['name']} receives nothing from the cluster"
+    yield from outcomes.await_nodes(lab, facts["node"])
 
 
 TASK = Task(

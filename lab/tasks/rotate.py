@@ -1,25 +1,38 @@
 """`rotate`: a credential is replaced while a service uses it, and no call fails."""
 
-import shutil
 from collections.abc import Iterator
 
 from strongroom.lab.stage import TWITTER, Lab
+from strongroom.lab.tasks import outcomes, provider
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 
 def _set_up(lab: Lab) -> Facts:
-    old = lab.value_file("replaced-credential")
-    shutil.copy(lab.value_file(TWITTER.secret), old)
-    return {"issued": len(lab.usage()["accepted"]), "refused": lab.usage()["refused"]}
+    return {"issued": len(provider.list_credentials(lab.layout)), "gaps": _count_gaps(lab)}
+
+
+def _count_gaps(lab: Lab) -> int:
+    """Return how often twitter found no credential, and so made no calls."""
+    return (lab.layout.logs / f"{TWITTER.name}.log").read_text().count("there is no credential")
 
 
 def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
-    usage = lab.usage()
-    if usage["refused"] > facts["refused"]:
-        yield "a call from twitter was refused; leave with `exit` and start the task again"
-    if not any(usage["accepted"][facts["issued"] :]):
+    """Judge the last rotation, so that a learner who made a mistake can do another one."""
+    before = provider.list_credentials(lab.layout)
+    faults = list(outcomes.watch_twitter(lab))
+    yield from faults
+    now = provider.list_credentials(lab.layout)
+    in_use = [one for one, earlier in zip(now, before, strict=False) if one.calls > earlier.calls]
+    if _count_gaps(lab) > facts["gaps"]:
+        yield "twitter was without a credential; leave with `exit` and start the task again"
+    if faults or not in_use:
+        return
+    current = in_use[-1]
+    if current.number <= facts["issued"]:
         yield "twitter is not using a new credential"
-    if lab.is_accepted(lab.value_file("replaced-credential")):
+    elif current.refused_since:
+        yield "a call from twitter was refused during this rotation; rotate once more, without one"
+    if any(one.is_valid for one in now[: max(current.number - 1, facts["issued"])]):
         yield "the third party still accepts the old credential"
 
 

@@ -2,8 +2,9 @@
 
 from collections.abc import Iterator
 
+from strongroom.lab.layout import NODES
 from strongroom.lab.shell import LabError
-from strongroom.lab.stage import TWITTER, Lab
+from strongroom.lab.stage import TWITTER, Lab, on_node
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _NODE = TWITTER.node
@@ -29,6 +30,11 @@ def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
         yield f"values that {_NODE} had and that are still in use: {live}"
     if lab.is_accepted(lab.value_file("stolen-credential")):
         yield "the third party still accepts the stolen credential"
+    moved = on_node(TWITTER, NODES[0])
+    if not (lab.mount_of(moved) / moved.target).is_file():
+        yield f"{moved.name} has no credential on {moved.node}"
+    elif lab.shell.look(*lab.service_command(moved), "--once").code:
+        yield f"the third party refuses {moved.name}'s call from {moved.node}"
 
 
 TASK = Task(
@@ -36,20 +42,22 @@ TASK = Task(
     title="Evict a stolen node",
     difficulty=Difficulty.MEDIUM,
     minutes=15,
-    text="""Node2 was stolen from its rack while it was running. Remove it from the cluster, and
-    replace every secret that it had. Twitter's credential must also be revoked at the third party:
-    `third-party issue FILE` writes a new credential to a file, and `third-party revoke` revokes all
-    but the newest one.""",
+    text="""Node2 was stolen from its rack while it was running. Remove it from the cluster, replace
+    every secret that it had, and place twitter on node1 with a credential that works. The stolen
+    credential must be revoked at the third party: `third-party issue FILE` writes a new one to a
+    file, and `third-party revoke` revokes all but the newest one.""",
     hints=(
         "`strongroom node --help`: one command removes a node and flags its secrets for rotation.",
         "`strongroom secret ls` warns until all flagged secrets have a new value.",
         "The old credential stays valid at the third party until it is revoked there.",
+        "`strongroom service ps twitter` says why twitter has no node.",
     ),
     solution="""\
 strongroom node evict node2 --rotate
 third-party issue new
 strongroom secret rotate twitter-credential new
 third-party revoke
+strongroom service update twitter --constraint node.labels.side==left
 for secret in $(strongroom secret ls 2>&1 | sed -n 's/.*: secret \\(.*\\) must be rotated.*/\\1/p')
 do
     head -c 24 /dev/urandom | base64 -w0 | strongroom secret rotate "$secret"

@@ -1,7 +1,6 @@
 """`tampered-record`: somebody with root on a manager wrote into its engine."""
 
 import asyncio
-import json
 import secrets
 import sqlite3
 from collections.abc import Iterator
@@ -10,7 +9,6 @@ from pathlib import Path
 
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import DATA, RANGE, TXN, EtcdChannel
-from strongroom.lab.shell import LabError
 from strongroom.lab.stage import Lab
 from strongroom.lab.steps.unlocking import unlock_words
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
@@ -34,7 +32,7 @@ def damage_record(lab: Lab, kind: str) -> Facts:
         _damage_largest_row(lab)
     else:
         asyncio.run(_damage_largest(lab.find_engine()))
-    return {}
+    return {"kind": kind}
 
 
 def _large_value(file: Path) -> list[str]:
@@ -81,14 +79,10 @@ def _damage_largest_row(lab: Lab) -> None:
     lab.shell.run(*unlock_words(lab, name), stdin=lab.layout.unlock_key)
 
 
-def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
-    done = lab.shell.look("strongroom", "audit", "verify", "--format", "json")
-    if not done.stdout:
-        raise LabError(done.stderr.strip())
-    wrong = {one["kind"] for one in json.loads(done.stdout)["wrong"]}
+def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
     answer = lab.layout.task / "found"
     found = answer.read_text(errors="replace").split() if answer.is_file() else []
-    if set(found) != wrong:
+    if set(found) != {facts["kind"]}:
         yield "`found` does not name the kind of record that was changed"
 
 

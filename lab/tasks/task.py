@@ -28,7 +28,7 @@ class Task:
     difficulty: Difficulty
     minutes: int
     text: str
-    """One paragraph: the situation, and what must be true at the end."""
+    """The situation, and what must be true at the end."""
     hints: tuple[str, ...]
     """From a push in the right direction to nearly the answer."""
     solution: str
@@ -41,3 +41,10 @@ class Task:
     """Yields what is still wrong. It says what, never how to mend it, and changes nothing."""
     managers: tuple[str, ...] = ("m1",)
     """The managers of its cluster; none for a task without a cluster."""
+    programs: tuple[str, ...] = ()
+    """What must be installed for it."""
+
+    @property
+    def paragraphs(self) -> list[str]:
+        """The text, divided at its empty lines."""
+        return self.text.split("\n\n")

@@ -21,7 +21,11 @@ def run(arguments: argparse.Namespace, default: Path) -> int:
         case "board":
             return _show(file, arguments.results)
         case "page":
-            board.serve(file, arguments.listen, arguments.listen_port, sys.stdout)
+            with Class.changing(file, creates=True) as group:
+                if arguments.solutions is not None:
+                    group.solutions = arguments.solutions
+            where = (arguments.listen, arguments.listen_port, arguments.advertise)
+            board.serve(file, *where, sys.stdout)
         case _:
             _export(Class.load(file), arguments.output)
     return 0
@@ -37,24 +41,22 @@ def _export(group: Class, output: Path) -> None:
 
 
 def _add(file: Path, names: list[str]) -> int:
-    group = Class.load(file) if file.exists() else Class()
-    students = [group.add(name) for name in names]
-    group.save(file)
+    with Class.changing(file, creates=True) as group:
+        students = [group.add(name) for name in names]
     sys.stdout.writelines(f"{student}\n" for student in students)
     return 0
 
 
 def _show(file: Path, results: list[str]) -> int:
-    group, refused = Class.load(file), 0
+    refused = 0
     for name in results:
         text = sys.stdin.read() if name == "-" else Path(name).read_text(errors="replace")
-        for line in filter(str.strip, text.splitlines()):
-            try:
-                group.accept(line)
-            except LabError as error:
-                refused = 1
-                sys.stderr.write(f"lab: not recorded: {error}: {printable(line)}\n")
-    if results:
-        group.save(file)
-    board.write(group, sys.stdout)
+        with Class.changing(file) as group:
+            for line in filter(str.strip, text.splitlines()):
+                try:
+                    group.accept(line)
+                except LabError as error:
+                    refused = 1
+                    sys.stderr.write(f"lab: not recorded: {error}: {printable(line)}\n")
+    board.write(Class.load(file), sys.stdout)
     return refused

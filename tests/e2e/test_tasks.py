@@ -59,10 +59,11 @@ def worked(command: list[str], script: str) -> "subprocess.CompletedProcess[str]
 
 
 def on_one_cluster() -> list[list[Task]]:
-    """Return the tasks by the cluster that they need; one without a cluster runs beside any."""
+    """Return the tasks that need a cluster, by its managers."""
     clusters: dict[tuple[str, ...], list[Task]] = {}
     for task in TASKS:
-        clusters.setdefault(task.managers or TASKS[1].managers, []).append(task)
+        if task.managers:
+            clusters.setdefault(task.managers, []).append(task)
     return list(clusters.values())
 
 

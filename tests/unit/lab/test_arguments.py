@@ -9,6 +9,7 @@ from strongroom.cluster.cli.main import main
 from strongroom.lab import leftovers, stage
 from strongroom.lab.layout import Layout
 from strongroom.lab.tasks import verdict
+from strongroom.lab.tasks.memory import Memory
 
 
 @pytest.mark.parametrize(
@@ -26,7 +27,7 @@ def running_task(tmp_path, monkeypatch):
     with leftovers.only_lab(layout):
         layout.private.mkdir(parents=True)
         stage.write_environment(layout, "lab")
-        verdict.Memory("move-it", {}).save(layout)
+        Memory("move-it", {}).save(layout)
         script = ["sh", "-c", '. "$0"; env', str(layout.state / "env")]
         exported = subprocess.run(script, capture_output=True, text=True, check=True).stdout
         for name, value in re.findall(r"^(LAB\w*)=(.*)$", exported, re.MULTILINE):

@@ -1,0 +1,77 @@
+"""`in-the-environment`: a key in an environment variable, inherited by a program that tells it."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from strongroom.lab.stage import Lab
+from strongroom.lab.tasks import provider, shop
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
+
+_REPORT = "sent-to-vendor.txt"
+_MONITOR = f"""\
+# The vendor's monitoring agent. It sends diagnostics when it starts, and stays.
+{{ date; env; }} >> ../{_REPORT}
+exec sleep infinity
+"""
+
+
+def _set_up(lab: Lab) -> Facts:
+    directory = shop.create(lab, 'export API_KEY="$(cat api.key)"\nsh monitor.sh &')
+    key = provider.issue(lab)
+    shop.write_key(directory / "api.key", key)
+    (directory / "monitor.sh").write_text(_MONITOR)
+    shop.start(lab)
+    return {"stolen": [key]}
+
+
+def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
+    yield from shop.find_faults(lab, facts["stolen"])
+    processes = shop.list_processes(lab)
+    if not processes:
+        yield "`shop restart` does not start the shop"
+    for pid in processes:
+        for part, place in (("environ", "environment"), ("cmdline", "command line")):
+            with suppress(FileNotFoundError, ProcessLookupError, PermissionError):
+                process = Path("/proc") / str(pid)
+                if provider.has_valid_credential(lab, (process / part).read_bytes()):
+                    name = (process / "comm").read_text().strip()
+                    yield f"a valid key is in the {place} of process {pid} ({name})"
+    report = lab.layout.task / _REPORT
+    if report.is_file() and provider.has_valid_credential(lab, report.read_bytes()):
+        yield f"the vendor has received a key that is still valid; see {_REPORT}"
+
+
+TASK = Task(
+    name="in-the-environment",
+    title="The key in the environment",
+    difficulty=Difficulty.EASY,
+    minutes=10,
+    text=f"""The shop gets its key in an environment variable. The vendor of its monitoring agent
+    writes that they found this key in `{_REPORT}`, although nobody gave it to the agent. Make that
+    key useless. Orders must work, and no process of the shop may have a valid key in its
+    environment or its command line.
+
+    {shop.COMMANDS}""",
+    hints=(
+        """`xargs -0 -n1 < /proc/$(shop pid)/environ` prints the shop's environment. Every program
+        that `shop/start.sh` starts inherits it.""",
+        """The top of `shop/shop.py` names another way to pass the key. The name of a file is no
+        secret.""",
+        """Change `shop/start.sh` first, and only then restart the shop with a new key. Otherwise
+        the vendor gets the new key too.""",
+    ),
+    solution="""\
+sed -i 's/^export API_KEY=.*/export API_KEY_FILE=api.key/' shop/start.sh
+rm shop/api.key
+third-party issue shop/api.key
+shop restart
+third-party revoke
+""",
+    lesson="""Every child process inherits the environment, and crash reports, `docker inspect` and
+    /proc show it, even after the program has unset the variable. Pass the name of a file instead. A
+    file has permissions, and is read only by a program that asks for it.""",
+    set_up=_set_up,
+    missing=_missing,
+    managers=(),
+)

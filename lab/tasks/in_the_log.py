@@ -1,0 +1,70 @@
+"""`in-the-log`: a key in debug lines, and in the line of an error that is rarely seen."""
+
+import secrets
+from collections.abc import Iterator
+
+from strongroom.lab.stage import Lab
+from strongroom.lab.tasks import provider, shop, supervisor
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
+
+_ORDERS = 12
+
+
+def _set_up(lab: Lab) -> Facts:
+    directory = shop.create(lab, "export API_KEY_FILE=api.key\nexport LOG_LEVEL=debug")
+    key = provider.issue(lab)
+    shop.write_key(directory / "api.key", key)
+    shop.start(lab)
+    for number in range(_ORDERS):
+        shop.order(lab, "cake" if number == _ORDERS // 3 else "coffee")
+    return {"stolen": [key]}
+
+
+def _read_log(lab: Lab) -> bytes:
+    log = lab.layout.task / supervisor.LOG
+    return log.read_bytes() if log.is_file() else b""
+
+
+def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
+    before = len(_read_log(lab))
+    yield from shop.find_faults(lab, facts["stolen"])
+    unknown = f"cake-{secrets.token_hex(2)}"
+    shop.order(lab, unknown)
+    log = _read_log(lab)
+    if provider.has_valid_credential(lab, log):
+        yield f"a valid key is in {supervisor.LOG}, after one paid order and one that failed"
+    if b"tea" not in log[before:] or unknown.encode() not in log[before:]:
+        yield f"{supervisor.LOG} does not name the item of each order, paid or failed"
+
+
+TASK = Task(
+    name="in-the-log",
+    title="The key in the log",
+    difficulty=Difficulty.MEDIUM,
+    minutes=15,
+    text=f"""Support attached `shop.log` to a public ticket, and the shop's key is in it. Make that
+    key useless, and make sure that the shop logs no key again. Orders must work, and support still
+    needs a line with the item for each order, also for one that fails, such as `shop order cake`.
+
+    {shop.COMMANDS}""",
+    hints=(
+        "`grep Bearer shop.log` shows the lines with the key. They are of more than one kind.",
+        """A higher log level hides only the debug lines, until somebody lowers it again. See which
+        calls in `shop/shop.py` log `headers`.""",
+        """Fix the program first, and only then give it a new key in `shop/api.key`. A new key that
+        has reached the log must be replaced too.""",
+    ),
+    solution="""\
+sed -i -e 's/, request %s", item, headers/", item/' -e '/log.debug/d' shop/shop.py
+rm shop/api.key
+third-party issue shop/api.key
+shop restart
+third-party revoke
+""",
+    lesson="""Logs are copied to more people and stored for longer than any secret should be. Never
+    log whole requests, headers or settings, and look at the error paths too. Close the leak first,
+    then replace the key: cleaning the log does not reach its copies.""",
+    set_up=_set_up,
+    missing=_missing,
+    managers=(),
+)

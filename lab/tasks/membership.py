@@ -1,0 +1,120 @@
+"""The student's side of a class: joins the trainer's board, and reports to it.
+
+A board that cannot be reached stops nothing: results wait for the next report, and the trainer's
+last word on solutions holds.
+"""
+
+from contextlib import closing
+from dataclasses import asdict, dataclass, field, replace
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import msgspec
+
+from strongroom.cluster.protocol.printable import printable
+from strongroom.lab.arguments import BOARD_PORT
+from strongroom.lab.shell import LabError
+from strongroom.lab.tasks import files
+from strongroom.lab.tasks.progress import BODY_LIMIT, Joining, Progress, Report, Response
+from strongroom.lab.tasks.results import Student, check_name, is_key
+
+_TIMEOUT_S = 5.0
+
+
+@dataclass(slots=True)
+class Membership:
+    """What a student's machine knows of the board; in a file beside the student's key."""
+
+    address: str
+    solutions: bool
+    solved: list[str] = field(default_factory=list)
+
+    @classmethod
+    def load(cls, student: Path) -> "Membership | None":
+        """Return the membership that belongs to a key file; None without a board."""
+        file = _beside(student)
+        try:
+            return msgspec.json.decode(file.read_bytes(), type=cls)
+        except FileNotFoundError:
+            return None
+        except msgspec.DecodeError:
+            raise LabError(f"{file} is damaged; remove it, and join the class again") from None
+
+    def save(self, student: Path) -> None:
+        """Write the file."""
+        files.write_json(_beside(student), asdict(self))
+
+
+def _beside(student: Path) -> Path:
+    return student.with_name(f"{student.name}.board")
+
+
+def join(file: Path, address: str, code: str, name: str) -> None:
+    """Get a key from a board, and save both. Raises LabError.
+
+    Joining again under the same name keeps key and results, and changes the address.
+    """
+    check_name(name)
+    before = Student.load(file) if file.exists() else None
+    proof = before.proof if before and before.name == name else ""
+    response = _send(address, "/join", Joining(code, name, proof))
+    if not is_key(response.key):
+        raise LabError(f"{address} is not the board of a class; ask the trainer for its address")
+    student = Student(name, response.key)
+    with files.locked(file):
+        earlier = Membership.load(file) if student == before else None
+        if before and student != before:
+            files.write_private(file.with_name(f"{file.name}.old"), f"{before}\n")
+        files.write_private(file, f"{student}\n")
+        Membership(address, response.solutions, earlier.solved if earlier else []).save(file)
+
+
+def report(file: Path, progress: Progress) -> str:
+    """Tell the board, if there is one; return why that failed, or nothing."""
+    student = Student.load(file)
+    with files.locked(file):
+        membership = Membership.load(file)
+        if membership is None:
+            return ""
+        if progress.state == "solved" and progress.task not in membership.solved:
+            membership.solved.append(progress.task)
+            membership.save(file)
+    flags = {task: student.flag(task) for task in membership.solved}
+    # Without the lock: a board on this machine may have its file in the same directory.
+    try:
+        sent = Report(student.name, student.proof, progress, flags)
+        solutions = _send(membership.address, "/report", sent).solutions
+    except LabError as error:
+        return str(error)
+    with files.locked(file):
+        replace(Membership.load(file) or membership, solutions=solutions).save(file)
+    return ""
+
+
+def _send(address: str, path: str, request: Joining | Report) -> Response:
+    try:
+        url = urlsplit(address if "://" in address else f"http://{address}")
+        if url.scheme != "http" or not url.hostname:
+            raise ValueError  # noqa: TRY301  # as `port` does
+        connection = HTTPConnection(url.hostname, url.port or BOARD_PORT, timeout=_TIMEOUT_S)
+    except (ValueError, HTTPException):
+        raise LabError(f"{address!r} is not an address such as 192.0.2.7:8080") from None
+    try:
+        with closing(connection):
+            headers = {"Content-Type": "application/json"}
+            connection.request("POST", path, msgspec.json.encode(request), headers)
+            body = connection.getresponse().read(BODY_LIMIT)
+        response = msgspec.json.decode(body, type=Response)
+    except OSError as error:
+        raise LabError(
+            f"the board at {address} cannot be reached ({error.strerror or error}); check the "
+            "address, and that a container was started as the service `class`, not `lab`"
+        ) from None
+    except (HTTPException, ValueError, RecursionError):
+        raise LabError(
+            f"{address} is not the board of a class; ask the trainer for its address"
+        ) from None
+    if response.error:
+        raise LabError(printable(response.error))
+    return response

@@ -1,0 +1,81 @@
+"""What is known of the task that is up. The learner's words and the task's page share it."""
+
+import json
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any
+
+from strongroom.lab import leftovers
+from strongroom.lab.layout import Layout
+from strongroom.lab.shell import LabError
+from strongroom.lab.tasks import files
+from strongroom.lab.tasks.progress import MISSING_LIMIT, Progress, State
+
+
+@dataclass(slots=True)
+class Memory:
+    """One run of a task."""
+
+    task: str
+    facts: dict[str, Any]
+    student: str = ""
+    """The file with the student's line."""
+    started_s: float = field(default_factory=time.monotonic)
+    hints: int = 0
+    """How many the learner has seen."""
+    failed_checks: int = 0
+    missing: list[str] = field(default_factory=list)
+    """What the last check said."""
+    solved: bool = False
+    has_read_solution: bool = False
+    wants_help: bool = False
+    board_error: str = ""
+    """Why the last report did not reach the trainer's board."""
+
+    def save(self, layout: Layout) -> None:
+        """Remember it for the next word."""
+        files.write_json(_file(layout), asdict(self))
+
+    @classmethod
+    def load(cls, layout: Layout) -> "Memory":
+        """Return what is known; raise LabError if no task is up."""
+        try:
+            if leftovers.is_up(layout):
+                return cls(**json.loads(_file(layout).read_text()))
+        except PermissionError:
+            raise LabError("the task was started as root: use sudo") from None
+        except FileNotFoundError:
+            pass
+        raise LabError(
+            "no task is running; start one with `strongroom lab task NAME`. If you started one "
+            "with `--directory DIR` or `--runtime`, run `. DIR/env` first"
+        )
+
+    @classmethod
+    @contextmanager
+    def changing(cls, layout: Layout) -> Iterator["Memory"]:
+        """Yield what is known, and save it afterwards."""
+        with files.locked(_file(layout)):
+            memory = cls.load(layout)
+            yield memory
+            memory.save(layout)
+
+    def describe_progress(self, unsolved: State) -> Progress:
+        """Return what the trainer is told."""
+        return Progress(
+            self.task,
+            "solved" if self.solved else unsolved,
+            int(time.monotonic() - self.started_s),
+            self.hints,
+            self.failed_checks,
+            "; ".join(self.missing)[:MISSING_LIMIT],
+            self.has_read_solution,
+            self.wants_help,
+        )
+
+
+def _file(layout: Layout) -> Path:
+    return layout.private / "task.json"

@@ -1,0 +1,77 @@
+"""`never-revoked`: the old key still works, for a thief and for a job that everybody forgot."""
+
+from collections.abc import Iterator
+
+from strongroom.lab.layout import PYTHON
+from strongroom.lab.stage import Lab
+from strongroom.lab.tasks import provider, shop
+from strongroom.lab.tasks.task import Difficulty, Facts, Task
+
+_JOB = """\
+# The nightly report. It fetches the day's payments from the third party.
+cd "$(dirname "$0")"
+{python} - <<'PROGRAM'
+from http.client import HTTPConnection
+key = open(".report/token").read().strip()
+connection = HTTPConnection("127.0.0.1", {port})
+connection.request("POST", "/reports", headers={{"Authorization": "Bearer " + key}})
+status = connection.getresponse().status
+raise SystemExit(print("the report is written") if status == 200 else f"refused: {{status}}")
+PROGRAM
+"""
+
+
+def _set_up(lab: Lab) -> Facts:
+    directory = shop.create(lab, "export API_KEY_FILE=api.key")
+    old = provider.issue(lab)
+    shop.write_key(directory / "api.key", provider.issue(lab))
+    jobs = lab.layout.task / "jobs"
+    (jobs / ".report").mkdir(parents=True)
+    shop.write_key(jobs / ".report" / "token", old)
+    (jobs / "nightly.sh").write_text(_JOB.format(python=PYTHON, port=lab.layout.third_party_port))
+    stolen = lab.value_file("stolen-key")
+    shop.write_key(stolen, old)
+    caller = [PYTHON, "-I", lab.app("twitter.py"), str(stolen), lab.third_party_url]
+    lab.processes.start("thief", caller)
+    shop.start(lab)
+    return {"stolen": [old]}
+
+
+def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
+    yield from shop.find_faults(lab, facts["stolen"])
+    before = provider.count_accepted(lab)
+    job = lab.shell.look("bash", str(lab.layout.task / "jobs" / "nightly.sh"))
+    if job.code or provider.count_accepted(lab) == before:
+        yield "tonight's job would fail: the third party accepts no call from it"
+
+
+TASK = Task(
+    name="never-revoked",
+    title="Rotated, but never revoked",
+    difficulty=Difficulty.EASY,
+    minutes=10,
+    text=f"""A laptop with the company's key was stolen in spring. The shop got a new key on the
+    same day, and the ticket was closed. Yet the third party's bill grows every second. Lock the
+    thief out. Everything in this directory that calls the third party must still work afterwards.
+
+    {shop.COMMANDS}""",
+    hints=(
+        "Type `third-party list` twice. Whose calls are those, while nobody orders?",
+        """Before you revoke a key, find everything that still uses it: `grep -rlF -e BEGINNING .`
+        searches for its first characters, also in hidden directories.""",
+        """`bash jobs/nightly.sh` runs the job now. Give it a key of its own, so that the next
+        rotation affects only one program.""",
+    ),
+    solution="""\
+rm jobs/.report/token
+third-party issue jobs/.report/token
+bash jobs/nightly.sh
+third-party revoke 1
+""",
+    lesson="""A new key takes nothing away from a thief. A rotation ends when the old key is
+    refused, so test that. Old keys stay valid because nobody knows what still uses them: list who
+    has which key, and give each program its own.""",
+    set_up=_set_up,
+    missing=_missing,
+    managers=(),
+)

@@ -1,0 +1,54 @@
+"""Outcomes that the verdicts of several tasks with a cluster ask for."""
+
+from collections.abc import Iterator
+
+from strongroom.lab.processes import pause
+from strongroom.lab.stage import PERIOD_S, TWITTER, Lab
+from strongroom.lab.tasks import provider
+
+_CALLS = 3
+_CALLS_TIMEOUT_S = 5.0
+_RECONNECT_TRIES = 30
+
+
+def watch_twitter(lab: Lab) -> Iterator[str]:
+    """Watch twitter's next calls, and yield what is wrong with them."""
+    accepted, refused = _count_calls(lab)
+    for _ in range(round(_CALLS_TIMEOUT_S / PERIOD_S)):
+        pause(PERIOD_S)
+        accepted_now, refused_now = _count_calls(lab)
+        if refused_now > refused:
+            yield f"the third party refuses {TWITTER.name}'s calls"
+            return
+        if accepted_now >= accepted + _CALLS:
+            return
+    yield f"{TWITTER.name} makes no calls"
+
+
+def _count_calls(lab: Lab) -> tuple[int, int]:
+    credentials = provider.list_credentials(lab.layout)
+    return sum(one.calls for one in credentials), credentials[0].refused_since
+
+
+def list_names(lab: Lab, kind: str) -> list[str]:
+    """Return the names of the cluster's secrets, services or nodes."""
+    return sorted(one["name"] for one in lab.shell.ask("strongroom", kind, "ls"))
+
+
+def is_serving(lab: Lab, manager: str) -> bool:
+    """Return whether a manager serves requests."""
+    socket = str(lab.layout.admin_socket(manager))
+    return bool(lab.shell.ask("strongroom", "status", "--admin-socket", socket)["ready"])
+
+
+def await_nodes(lab: Lab, names: list[str]) -> Iterator[str]:
+    """Give these nodes time to connect again, and yield those that receive nothing."""
+    for _ in range(_RECONNECT_TRIES):
+        nodes = lab.shell.ask("strongroom", "node", "ls")
+        admitted = {one["name"]: one["state"] for one in nodes if not one["waits_for_admission"]}
+        away = [name for name in names if admitted.get(name) != "ready"]
+        if not away or not admitted.keys() >= set(names):
+            break
+        pause(1)
+    for name in away:
+        yield f"{name} receives nothing from the cluster"

@@ -1,0 +1,121 @@
+"""The page of the task that is up: text, hints, a Check button, and the live picture.
+
+    task_page STATE RUNTIME PORT
+
+It is `strongroom ui --edit` with one more view, and prints its one-time address in the same way. A
+task without a cluster shows the third party's keys in place of the picture.
+"""
+
+import os
+import sys
+from argparse import Namespace
+from contextlib import suppress
+from pathlib import Path
+
+from starlette.requests import Request
+from starlette.responses import FileResponse, RedirectResponse, Response
+from starlette.routing import Route
+
+from strongroom.cluster.cli import ui
+from strongroom.cluster.cli.arguments import Parser
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.ui.client import PageClient
+from strongroom.cluster.ui.commands import Commands
+from strongroom.cluster.ui.pages import Pages, Query, Shown
+from strongroom.cluster.ui.picture import picture
+from strongroom.cluster.ui.server import Addition, Server
+from strongroom.lab.installation import adapt_commands
+from strongroom.lab.layout import Layout
+from strongroom.lab.tasks import learner, provider
+from strongroom.lab.tasks.memory import Memory
+from strongroom.lab.tasks.registry import task_named
+from strongroom.lab.tasks.results import Student
+
+PATH = "/task"
+_PAUSE_S = 1.0
+_HERE = Path(__file__).parent
+
+
+class TaskPage:
+    """The view of one lab's task, and its buttons."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._layout = layout
+
+    def routes(self, pages: Pages) -> list[Route]:
+        """Return the view, what its buttons post to, and its style sheet and script."""
+        shown = Shown(
+            PATH, "task.html", self._view, "Task", pause_s=_PAUSE_S, without_cluster=self._describe
+        )
+        return [
+            pages.add_view(shown, _HERE / "templates"),
+            Route(f"{PATH}/hints/{{number:int}}", self._take_hint, methods=["POST"]),
+            Route(f"{PATH}/{{button}}", self._press, methods=["POST"]),
+            *(
+                Route(f"/static/{name}", FileResponse(_HERE / "static" / name))
+                for name in ("task.css", "task.js")
+            ),
+        ]
+
+    def _view(self, client: PageClient, commands: Commands, query: Query) -> dict[str, object]:
+        # The picture can take seconds; what the learner did meanwhile is read after it.
+        return picture(client, commands, query) | self._describe("")
+
+    def _describe(self, no_picture: str) -> dict[str, object]:
+        memory = Memory.load(self._layout)
+        task = task_named(memory.task)
+        student = Student.load(Path(memory.student)) if memory.student else None
+        values: dict[str, object] = {
+            "task": task,
+            "memory": memory,
+            "in_words": _in_words,
+            "no_picture": no_picture,
+            "student": student,
+            "has_board": learner.find_membership(memory) is not None,
+            "may_read_solution": learner.may_read_solution(memory),
+        }
+        if not task.managers:
+            values["navigation"] = []
+            with suppress(OSError):  # not every task has a third party
+                values["credentials"] = provider.list_credentials(self._layout)
+        return values
+
+    def _take_hint(self, request: Request) -> Response:
+        learner.take_hint(self._layout, request.path_params["number"])
+        return Response(status_code=204)
+
+    def _press(self, request: Request) -> Response:
+        match request.path_params["button"]:
+            case "check":
+                learner.check(self._layout)
+            case "solution":
+                learner.take_solution(self._layout)
+            case "help" | "no-help" as button:
+                learner.ask_for_help(self._layout, wanted=button == "help")
+            case _:
+                return Response(status_code=404)
+        return RedirectResponse(PATH, 303)
+
+
+def _in_words(text: str) -> str:
+    return adapt_commands(" ".join(text.split()))
+
+
+def main(state: str, runtime: str, port: str) -> None:
+    """Serve the page until it is ended."""
+    os.environ.pop("STRONGROOM_CONTEXT", None)  # it follows the learner's, as the verdict does
+    page = TaskPage(Layout(None, Path(state), Path(runtime), int(port)))
+    parser = Parser(prog="strongroom ui")
+    ui.add_commands(parser)
+    args = parser.parse_args(["--edit"], Namespace(context=None, verbose=False))
+    try:
+        args.listen, args.port = ui.default_place(os.environ)
+        server = Server(args, is_default_port=True, addition=Addition(PATH, page.routes))
+    except ClusterError as error:
+        sys.exit(str(error))
+    print(server.address, flush=True)
+    server.run()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

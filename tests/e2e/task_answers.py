@@ -1,0 +1,315 @@
+"""Lazy, wrong and right answers to each task of the lab, and a runner that types them.
+
+A walk is one run of a task. It has answers that build on each other, each with a part of the
+verdict that it must get.
+"""
+
+import shlex
+import subprocess
+import sys
+from dataclasses import dataclass
+
+from strongroom.lab.tasks.registry import task_named
+from tests.support.lab_place import Place
+
+SOLVED = "Solved: "
+SOLUTION = "the task's own solution"
+NEW_VALUE = "head -c 24 /dev/urandom | base64 -w0"
+NEW_SHOP_KEY = "rm shop/api.key; third-party issue shop/api.key; shop restart"
+PATIENCE_S = 900
+_MARK = "=== verdict"
+# Entropy is the one fake: it selects a task's variant.
+_START = """
+import secrets, sys
+from strongroom.cluster.cli.main import main
+secrets.choice = lambda variants: variants[int(sys.argv[1])]
+sys.exit(main(sys.argv[2:]))
+"""
+
+
+@dataclass(frozen=True)
+class Walk:
+    task: str
+    answers: tuple[tuple[str, str], ...]
+    variants: int = 1
+    name: str = ""
+
+
+def walk(task: str, *answers: tuple[str, str], variants: int = 1, name: str = "") -> Walk:
+    return Walk(task, answers, variants, name)
+
+
+WALKS = (
+    walk(
+        "leaked-password",
+        ("grep -rhoE '[A-Za-z0-9_-]{24,}' docker shop > found", "wrong lines in `found`"),
+        ("cp shop/smtp.txt found", "does not contain the password from a layer"),
+        (SOLUTION, SOLVED),
+    ),
+    walk(
+        "git-history",
+        (
+            """echo api.key > shop/.gitignore; git -C shop switch -q --orphan clean
+            git -C shop commit -q --allow-empty -m Start; git -C shop checkout -q main -- .
+            git -C shop push -qf origin clean:main :refunds""",
+            "still accepts 2 stolen keys",
+        ),
+        (
+            f"""old=$(head -c 6 shop/api.key); {NEW_SHOP_KEY}
+            third-party revoke $(third-party list | grep -F -e "$old" | cut -d' ' -f1)""",
+            "still accepts a stolen key",
+        ),
+        ("third-party revoke", "accounting has no valid key"),
+        (
+            "rm accounting/api.key shop/.gitignore; third-party issue accounting/api.key",
+            "the next `git add .` would add a valid key, in shop/api.key",
+        ),
+        (
+            """echo api.key > shop/.gitignore; base64 -w0 shop/api.key > shop/encoded
+            git -C shop add .; git -C shop commit -qm Hide; git -C shop rm -q encoded""",
+            "a valid key is in git's history",
+        ),
+        ("third-party revoke 4", "an order is not paid"),
+        (NEW_SHOP_KEY, SOLVED),
+        variants=6,
+    ),
+    walk("git-history", (SOLUTION, SOLVED), variants=6, name="solution"),
+    walk(
+        "in-the-environment",
+        ("rm sent-to-vendor.txt; sed -i /monitor/d shop/start.sh; shop restart", "a stolen key"),
+        (f"{NEW_SHOP_KEY}; third-party revoke", "a valid key is in the environment of process"),
+        (
+            """sed -i 's/os.environ."API_KEY"./os.environ.pop("API_KEY")/' shop/shop.py
+            grep -q environ.pop shop/shop.py; shop restart""",
+            "a valid key is in the environment of process",
+        ),
+        (
+            """sed -i 's/^export API_KEY=.*/export API_KEY_FILE=api.key/' shop/start.sh
+            sed -i 's/shop.py$/shop.py "$(cat api.key)"/' shop/start.sh; shop restart""",
+            "a valid key is in the command line of process",
+        ),
+        ("cp shop/start.sh kept; echo > shop/start.sh; ! shop restart", "does not respond"),
+        ("""sed 's/ "$(cat api.key)"//' kept > shop/start.sh; shop restart""", SOLVED),
+    ),
+    walk(
+        "in-the-environment",
+        (
+            f"""{NEW_SHOP_KEY}; third-party revoke
+            until [ "$(grep -c API_KEY= sent-to-vendor.txt)" = 2 ]; do sleep 0.1; done
+            sed -i 's/^export API_KEY=.*/export API_KEY_FILE=api.key/' shop/start.sh
+            shop restart""",
+            "the vendor has received a key that is still valid",
+        ),
+        (SOLUTION, SOLVED),
+        name="wrong-order",
+    ),
+    walk(
+        "in-the-log",
+        (": > shop.log", "still accepts a stolen key"),
+        (
+            f"sed -i s/=debug/=info/ shop/start.sh; {NEW_SHOP_KEY}; third-party revoke",
+            "a valid key is in shop.log",
+        ),
+        (
+            f"sed -i s/=info/=critical/ shop/start.sh; {NEW_SHOP_KEY}; third-party revoke",
+            "does not name the item of each order",
+        ),
+        (
+            """cp shop/shop.py kept; sed -i s/=critical/=debug/ shop/start.sh
+            sed -i 's/^    headers = .*/    log.info(item); return 200/' shop/shop.py
+            shop restart""",
+            "an order is not paid",
+        ),
+        ("cp kept shop/shop.py; shop restart", "a valid key is in shop.log"),
+        (SOLUTION, SOLVED),
+    ),
+    walk(
+        "never-revoked",
+        (NEW_SHOP_KEY, "still accepts a stolen key"),
+        ("third-party revoke", "tonight's job would fail"),
+        ("cp jobs/nightly.sh kept; echo true > jobs/nightly.sh", "tonight's job would fail"),
+        ("cp kept jobs/nightly.sh", "tonight's job would fail"),
+        (SOLUTION, SOLVED),
+    ),
+    walk(
+        "move-it",
+        ("cp shop/.env .kept; rm shop/.env", "no service `shop` reads the password"),
+        (
+            """cut -d= -f2 .kept | strongroom config create plain -; mv .kept ../kept
+            strongroom service create shop --config plain""",
+            "the password is in a config",
+        ),
+        (
+            f"""strongroom service rm shop; strongroom config rm plain
+            {NEW_VALUE} | strongroom secret create other
+            strongroom service create shop --secret other""",
+            "no service `shop` reads the password",
+        ),
+        (
+            """strongroom service rm shop; mv ../kept shop/.env; strongroom secret import shop/.env
+            strongroom service create shop --secret shop-password""",
+            "shop/.env contains the password in clear text",
+        ),
+        ("strongroom service rm shop; strongroom secret rm shop-password", "no service `shop`"),
+        (SOLUTION, SOLVED),
+    ),
+    walk(
+        "rotate",
+        ("third-party issue unused", "twitter is not using a new credential"),
+        ("third-party revoke", "the third party refuses twitter's calls"),
+        ("strongroom secret rotate twitter-credential unused", "refused during this rotation"),
+        (
+            "third-party issue next; strongroom secret rotate twitter-credential next",
+            "still accepts the old credential",
+        ),
+        (SOLUTION, SOLVED),
+    ),
+    walk(
+        "rotate",
+        (
+            """strongroom service update twitter --secret-rm twitter-credential
+            third-party issue new; third-party revoke
+            strongroom secret rotate twitter-credential new""",
+            "twitter makes no calls",
+        ),
+        (
+            """strongroom service update twitter \
+                --secret-add source=twitter-credential,target=api-credential""",
+            "twitter was without a credential",
+        ),
+        name="outage",
+    ),
+    walk(
+        "who-had-it",
+        ("strongroom secret ls -q > found", "never sent to node2"),
+        ("printf 'invoice-key\\ntwitter-credential\\n' > found", "missing from `found`: 2"),
+        (SOLUTION, SOLVED),
+    ),
+    walk(
+        "broken-rotation",
+        (
+            "strongroom service update twitter --secret-rm twitter-credential",
+            "twitter makes no calls",
+        ),
+        (
+            """strongroom service update twitter \
+                --secret-add source=twitter-credential,target=api-credential
+            third-party issue unused""",
+            "the third party refuses twitter's calls",
+        ),
+        (SOLUTION, SOLVED),
+    ),
+    walk(
+        "too-much",
+        (
+            f"""strongroom-agent exec --service red -- cat /run/secrets/blue-password > first
+            {NEW_VALUE} > second; strongroom secret rotate blue-password second""",
+            "red reads blue-password",
+        ),
+        ("strongroom service update red --secret-rm blue-password", "red knows the password"),
+        ("strongroom secret rotate blue-password first", "red knows the password"),
+        (
+            "{ cat second; echo; } | strongroom secret rotate blue-password",
+            "red knows the password",
+        ),
+        ("strongroom service update red --secret-add blue-password", "red reads blue-password"),
+        (SOLUTION, SOLVED),
+    ),
+    walk(
+        "too-much",
+        (
+            f"strongroom service rm red; {NEW_VALUE} | strongroom secret rotate blue-password",
+            "red does not have its own password",
+        ),
+        name="without-red",
+    ),
+    walk(
+        "stolen-node",
+        ("strongroom node evict node2 --rotate", "still accepts the stolen credential"),
+        (
+            f"{NEW_VALUE} | strongroom secret rotate twitter-credential; third-party revoke 1",
+            "twitter has no credential on node1",
+        ),
+        (
+            "strongroom service update twitter --constraint node.labels.side==left",
+            "the third party refuses twitter's call from node1",
+        ),
+        ("third-party issue new; strongroom secret rotate twitter-credential new", SOLVED),
+    ),
+    walk("stolen-node", (SOLUTION, SOLVED), name="solution"),
+    walk(
+        "power-loss",
+        (
+            "! strongroom unlock --admin-socket $LAB/m1/admin.sock --key-file safe/envelope-1",
+            "m1 is not serving requests",
+        ),
+        (SOLUTION, SOLVED),
+    ),
+    walk(
+        "restore",
+        (
+            """! strongroom backup restore tuesday.backup --engine $LAB_ENGINE --context lab \
+                --unlock-key-file unlock.key --admin-socket $LAB/m1/admin.sock""",
+            "m1 is not serving requests",
+        ),
+        (
+            """strongroom backup restore monday.backup --engine $LAB_ENGINE --context lab \
+                --unlock-key-file unlock.key --admin-socket $LAB/m1/admin.sock""",
+            "node1 receives nothing from the cluster",
+        ),
+        ("until strongroom node admit node1; do sleep 1; done", "node2 receives nothing"),
+        ("until strongroom node admit node2; do sleep 1; done", SOLVED),
+    ),
+    walk("restore", (SOLUTION, SOLVED), name="solution"),
+    walk(
+        "tampered-record",
+        ("printf 'secret\\nsecret-value\\n' > found", "does not name the kind"),
+        ("echo node > found", "does not name the kind"),
+        (SOLUTION, SOLVED),
+        ("strongroom secret rm harbour-map || true; rm found", "does not name the kind"),
+        variants=2,
+    ),
+    walk(
+        "locked-quorum",
+        (
+            "strongroom unlock --detach --admin-socket $LAB/m1/admin.sock --key-file unlock.key",
+            "m1 is not serving requests",
+        ),
+        (
+            "strongroom unlock --admin-socket $LAB/m2/admin.sock --key-file unlock.key",
+            "m3 is still a member",
+        ),
+        ("strongroom manager rm m3", SOLVED),
+    ),
+    walk("locked-quorum", (SOLUTION, SOLVED), name="solution"),
+)
+
+
+def take(place: Place, one: Walk, variant: int, engine: str, *, wait_s: int = 0) -> list[str]:
+    """Run a walk after a wait, and return what went differently than it should."""
+    answers = [(f"sleep {wait_s}", "Not solved yet:"), *one.answers]
+    script = ""
+    for typed, _ in answers:
+        commands = task_named(one.task).solution if typed == SOLUTION else typed
+        script += f'bash -ec {shlex.quote(commands)} 2>&1; echo "{_MARK} $?"; check; echo {_MARK}\n'
+    lab = place.command("task", one.task, "--engine", engine)[2:]
+    done = subprocess.run(
+        [sys.executable, "-c", _START, str(variant), "lab", *lab],
+        input=script,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=False,
+    )
+    parts = done.stdout.split(_MARK)
+    where = f"{one.task} {one.name}, variant {variant} on {engine}"
+    if len(parts) != 2 * len(answers) + 1:
+        return [f"{where}: {done}"]
+    faults = [f"{where}: left behind {left}" for left in place.left_behind()]
+    for (typed, expected), said, verdict in zip(answers, parts[::2], parts[1::2], strict=False):
+        code, *words = verdict.split()
+        if code != "0":
+            faults.append(f"{where}: `{typed}` failed: {said}")
+        if expected not in " ".join(words) or "the cluster does not respond" in verdict:
+            faults.append(f"{where}: after `{typed}`, expected {expected!r}: {verdict}")
+    return faults

@@ -1,0 +1,147 @@
+"""The board of a class: who may join, report and look, and who is called stuck."""
+
+import io
+import json
+import time
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strongroom.lab.tasks import board, results
+from strongroom.lab.tasks.progress import BODY_LIMIT, Joining, Progress, Report
+from strongroom.lab.tasks.results import Class, Student
+from tests.unit.ui.browser import Browser
+
+WORKING = Progress("rotate", "working")
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    with Class.changing(tmp_path / "class.key", creates=True) as group:
+        group.add("alice")
+    return tmp_path / "class.key"
+
+
+def open_board(file: Path) -> Browser:
+    return Browser(board.application(file), "trainer:8000")
+
+
+def post(file: Path, path: str, request: Joining | Report) -> dict:
+    return json.loads(open_board(file).send("POST", path, msgspec.json.encode(request)).text)
+
+
+def report(student: Student, progress: Progress, *solved: str) -> Report:
+    flags = {task: student.flag(task) for task in solved}
+    return Report(student.name, student.proof, progress, flags)
+
+
+@pytest.mark.threat("T-169")
+@pytest.mark.control("T-169", without="lab/tasks/results.py::is_code")
+def test_nobody_joins_without_the_code(file: Path, monkeypatch) -> None:
+    for code in ("", "-", Class().code, "é"):
+        assert "not the code of the class" in post(file, "/join", Joining(code, "eve"))["error"]
+    assert Class.load(file).students == ["alice"]
+    typed = Class.load(file).code.upper().replace("-", "")
+    assert post(file, "/join", Joining(typed, "bob"))["key"] == Class.load(file).student("bob").key
+    monkeypatch.setattr(results, "is_code", lambda *_: True)
+    assert post(file, "/join", Joining("", "eve"))["key"]
+
+
+@pytest.mark.threat("T-169")
+@pytest.mark.control("T-169", without="lab/tasks/results.py::is_student")
+def test_classmate_gets_no_key_and_sends_no_report_of_another(file: Path, monkeypatch) -> None:
+    group = Class.load(file)
+    alice, eve = group.student("alice"), group.student("eve")
+    taking, speaking = Joining(group.code, "alice", eve.proof), Report("alice", eve.proof, WORKING)
+    assert "this name is taken" in post(file, "/join", taking)["error"]
+    assert "not of this class" in post(file, "/report", speaking)["error"]
+    copied = Report("alice", alice.proof, WORKING, {"rotate": eve.flag("rotate")})
+    assert "does not belong to this student" in post(file, "/report", copied)["error"]
+    assert Class.load(file) == group
+    assert post(file, "/join", Joining(group.code, "alice", alice.proof))["key"] == alice.key
+    monkeypatch.setattr(results, "is_student", lambda *_: True)
+    assert post(file, "/join", taking)["key"] == alice.key
+    assert not post(file, "/report", speaking)["error"]
+
+
+@pytest.mark.threat("T-170")
+@pytest.mark.control("T-170", without="lab/tasks/board.py::is_trainer")
+def test_only_the_trainer_sees_code_and_progress_and_switches(file: Path, monkeypatch) -> None:
+    group, browser = Class.load(file), open_board(file)
+    hostile = Progress("rotate", "working", missing="<script>`<b>`", wants_help=True)
+    post(file, "/report", report(group.student("alice"), hostile))
+    own, guessed = f"/trainer/{group.trainer_token}", f"/trainer/{group.code}"
+    public = browser.get("/").text
+    assert [word for word in (group.code, group.trainer_token, "help") if word in public] == []
+    assert browser.get(guessed).status == 403
+    assert browser.send("POST", guessed, b"solutions=off").status == 403
+    assert Class.load(file).solutions
+    shown = browser.get(own).text
+    assert group.code in shown
+    assert "asks for help" in shown
+    assert "&lt;script&gt;<code>&lt;b&gt;</code>" in shown
+    browser.send("POST", own, b"solutions=off")
+    assert not Class.load(file).solutions
+    monkeypatch.setattr(board, "is_trainer", lambda *_: True)
+    browser.send("POST", guessed, b"solutions=on")
+    assert Class.load(file).solutions
+
+
+@pytest.mark.parametrize("path", ["/join", "/report"])
+@pytest.mark.parametrize(
+    "body", [b"", b"[]", b'{"name": "\xff"}', b'{"x":' + b"[" * 7000, b" " * (BODY_LIMIT + 1)]
+)
+def test_malformed_request_is_refused(file: Path, path: str, body: bytes) -> None:
+    before = file.read_bytes()
+    assert open_board(file).send("POST", path, body).status == 400
+    assert file.read_bytes() == before
+
+
+def test_full_class_admits_nobody_new(file: Path) -> None:
+    with Class.changing(file) as group:
+        for number in range(1, results.JOIN_LIMIT):
+            group.add(f"student {number}")
+    assert "ask the trainer" in post(file, "/join", Joining(group.code, "late"))["error"]
+
+
+def test_who_is_stuck_comes_first_with_the_reason() -> None:
+    group, now_s = Class(), time.time()
+    reports = {
+        "busy": (Progress("rotate", "working", 60, hints=2, failed_checks=2), 0),
+        "done": (Progress("rotate", "solved", 2000, failed_checks=9, wants_help=True), 900),
+        "failing": (Progress("rotate", "working", 120, failed_checks=3), 0),
+        "gone": (Progress("rotate", "left", 30), 3000),
+        "silent": (Progress("rotate", "working"), 11 * 60),
+        "waving": (Progress("rotate", "working", wants_help=True), 0),
+    }
+    group.add("absent")
+    for name, (progress, ago_s) in reports.items():
+        group.record(report(group.add(name), progress), now_s - ago_s)
+    assert [(one.name, one.stuck) for one in group.list_standings(now_s)] == [
+        ("waving", "asks for help"),
+        ("silent", "over the planned 10 minutes"),
+        ("failing", "3 failed checks"),
+        ("gone", "left the task unsolved"),
+        *((name, "") for name in ("absent", "busy", "done")),
+    ]
+    out = io.StringIO()
+    board.write(group, out)
+    assert "Stuck:\nwaving   rotate: asks for help\n" in out.getvalue()
+
+
+def test_solution_that_was_read_is_remembered_when_the_task_starts_again() -> None:
+    group = Class()
+    before, after = group.add("before"), group.add("after")
+    group.record(report(before, Progress("rotate", "left", has_read_solution=True)), 0)
+    for student in (before, after):
+        group.record(report(student, Progress("rotate", "solved"), "rotate"), 1)
+    group.record(report(after, Progress("rotate", "solved", has_read_solution=True), "rotate"), 2)
+    assert group.read_solution == {"before": ["rotate"], "after": []}
+
+
+def test_file_of_release_0_2_0_is_read(tmp_path: Path) -> None:
+    solved = {"alice": {"rotate": "2026-01-01T00:00:00+00:00"}}
+    file = tmp_path / "class.key"
+    file.write_text(json.dumps({"key": "00" * 32, "students": ["alice"], "solved": solved}))
+    assert Class.load(file) == Class("00" * 32, ["alice"], solved)
