@@ -61,6 +61,10 @@ COPY --from=packages /out/bootstrap /opt/strongroom/lab/
 CMD ["python3", "/opt/strongroom/lab/bootstrap.py"]
 
 FROM server AS lab
+# For the tasks: git, an editor and `ps`. An offline copy builds without them, and then lacks the task `git-history`.
+RUN { command -v git && command -v nano && command -v ps; } >/dev/null \
+    || { apt-get -qq update && apt-get -qq install -y --no-install-recommends git nano procps && rm -rf /var/lib/apt/lists/*; } \
+    || echo "warning: git, nano and ps could not be installed" >&2
 COPY --from=packages /opt/lab /opt/lab
 # The lab's applications run on /usr/bin/python3, which python:3.x does not have.
 RUN [ -e /usr/bin/python3 ] || ln -s "$(command -v python3)" /usr/bin/python3

@@ -1,18 +1,20 @@
 # Strongroom's lab in containers: three managers, two agents, three services and a third party.
 # docs/tutorial/compose.md goes through it. Readable by `docker compose` v2 and docker-compose 1.29.
-# The last service, `lab`, stands apart: the tour and the tasks in one container (docs/how-to/lab-image.md).
+# The last three services stand apart. `lab` is the tour and the tasks in one container (docs/how-to/lab-image.md);
+# `class` is the same for a student, and `board` is their trainer's (docs/how-to/teach-a-class.md).
 #
 # Variables:
 #   BASE_IMAGE          what the images are made on (default: python:3.12-slim-bookworm)
 #   STRONGROOM_NOSWAP   ",noswap"; set it empty on kernels before 6.4, where swap must be off then
 #   STRONGROOM_PAGE     the port of the web page on 127.0.0.1 (default: 8000)
+#   STRONGROOM_BOARD    the port of a class's board, on all addresses (default: 8080)
 #   STRONGROOM_MEMLOCK  bytes that a process may lock into memory (default: -1, no limit); an engine that may not
 #                       raise the limit needs its own, and nothing is locked then
 #
 # Only the first service of each image has a `build`: `docker compose` builds all services at once, and the
 # second image of a name fails with "already exists" (Docker 29).
 #
-# Except in `lab`, nobody is root, has a capability, or can write below "/". The tmpfs volumes are made by
+# Except in those three, nobody is root, has a capability, or can write below "/". The tmpfs volumes are made by
 # the engine, which is why agents need no right to mount. `nocopy` stands on each: without it an
 # application's image could plant files of its own in a volume that its agent trusts.
 
@@ -190,9 +192,9 @@ services:
   # `strongroom lab` and `strongroom dev` for those without Linux: docker compose run --rm --service-ports lab
   # Its agents mount and give each service namespaces and a uid of its own, so it is root.
   # docs/how-to/lab-image.md says what each capability is needed for.
-  lab:
+  lab: &lab
     image: strongroom-lab
-    build: {context: ., target: lab, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}"}}
+    build: &lab-build {context: ., target: lab, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}"}}
     profiles: [lab]
     init: true
     cap_drop: [ALL]
@@ -205,6 +207,28 @@ services:
     # A published port does not lead to the container's loopback address. No other container is on its network.
     environment: {STRONGROOM_UI_LISTEN: 0.0.0.0, STRONGROOM_UI_PORT: "${STRONGROOM_PAGE:-8000}"}
 
+  # The lab with a route out, to the trainer's board, and a volume for the student's key. It is the same image under a
+  # name of its own, so that `docker compose run` builds it and does not look for it in a registry.
+  class:
+    <<: *lab
+    image: strongroom-class
+    build: *lab-build
+    profiles: [class]
+    networks: [class]
+    volumes: ["student:/lab"]
+
+  # The only port of this file that other machines reach.
+  board:
+    <<: *closed
+    image: strongroom-board
+    build: *lab-build
+    profiles: [board]
+    init: true
+    networks: [board]
+    ports: ["${STRONGROOM_BOARD:-8080}:${STRONGROOM_BOARD:-8080}"]
+    volumes: ["trainer:/lab"]
+    entrypoint: [strongroom, lab, class, page, --listen, 0.0.0.0, --listen-port, "${STRONGROOM_BOARD:-8080}"]
+
 networks:
   control: {internal: true}
   outside: {internal: true}
@@ -212,6 +236,8 @@ networks:
   page: &published
     driver_opts: {com.docker.network.bridge.enable_ip_masquerade: "false"}
   lab: *published
+  board: *published
+  class: {}
 
 volumes:
   # On disk: sealed stores, identities, the operator's key.
@@ -221,6 +247,9 @@ volumes:
   node1-data: {}
   node2-data: {}
   operator: {}
+  # Of a class: a student's key; the trainer's key and the results.
+  student: {}
+  trainer: {}
   # In memory, while a container that uses them runs: sockets, the unlock key, join tokens, secrets.
   m1-run: &private
     driver_opts: {type: tmpfs, device: strongroom, o: "size=4m,mode=0700,uid=64010,gid=64010,nosuid,nodev,noexec${STRONGROOM_NOSWAP-,noswap}"}

@@ -308,7 +308,7 @@ wait_for_engine() {
 programs=bash,coreutils,mount,docker.io,docker-compose,iptables,iproute2
 [[ $engine_suite == bookworm ]] || programs+=,docker-cli,docker-buildx # parts of docker.io until then
 debian engine "$engine_suite" extract "$programs"
-debian base "$suite" minbase python3,python3-venv,ca-certificates
+debian base "$suite" minbase python3,python3-venv,ca-certificates,git,nano,procps
 debian database "$suite" minbase postgresql
 keep_roots
 say "unpacking the engine"

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -34,6 +35,16 @@ cookie = response.getheader("set-cookie", "").partition(";")[0]
 print(json.dumps({"status": response.status, "cookie": cookie, "body": response.read().decode()}))
 """
 OTHER_ADDRESS = ("docker", "network", "inspect", "bridge", "--format", "{{json .IPAM.Config}}")
+THIS_MACHINE, OTHER_MACHINE = "192.0.2.1", "192.0.2.7"
+ROOM = f"""
+ip netns add room
+ip link add to-room type veth peer name eth0 netns room
+ip address add {THIS_MACHINE}/24 dev to-room
+ip link set to-room up
+nsenter --net=/run/netns/room ip address add {OTHER_MACHINE}/24 dev eth0
+nsenter --net=/run/netns/room ip link set eth0 up
+"""
+JOIN = re.compile(r"(strongroom lab class join \S+ \S+) NAME")
 
 
 def attempt(*words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
@@ -80,7 +91,18 @@ def list_containers() -> list[str]:
 def _image() -> Iterator[None]:
     run("docker-compose", "build", "--quiet", "lab")
     yield
-    run("docker-compose", "--profile", "lab", "down", "--volumes", "--remove-orphans")
+    run(
+        "docker-compose",
+        "--profile",
+        "lab",
+        "--profile",
+        "class",
+        "--profile",
+        "board",
+        "down",
+        "--volumes",
+        "--remove-orphans",
+    )
 
 
 @contextmanager
@@ -156,6 +178,57 @@ def test_page_on_a_port_without_an_address_is_open_to_the_network(tmp_path: Path
         host, path = find_page(terminal.read_until("(strongroom dev) ", PROMPT_PATIENCE_S))
         assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
         assert fetch(find_other_address(), 8001, path, Host=host)["status"] == 200
+
+
+@pytest.fixture(scope="module")
+def room() -> Iterator[tuple[str, ...]]:
+    """Connect a second machine to the engine's; yield what runs a program there.
+
+    Like a laptop in a classroom, it has no route to the networks of the engine's containers.
+    """
+    run("docker-compose", "build", "--quiet", "class", "board")
+    run("on-host", "sh", "-ec", ROOM)
+    yield ("on-host", "nsenter", "--net=/run/netns/room")
+    run("on-host", "sh", "-ec", "ip link del to-room; ip netns del room")
+
+
+@pytest.mark.threat("T-171")
+@pytest.mark.control("T-171", without="./docker-compose.yml")
+def test_only_the_service_class_reaches_another_machine(room: tuple[str, ...]) -> None:
+    listen = ("--listen", OTHER_MACHINE, "--file", "/tmp/room.key")
+    # The board ends when its input does.
+    until_eof = ("sh", "-c", '"$@" & cat; kill $!', "sh")
+    command = [*room, *until_eof, "strongroom", "lab", "class", "page", *listen]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(command, **pipes, text=True) as board:
+        (join,) = JOIN.findall(board.stdout.readline() + board.stdout.readline())
+        closed = attempt(*RUN, *join.split(), "bob")
+        assert "cannot be reached" in closed.stdout + closed.stderr
+        assert "You are in the class" in run(*RUN[:-1], "class", *join.split(), "bob")
+
+
+def test_class_runs_as_the_manual_says(tmp_path: Path, room: tuple[str, ...]) -> None:
+    build, start_board, start_class = commands_of("teach-a-class")
+    run(*build.replace("docker compose", "docker-compose").split())
+    start_board = start_board.replace(OTHER_MACHINE, THIS_MACHINE)
+    with open_terminal(tmp_path, start_board) as trainer:
+        printed = trainer.read_until("Solutions are off", PROMPT_PATIENCE_S)
+        (board,) = json.loads(run("docker", "inspect", *list_containers()))
+        assert (board["HostConfig"]["CapDrop"], board["HostConfig"]["CapAdd"]) == (["ALL"], None)
+        (join,) = JOIN.findall(printed)
+        run(*room, "strongroom", *join.split()[1:], "bob", "--student", "/tmp/bob.key")
+        run(*RUN[:-1], "class", *join.split(), "alice")
+
+        with open_terminal(tmp_path, start_class) as student:
+            student.read_until("lab# ", PROMPT_PATIENCE_S)
+            host, path = find_page(enter(student, "strongroom lab task git-history", "task$ "))
+            assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
+            cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
+            assert "Hint 1" in fetch("127.0.0.1", 8000, "/task", Host=host, Cookie=cookie)["body"]
+            assert "turned solutions off" in enter(student, "solution", "task$ ")
+            enter(student, f"bash -c {shlex.quote(task_named('git-history').solution)}", "task$ ")
+            assert "It is on the trainer's board" in enter(student, "check", "task$ ")
+            assert ">solved<" in fetch(find_other_address(), 8080, "/")["body"]
 
 
 def test_only_the_compose_file_takes_the_page_off_loopback() -> None:
