@@ -27,6 +27,8 @@ LINES: Final = (6, 8, 10, 13, 16, 20, 26)
 """The heights, in lines of all rows of nodes together, for which the style sheet has a type size.
 The last one fills a screen of 1080 pixels with the smallest type."""
 HEADING_LINES: Final = 2
+LONG_NAME: Final = 22
+"""Names with more letters get a smaller type, so that few of them wrap."""
 MOSAIC_SHAPE: Final = 1.5
 """A group of squares is this many times as wide as it is high."""
 FEWEST_IN_ROW: Final = 6
@@ -123,6 +125,13 @@ class Picture(NamedTuple):
     is_compact: bool = False
     """Whether each service has one line, without the names of its secrets."""
     groups: Sequence[Group] = ()
+
+    @property
+    def has_long_names(self) -> bool:
+        """Whether a node, service or secret has a long name."""
+        nodes = (*self.above, *self.below)
+        names = [one.name for node in nodes for one in (node, *node.services)]
+        return any(len(name) > LONG_NAME for name in (*names, *self.secret_names))
 
     @property
     def secret_names(self) -> list[str]:
