@@ -25,6 +25,7 @@ from strongroom.cluster.api import (
     routes_signing,
     routes_teams,
     routes_trust,
+    routes_vault,
 )
 from strongroom.cluster.api.application import application
 from strongroom.cluster.api.docker import routes as docker
@@ -107,6 +108,7 @@ class Applications:
             routes_signing.policy_routes(edge, SigningPolicies(cases.requests)),
             *(docker.routes(prefix, edge, docker_cases) for prefix in docker.PREFIXES),
             docker.refusals(edge, docker_cases),
+            routes_vault.routes(edge, cases.secrets),
         )
 
     def create_join_api(self) -> FastAPI:

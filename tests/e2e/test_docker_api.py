@@ -7,7 +7,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.support.attacker import enrol_operator
-from tests.support.running import running_cluster
+from tests.support.running import Credential, running_cluster
 
 RED = {"team": "red"}
 
@@ -71,6 +71,17 @@ def test_a_deployer_gains_nothing_over_v1(cluster, red):
     )
     assert (exists.status, exists.body) == (absent.status, absent.body)
     assert listed(cluster, "/secrets", red, id=blue[:12]).body == []
+
+
+def test_vaults_routes_show_an_operator_only_their_own(cluster, red):
+    assert cluster.call("GET", "/v1/secret/metadata", credential=red).body["data"]["keys"] == [
+        "red"
+    ]
+    for path in ("metadata/blue", "metadata/none", "data/red"):
+        assert cluster.call("GET", f"/v1/secret/{path}", credential=red).status == 403
+    node = Credential.of_node(cluster.agents[0].data_dir)
+    for path in ("secret/metadata", "secret/metadata/red", "sys/internal/ui/mounts/secret"):
+        assert cluster.call("GET", f"/v1/{path}", credential=node).status == 403
 
 
 def test_a_deployer_sees_of_nodes_only_what_tasks_show(cluster, red):

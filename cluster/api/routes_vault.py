@@ -1,0 +1,82 @@
+"""The names, labels and versions of secrets for `vault kv list` and `vault kv metadata get`.
+
+Each route calls the operation that `/v1/secrets` calls, with its authorisation. As there, none
+gives a value. Source: Vault's HTTP API, KV secrets engine, version 2.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from fastapi import Request
+from starlette.responses import Response
+
+from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.api.error_map import json_response
+from strongroom.cluster.api.router import Router
+from strongroom.cluster.control.operations.secrets import Secrets
+from strongroom.cluster.control.pages import Paging
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.protocol.api.secrets import Secret
+from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied
+
+_MOUNT: Final = {"type": "kv", "path": "secret/", "options": {"version": "2"}}
+_METADATA_ONLY: Final = (
+    "operators read only metadata here; a value goes to a service's socket, and "
+    "`strongroom secret` changes one"
+)
+
+
+def routes(edge: Edge, secrets: Secrets) -> Router:
+    """Return the routes that Vault's command calls for the mount `secret/`."""
+    router = Router(in_schema=False)
+
+    async def answer(request: Request) -> Response:
+        """Respond as Vault does, also to errors."""
+        principal = await edge.principal(request)
+        try:
+            data = _read(secrets, principal, request.method, request.url.path)
+        except ClusterError as error:
+            messages = [] if isinstance(error, NotFound) else [error.message]
+            return json_response({"errors": messages}, error.status)
+        return json_response({"data": data}, 200)
+
+    methods = ["GET", "POST", "PUT", "PATCH", "DELETE"]
+    router.add_api_route("/v1/secret/{path:path}", answer, methods=methods)
+    router.add_api_route("/v1/sys/internal/ui/mounts/{path:path}", answer, methods=["GET"])
+    return router
+
+
+def _read(secrets: Secrets, principal: Principal, method: str, path: str) -> Mapping[str, object]:
+    secrets.list(principal, Paging(limit=1))  # refuses all who may not list secrets
+    match method, path.strip("/").split("/")[1:]:
+        case "GET", ["sys", "internal", "ui", "mounts", "secret", *_]:
+            return _MOUNT
+        case "GET", ["sys", *_]:
+            raise PermissionDenied("the only mount is secret/")
+        case "GET", ["secret", "metadata"]:
+            return {"keys": [one["name"] for one in secrets.list(principal).entries]}
+        case "GET", ["secret", "metadata", *name]:
+            return _metadata(secrets.inspect(principal, ".".join(name)))
+        case _:
+            raise PermissionDenied(_METADATA_ONLY)
+
+
+def _metadata(secret: Secret) -> Mapping[str, object]:
+    versions = secret["versions"]
+    return {
+        "versions": {
+            str(one["number"]): {
+                "created_time": one["created_at"],
+                "deletion_time": "",
+                "destroyed": one["value"] == "destroyed",
+            }
+            for one in versions
+        },
+        "current_version": next(
+            (one["number"] for one in versions if one["state"] == "primary"), 0
+        ),
+        "oldest_version": min(one["number"] for one in versions),
+        "created_time": secret["created_at"],
+        "updated_time": secret["updated_at"],
+        "custom_metadata": secret["labels"],
+    }
