@@ -66,7 +66,8 @@ Nodes also open their sessions here, on the WebSocket `/v1/session`."""
 
 _DOCKER_NOTE = """\
 Port 7443 also serves these paths, and the same below a version, as in `/v1.41/secrets`. Other paths
-below a version respond with 501. Their fields are Docker's, and are listed in openapi.json."""
+below a version respond with 501, or 404 to an inspection. Their fields are Docker's, and
+are listed in openapi.json."""
 
 _METRICS_NOTE = """\
 The metrics listener, on loopback only, serves `/healthz`, `/readyz` and `/metrics` without a

@@ -32,7 +32,9 @@ def test_the_pages_commands_and_what_users_know():
             return sh(f". ~/bundle/env.sh; docker {words}", code=code).strip()
 
         (ada.home / "password.txt").write_text("pw")
+        (ada.home / "new-password.txt").write_text("new")
         sh(*commands_of("clients#docker"))
+        docker("secret rm db-password-2")
         cluster.create_service("web", 24_401, "db-password")
         assert cluster.agents[0].read("web", "db-password") == b"pw"
         assert cluster.ok("GET", "/v1/nodes/n1")["labels"] == {"zone": "a"}
@@ -57,5 +59,7 @@ def test_the_pages_commands_and_what_users_know():
         # Docker's command sends whole seconds: "now" would leave out what this second has seen.
         until = int(time.time()) + 1
         events = docker(f"events --since 10m --until {until} --filter type=secret").splitlines()
-        assert [line.split()[2] for line in events] == ["create", "create", "remove"]
+        assert [line.split()[2] for line in events] == [
+"create", "create", "remove", "create", "remove",
+]  # fmt: skip
         assert "runs no containers" in docker("ps", code=1)
