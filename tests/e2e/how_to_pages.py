@@ -60,6 +60,7 @@ ELSEWHERE: Final = {
     ("ldap", "strongroom"): "tests/e2e/test_ldap.py",
     ("ui", "strongroom ui"): "tests/e2e/test_ui.py",
     ("ui", "ssh"): "tests/e2e/test_ui.py",
+    ("ui-edit", "strongroom ui"): "tests/e2e/test_ui_edit.py",
     ("ui", "docker-compose up page"): "tests/containers/test_page.py",
     ("install#upgrade", "strongroom upgrade finish"): "tests/release",
 }
