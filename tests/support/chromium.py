@@ -125,7 +125,9 @@ def chromium_tab(profile: Path) -> Iterator[Tab]:
         port = profile / "DevToolsActivePort"
         wait_until(lambda: len(port.read_text().splitlines()) == 2, "chromium listens")
         number, path = port.read_text().splitlines()
-        with connect(f"ws://127.0.0.1:{number}{path}", max_size=None) as connection:
+        # No pings: their responses would wait behind events that nobody reads between two calls.
+        address = f"ws://127.0.0.1:{number}{path}"
+        with connect(address, max_size=None, ping_interval=None) as connection:
             yield Tab(connection)
     finally:
         browser.terminate()
