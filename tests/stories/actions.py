@@ -39,6 +39,12 @@ from tests.stories.recovery_actions import (
 )
 from tests.stories.stage import PROGRAM_HOOK
 from tests.stories.story import DENIED, STILL_WAITING, Story, expect, require
+from tests.stories.team_actions import (
+    borrow_label,
+    toggle_confinement,
+    toggle_guest,
+    toggle_reservation,
+)
 from tests.support.running import Credential, wait_until
 
 SECONDS: Final = {
@@ -225,7 +231,7 @@ def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
     existing = model.services.get(name)
     require(existing or number)
     require(existing is None or existing.references != {secret: number})
-    require(not model.nodes[node].drained and not model.nodes[node].evicted)
+    require(model.nodes_of(Service(team, (node,), {secret: number})))
     operator = "admin" if by == "admin" else MEMBERS[team]
     if existing:  # only an admin may change a service that has what its team may no longer use
         used = [*existing.references, *existing.previous_references]
@@ -468,6 +474,10 @@ ACTIONS: Final = {
         Action(activate, 6, _NODE),
         Action(change_grant, 3, _TEAM | {"level": LEVELS}),
         Action(toggle_member, 2, _TEAM),
+        Action(toggle_reservation, 4, _NODE | _TEAM),
+        Action(toggle_confinement, 4, _SECRET | _NODE | _BY),
+        Action(toggle_guest, 5, _TEAM | _NODE | _SECRET),
+        Action(borrow_label, 4, _TEAM),
         Action(restart_manager, 1, {"how": ("kill", "stop")}, fits_recovery=True),
         Action(
             restart_agent, 2, _NODE | {"how": ("kill", "stop", "lose_power")}, fits_recovery=True

@@ -77,6 +77,8 @@ class Secret:
     """Passwords that an operator added or replaced without the hook."""
     unnoticed: set[str] = field(default_factory=set)
     """Those of them that no `retire` has had a chance to notice."""
+    kept_off: str | None = None
+    """The node that its confinement excludes."""
 
     @property
     def value(self) -> str | None:
@@ -162,6 +164,8 @@ class Service:
 class Node:
     drained: bool = False
     evicted: bool = False
+    reserved_for: str | None = None
+    """A team."""
     had: set[tuple[str, int]] = field(default_factory=set)
     """Each secret and version that was seen in its files."""
 
@@ -210,6 +214,18 @@ class Observation:
     """Which certificates of a service its other tasks reject."""
 
 
+@dataclass(frozen=True)
+class Turn:
+    """A step of a team's member, and the state before it."""
+
+    member: str
+    files: Mapping[Place, str]
+    kept_off: Mapping[str, str | None]
+    """By secret."""
+    rotating: frozenset[str]
+    """The secrets that the managers may rotate meanwhile, by a schedule or an earlier request."""
+
+
 @dataclass
 class Model:
     now: float
@@ -226,6 +242,8 @@ class Model:
     is_backup_due: bool = False
     is_restored: bool = False
     recovery: Recovery | None = None
+    turn: Turn | None = None
+    """Until the cluster is at rest after a member's command."""
 
     @property
     def awaited(self) -> set[str]:
@@ -243,8 +261,18 @@ class Model:
         return LEVELS.index(granted) >= LEVELS.index(level)
 
     def nodes_of(self, service: Service) -> list[str]:
-        nodes = ((name, self.nodes[name]) for name in service.nodes)
-        return [name for name, node in nodes if not node.drained and not node.evicted]
+        excluded = {self.secrets[secret].kept_off for secret in service.references}
+        nodes = ((name, self.nodes[name]) for name in service.nodes if name not in excluded)
+        return [
+            name
+            for name, node in nodes
+            if not node.drained and not node.evicted and node.reserved_for in {None, service.team}
+        ]
+
+    def begin_turn(self, member: str, files: Mapping[Place, str]) -> None:
+        secrets = self.secrets.values()
+        rotating = frozenset(one.name for one in secrets if one.period_s or one.requests)
+        self.turn = Turn(member, files, {one.name: one.kept_off for one in secrets}, rotating)
 
     def references(self) -> Iterator[tuple[str, str, Secret, int | None]]:
         """Yield node, service, secret and pinned version of every file that must exist."""

@@ -113,6 +113,17 @@ BUGS: Final = {
             ),
         ),
     ),
+    # Any member may set a label that no team controls, although nodes are reserved for it.
+    "reserved-label-is-a-tag": Bug(
+        "foreign-files-changed",
+        (
+            (
+                "cluster/control/rules/reserved_labels.py",
+                "if foreign and (reserved := foreign & _reserved_labels(view, now_s)):",
+                "if reserved := set():",
+            ),
+        ),
+    ),
 }
 
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from tests.stories import recovery_promises
+from tests.stories import recovery_promises, team_promises
 from tests.stories.model import (
     MEMBERS,
     MINUTE,
@@ -22,7 +22,8 @@ OVERDUE_S: Final = 20 * MINUTE
 
 def find_violations(model: Model, seen: Observation) -> list[Violation]:
     """Return every difference between a model that has followed `seen`, and `seen`."""
-    found = [*_check_access(model, seen), *_check_services(model, seen)]
+    found = [*team_promises.check_foreign_files(model, seen)]
+    found += [*_check_access(model, seen), *_check_services(model, seen)]
     for secret in model.secrets.values():
         found += _check_rotation(model, secret, seen)
         found += _check_exposure(model, secret, seen)

@@ -73,6 +73,8 @@ class Story:
 
     def run(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
         """Type a command that must exit with one of `codes`, by default 0."""
+        if by != "admin" and self.model.turn is None:
+            self.model.begin_turn(by, self.seen.files)
         done = self.stage.run(line, by=by, stdin=stdin)
         if done.code == USAGE and self.is_older_product:
             self.stage.transcript.pop()
@@ -94,6 +96,7 @@ class Story:
         while True:
             violations = self._compare()
             if not violations and not self._pass_near_deadline():
+                self.model.turn = None
                 return
             limits = [self.short_patience_s.get(one.kind, self.patience_s) for one in violations]
             if violations and time.monotonic() - began > limits[0]:
