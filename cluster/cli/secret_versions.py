@@ -150,7 +150,7 @@ def generate(args: Namespace) -> api.SecretCreated:
         labels=dict(args.label),
         terms=terms_of(args),
         length=args.length,
-        confine=args.confine or None,
+        **({"confine": args.confine} if args.confine else {}),  # older managers refuse the field
     ).without_nulls()
     return connect(args).send(api.generate_secret(args.name, body=body))
 

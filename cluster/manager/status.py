@@ -87,10 +87,9 @@ class ClusterStatus:
         """Return the whole status, for an operator."""
         self.check(principal)
         expiring = _unless_damaged(lambda: self._expiring(principal)) or []
-        status: Status = {**await self.summary(principal, findings(expiring)), "expiring": expiring}
-        if advice := _unless_damaged(lambda: advise_on_shared_nodes(self.store.view, principal)):
-            status["advice"] = advice
-        return status
+        summary = await self.summary(principal, findings(expiring))
+        advice = _unless_damaged(lambda: advise_on_shared_nodes(self.store.view, principal)) or []
+        return {**summary, "expiring": expiring, "advice": advice}
 
     async def summary(
         self, principal: Principal = LOCAL_ROOT, more: Iterable[Finding] = ()

@@ -5,7 +5,6 @@ creation, so that nobody can take one before the first node has joined.
 """
 
 from collections.abc import Iterable, Mapping
-from itertools import combinations
 
 from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
 from strongroom.cluster.control.rules.holders import find_parties
@@ -83,9 +82,7 @@ def advise_on_shared_nodes(view: View, principal: Principal) -> list[str]:
     everybody = find_parties(view)
     deciding = {label for party in everybody for label in (*party.grants, *party.labels.items())}
     label_sets = {frozenset(one.record.spec.labels.items() & deciding) for one in services}
-    owners = {_owners(everybody, dict(labels)) for labels in label_sets}
-    # A team that controls all services, such as that of the platform, makes nobody a stranger.
-    if not any(one - other and other - one for one, other in combinations(owners, 2)):
+    if not _has_strangers(_owners(everybody, dict(labels)) for labels in label_sets):
         return []
     confine = "`strongroom secret update NAME --confine CONSTRAINT`"
     if sees_all(principal):
@@ -101,6 +98,19 @@ def advise_on_shared_nodes(view: View, principal: Principal) -> list[str]:
     else:
         return []
     return [f"{advice} keep a secret on chosen nodes with {confine}; see {MANUAL}"]
+
+
+def _has_strangers(owners: Iterable[frozenset[int]]) -> bool:
+    """Return whether two services each have an owner that the other lacks.
+
+    So one team, and a platform team that controls everything, are not several teams.
+    """
+    seen: set[frozenset[int]] = set()
+    for one in owners:
+        if any(one - other and other - one for other in seen):
+            return True
+        seen.add(one)
+    return False
 
 
 def _owners(everybody: Iterable[Principal], labels: Mapping[str, str]) -> frozenset[int]:

@@ -24,7 +24,7 @@ class AffectedTask(TypedDict):
     """If not, the node has the files until it returns or their lease ends."""
 
 
-class RestrictionImpact(TypedDict):
+class RestrictionImpact(Written):
     """What a change takes away, and what it leaves open."""
 
     tasks: list[AffectedTask]
@@ -37,14 +37,14 @@ class RestrictionImpact(TypedDict):
     needs_confirmation: bool
 
 
-class Reservation(Written, RestrictionImpact):
+class Reservation(RestrictionImpact):
     """The labels that a node is reserved for after a change; a service needs one of them."""
 
     name: str
     reserved_for: list[str]
 
 
-class Confinement(Written, RestrictionImpact):
+class Confinement(RestrictionImpact):
     """The constraints of a secret after a change; a node must satisfy all of them."""
 
     name: str

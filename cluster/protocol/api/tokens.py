@@ -41,6 +41,8 @@ class Token(Written):
     networks: list[str]
     drained: bool
     reserved_for: NotRequired[list[str]]
+    tagged_services: NotRequired[list[str]]
+    """At creation: services with a reserved label that somebody without rights to it controls."""
     uses_left: int
     expires_at: str
     created_at: str
@@ -49,9 +51,6 @@ class Token(Written):
 
 class NewToken(Token, OneTimeToken):
     """A new token; `token` is null in the response to a repeated request."""
-
-    tagged_services: NotRequired[list[str]]
-    """Services that have a reserved label, and that somebody without rights to it controls."""
 
 
 class TokenList(TypedDict):
