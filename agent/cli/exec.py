@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from strongroom.agent import linux
-from strongroom.agent.demands import add_label_argument, check_description
 from strongroom.agent.output import TIMED_OUT, USAGE, code_of, fail
 from strongroom.agent.programs.launch import (
     FAILED_BEFORE_EXEC,
@@ -28,6 +27,7 @@ from strongroom.agent.programs.launch import (
 from strongroom.agent.programs.processes import mark_as_job, open_namespace
 from strongroom.agent.programs.standard_streams import open_closed
 from strongroom.agent.workload.call import Refused, call
+from strongroom.agent.workload.demands import add_label_argument, check_description
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.parsing import duration_s, flag, path_flag
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 from strongroom.agent.cli.ls import format_table
 from strongroom.agent.config import DEFAULT_RUN_DIRECTORY
-from strongroom.agent.demands import add_label_argument, explain_unmet
 from strongroom.agent.mounts.table import decode_manifest
 from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, OK, USAGE, fail, print_result
+from strongroom.agent.workload.demands import add_label_argument, explain_unmet
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.protocol.ids import check_service_name, check_target
 from strongroom.cluster.protocol.parsing import path_flag

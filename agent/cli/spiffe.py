@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from strongroom.agent import linux
-from strongroom.agent.demands import add_label_argument, check_description
 from strongroom.agent.output import OK, USAGE, code_of, fail, log_to_stderr
 from strongroom.agent.workload.call import Refused, call
+from strongroom.agent.workload.demands import add_label_argument, check_description
 from strongroom.cluster.protocol import memory
 from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.parsing import path_flag

@@ -6,7 +6,6 @@ import socket
 import structlog
 
 from strongroom.agent.config import AgentConfig, MountKind
-from strongroom.agent.demands import explain_unmet
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.plugin.admission import Admission
 from strongroom.agent.plugin.containers import Containers
@@ -18,6 +17,7 @@ from strongroom.agent.plugin.signed_images import ImageGate
 from strongroom.agent.plugin.signing_policies import SigningPolicies
 from strongroom.agent.plugin.volume_sockets import VolumeApi, VolumeSockets
 from strongroom.agent.plugin.volumes import Volumes
+from strongroom.agent.workload.demands import explain_unmet
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, ServiceNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes

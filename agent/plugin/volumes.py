@@ -24,11 +24,11 @@ import structlog
 
 from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig
-from strongroom.agent.demands import explain_unmet, split_labels
 from strongroom.agent.mounts.mounts import File, ServiceMount, attached_services
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.plugin.image_rules import Access
 from strongroom.agent.programs.processes import Container, containers_with
+from strongroom.agent.workload.demands import explain_unmet, split_labels
 from strongroom.cluster import durable
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,

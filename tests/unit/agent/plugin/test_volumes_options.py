@@ -27,6 +27,7 @@ def test_every_option_is_taken() -> None:
         "signal": "SIGHUP",
         "on-change-restart": "true",
         "socket": "true",
+        "label": "team=blue",
     }
     assert set(given_options) == set(OPTIONS)
     assert parse("v", given_options) == Volume(
@@ -41,6 +42,7 @@ def test_every_option_is_taken() -> None:
         allow_empty=True,
         is_wait_given=True,
         socket=True,
+        labels=("team=blue",),
     )
 
 
