@@ -8,6 +8,7 @@ guesses, and a manager that cannot write tests no password.
 import hashlib
 import math
 from collections.abc import Mapping
+from itertools import islice
 from typing import Final
 
 from strongroom.cluster.protocol.errors import TooManyRequests
@@ -83,7 +84,7 @@ def count_success(view: View, address: str, entry: str, counted_at_s: float) -> 
 def list_expired(view: View, now_s: float) -> list[Step]:
     """Return the removals of records that limit nothing any more, as many as fit into a write."""
     expired = (s for s in view.failed_logins.intact() if not _get_recent(view, s.record.id, now_s))
-    return [Remove(stored) for stored in expired][:_SWEPT_PER_WRITE]
+    return [Remove(stored) for stored in islice(expired, _SWEPT_PER_WRITE)]
 
 
 def _get_recent(view: View, key: str, now_s: float) -> list[float]:
