@@ -209,8 +209,9 @@ def test_commands_of_a_service_get_no_further_secret(run, manager, context, fiel
 
 @pytest.mark.control("T-145", without="cluster/cli/ownership.py::explain_commands")
 def test_without_the_check_a_command_gets_the_secret(run, manager, context, monkeypatch) -> None:
-    monkeypatch.setattr(compose, "explain_commands", lambda *_: "")
     existing(manager, {}, health={"command": ["/bin/copy"]})
+    assert told(run, *UP, "--secret=a", "x")[0][0] == "error"
+    monkeypatch.setattr(compose, "explain_commands", lambda *_: "")
     told(run, *UP, "--secret=a", "x")
     (spec,) = (one.json["spec"] for one in manager.asked if one.method == "PUT")
     assert (spec["references"], spec["health"]) == ([{"source": "a"}], {"command": ["/bin/copy"]})

@@ -49,12 +49,14 @@ async def test_a_volume_gets_no_files_of_a_namesake(config, manager, history) ->
 
 @pytest.mark.control("T-146", without="agent/plugin/volumes.py::_service_of")
 async def test_by_name_alone_it_does(config, manager, history, monkeypatch) -> None:
-    monkeypatch.setattr(volumes, "_service_of", lambda volume, named: named.get(volume.service))
     async with running(config):
         await until(lambda: manager.core.acks)
         await assign(manager, history, BLUES)
         path = await mounted(config, **DEMAND)
         await assign(manager, history, REDS)
+        assert not (path / "a").exists()
+        monkeypatch.setattr(volumes, "_service_of", lambda one, named: named.get(one.service))
+        await assign(manager, history, replace(REDS, spec_number=2))
         assert (path / "a").read_bytes() == A_2
 
 

@@ -77,6 +77,8 @@ async def test_a_closed_project_takes_nothing_of_others(lab: ControlLab) -> None
 )
 async def test_without_the_check_a_deployer_fills_a_closed_project(lab, monkeypatch) -> None:
     await Projects(lab.requests).update(lab.context(), "blue", {}, closed=True)
+    with pytest.raises(PermissionDenied):
+        await lab.secrets.create(by(lab, "ci"), "planted", SHOP | BLUE, VALUE)
     monkeypatch.setattr(requests, "check_projects_open", lambda *_: [])
     await lab.secrets.create(by(lab, "ci"), "planted", SHOP | BLUE, SecretBytes(b"x" * 100))
     with pytest.raises(QuotaReached):
@@ -136,6 +138,7 @@ async def test_a_withdrawal_names_what_stays_in_reach(lab: ControlLab, level) ->
 )
 async def test_without_the_search_a_team_keeps_a_secret_unnoticed(lab, monkeypatch) -> None:
     await take_over(lab)
+    assert await change(lab, grants={"env=prod": Level.USE}) != []
     monkeypatch.setattr(team_operations, "find_remaining_reach", lambda *_: {})
     assert await change(lab, grants={"env=prod": Level.NONE}) == []
     await lab.secrets.rotate(by(lab, "ann"), "moved", VALUE)
