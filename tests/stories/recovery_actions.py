@@ -58,6 +58,7 @@ def restore(story: Story, backup: str, key: str) -> None:
     held = _held_files(story, model, survivors)
 
     stage.lose_manager()
+    _forget_ended_overlaps(story, held)
     for name in sorted(lost.nodes.keys() - survivors):
         stage.note(f"switch {name} off: it was evicted, or has joined since the backup")
         stage.agents[name].lose_power()
@@ -108,6 +109,14 @@ def _held_files(story: Story, restored: Model, survivors: set[str]) -> dict[Plac
             is_lost = version is None or version.value not in {None, content}
             held[place] = HeldFile(content, name, number, is_lost)
     return held
+
+
+def _forget_ended_overlaps(story: Story, held: dict[Place, HeldFile]) -> None:
+    """The manager may have ended an overlap that was over, between the last look and its loss."""
+    for place in held.keys() - story.stage.read_files().keys():
+        version = story.model.secrets[held[place].secret].versions.get(held[place].version)
+        if place[2].endswith(PREVIOUS) and version and version.valid_until <= story.model.now:
+            del held[place]
 
 
 def _restore_passwords(story: Story, backup: Backup, model: Model) -> dict[str, frozenset[str]]:
