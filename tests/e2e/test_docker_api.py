@@ -7,7 +7,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.support.attacker import enrol_operator
-from tests.support.running import Credential, running_cluster
+from tests.support.running import Credential, running_cluster, wait_until
 
 RED = {"team": "red"}
 
@@ -104,6 +104,27 @@ def test_a_change_is_audited_as_one_of_v1(cluster, red):
     entries = cluster.ok("GET", "/v1/audit")["entries"]
     actions = {one["action"] for one in entries if "audited" in str(one) and "red" in one["caller"]}
     assert actions == {"service.update", "service.rollback", "service.remove"}
+
+
+def test_reservations_and_confinements_stay_and_apply(cluster):
+    node, confined = cluster.add_agent(), {"add": ["node.name==n1"], "confirmed": True}
+    cluster.ok("PATCH", "/v1/nodes/n2/reservation", {"add": ["team=green"], "confirmed": True})
+    cluster.ok("POST", "/v1/secrets?name=confined&label=team=green", b"v")
+    cluster.ok("PATCH", "/v1/secrets/confined/confinement", confined)
+    for path in ("/nodes/n2", "/secrets/confined"):
+        found = cluster.ok("GET", path)
+        found["Spec"]["Labels"]["a"] = "b"
+        cluster.ok("POST", f"{path}/update?version={found['Version']['Index']}", found["Spec"])
+    assert cluster.node("n2")["reserved_for"] == ["team=green"]
+    assert cluster.ok("GET", "/v1/secrets/confined")["confined_to"] == ["node.name==n1"]
+
+    cluster.create_service("green", 24_404, labels={"team": "green"}, replicas=2)
+    service = cluster.ok("GET", "/services/green")
+    service["Spec"]["TaskTemplate"]["ContainerSpec"]["Secrets"] = [{"SecretName": "confined"}]
+    assert update(cluster, service).status == 200
+    wait_until(lambda: cluster.agents[0].read("green", "confined"), "the allowed node has it")
+    wait_until(lambda: not node.mount("green").exists(), "the other node lost the service")
+    cluster.ok("DELETE", "/services/green")
 
 
 def test_who_may_only_view_a_config_gets_it_without_its_data(cluster, red):

@@ -198,6 +198,7 @@ def task(response: Task, of_service: Service, slot: int) -> api.DockerTask:
             "State": _task_state(response),
             "Message": response["reason"],
             "Err": response["error"] or unhealthy,
+            "ContainerStatus": {"ContainerID": ""},
         },
         "DesiredState": response["desired_state"],
     }

@@ -252,6 +252,8 @@ class DockerTaskStatus(TypedDict):
     State: str
     Message: str
     Err: str
+    ContainerStatus: dict[str, str]
+    """With an empty `ContainerID`, which Ansible requires."""
 
 
 class DockerTask(DockerObject):
