@@ -23,11 +23,11 @@ def show(lab: Lab) -> None:
     """Start the live picture, once there is a cluster."""
     if NAME in lab.processes or not (lab.layout.config / "strongroom").is_dir():
         return
-    start(lab, COMMAND, "The live picture of this cluster")
+    announce(lab, start(lab, COMMAND), "The live picture of this cluster")
 
 
-def start(lab: Lab, command: Sequence[str], what: str) -> None:
-    """Start a page that prints its address, tell the address, and open a browser if possible."""
+def start(lab: Lab, command: Sequence[str]) -> str:
+    """Start a page and return the address that it prints; if it fails, say why."""
     page = lab.processes.start(NAME, command)
 
     def read_last_line() -> str:
@@ -40,15 +40,22 @@ def start(lab: Lab, command: Sequence[str], what: str) -> None:
     except LabError as error:
         reason = read_last_line().removeprefix("strongroom: error: ") or error
         lab.narrator.say(f"There is no live picture: {reason}; see {page.log}.")
+        return ""
+    return read_last_line()
+
+
+def announce(lab: Lab, address: str, what: str) -> None:
+    """Tell a page's address, if it has one, and open a browser if possible."""
+    if not address:
         return
-    address = read_last_line()
     lab.narrator.say(f"{what}, for one browser on this machine:")
     lab.narrator.output(address)
     if sits_at_a_desktop():
-        open_browser(address)
+        with suppress(OSError):  # the address was printed
+            open_browser(address)
 
 
-def open_browser(address: str) -> None:
+def open_browser(address: str) -> "subprocess.Popen[bytes]":
     """Open an address as the person at the desktop: under sudo, that is not root."""
     command, environment = ["xdg-open", address], dict(os.environ)
     caller = _find_sudo_caller()
@@ -57,15 +64,14 @@ def open_browser(address: str) -> None:
         command = ["setpriv", *identity, *command]
         environment |= {"HOME": caller.pw_dir, "USER": caller.pw_name, "LOGNAME": caller.pw_name}
         environment.setdefault("XDG_RUNTIME_DIR", f"/run/user/{caller.pw_uid}")
-    with suppress(OSError):  # the address was printed
-        subprocess.Popen(
-            command,
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            start_new_session=True,
-        )
+    return subprocess.Popen(
+        command,
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    )
 
 
 def _find_sudo_caller() -> pwd.struct_passwd | None:

@@ -63,11 +63,11 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
     try:
         with lab_up(layout, narrator, storage, task.managers) as lab:
             set_stage(lab, task)
+            address = _start_page(lab) if shows else ""
             set_up(lab, task, student)
             learner.report(layout)
             verdict.tell(layout)
-            if shows:
-                _show_page(lab)
+            page.announce(lab, address, "This task with its hints and a Check button")
             _work(lab)
             code = _judge(layout, task, student)
             learner.report(layout, "left")
@@ -78,11 +78,12 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
     return explain_exit_code(narrator, code, "the task is not solved")
 
 
-def _show_page(lab: Lab) -> None:
+def _start_page(lab: Lab) -> str:
+    """Start the page before the set-up, so that it knows the cluster that may be locked then."""
     layout = lab.layout
     place = map(str, (layout.state, layout.runtime, layout.first_port))
     command = [sys.executable, "-P", "-m", "strongroom.lab.tasks.task_page", *place]
-    page.start(lab, command, "This task with its hints and a Check button")
+    return page.start(lab, command)
 
 
 def _judge(layout: Layout, task: Task, student: Path | None) -> int:

@@ -56,6 +56,8 @@ def join(file: Path, address: str, code: str, name: str) -> None:
     Joining again under the same name keeps key and results, and changes the address.
     """
     check_name(name)
+    if name == "NAME":
+        raise LabError("type your own name in place of NAME")
     before = Student.load(file) if file.exists() else None
     proof = before.proof if before and before.name == name else ""
     response = _send(address, "/join", Joining(code, name, proof))

@@ -47,6 +47,8 @@ class TaskPage:
         shown = Shown(
             PATH, "task.html", self._view, "Task", pause_s=_PAUSE_S, without_cluster=self._describe
         )
+        # The picture remembers the managers and nodes, and shows them while no manager responds.
+        pages.draw(Shown(PATH, "picture.html", picture), {})
         return [
             pages.add_view(shown, _HERE / "templates"),
             Route(f"{PATH}/hints/{{number:int}}", self._take_hint, methods=["POST"]),
@@ -94,7 +96,7 @@ class TaskPage:
                 learner.ask_for_help(self._layout, wanted=button == "help")
             case _:
                 return Response(status_code=404)
-        return RedirectResponse(PATH, 303)
+        return RedirectResponse(f"{PATH}#verdict", 303)
 
 
 def _in_words(text: str) -> str:

@@ -18,6 +18,7 @@ from tests.support.ports import free_ports
 pytestmark = pytest.mark.slow
 
 TEXT = "document.querySelector('main')?.innerText"
+SCENE = "document.querySelector('.scene').innerText"
 
 
 @dataclass(frozen=True)
@@ -111,6 +112,7 @@ def tab(tmp_path: Path) -> Iterator[Tab]:
 def test_result_waits_while_the_board_is_away_and_solutions_stay_off(room: Room) -> None:
     task = task_named("leaked-password")
     with room.board("--no-solutions") as printed:
+        assert "type your own name" in room.join(printed, "NAME").stderr
         assert room.join(printed, "Zoë Li").returncode == 0
     away = room.join(printed, "Zoë Li")
     assert (away.returncode, "cannot be reached" in away.stderr) == (2, True)
@@ -172,20 +174,20 @@ def test_student_solves_a_task_on_its_page_and_the_trainer_follows(room: Room, t
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize(
-    "name",
+    ("name", "down"),
     [
-        "power-loss",
-        pytest.param("restore", marks=pytest.mark.extended),
-        pytest.param("locked-quorum", marks=pytest.mark.extended),
+        ("power-loss", "down or locked"),
+        pytest.param("restore", "The picture appears when", marks=pytest.mark.extended),
+        pytest.param("locked-quorum", "m3", marks=pytest.mark.extended),
     ],
 )
-def test_page_works_without_managers_and_then_shows_them(room: Room, tab: Tab, name: str) -> None:
+def test_page_works_without_managers_and_then_shows_them(room: Room, tab: Tab, name, down) -> None:
     with room.open_task(name, tab):
         press(tab, "Check")
         wait_for_text(tab, "m1 is not serving requests")
-        assert "twitter" not in tab.evaluate("document.querySelector('.scene').innerText")
+        assert down in tab.evaluate(SCENE)
         room.type(task_named(name).solution)
-        tab.wait_for("document.querySelector('.scene').textContent.includes('twitter')")
+        tab.wait_for(f"{SCENE}.includes('via m')")
         press(tab, "Check")
         wait_for_text(tab, "Solved.")
         assert tab.barriers() == []

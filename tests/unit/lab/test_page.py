@@ -1,7 +1,11 @@
 """The lab shows the address of its page, and never an error in its place."""
 
 import io
+import os
+import pwd
 import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 
 import pytest
@@ -36,3 +40,18 @@ def test_only_an_address_is_shown_as_one(tmp_path, monkeypatch, program, expecte
     finally:
         lab.processes.stop_all()
     assert expected in " ".join(out.getvalue().split())
+
+
+@pytest.mark.needs_root
+def test_browser_under_sudo_is_the_callers(monkeypatch) -> None:
+    nobody = pwd.getpwnam("nobody")
+    with TemporaryDirectory() as name:
+        directory = Path(name)
+        directory.chmod(0o777)
+        opener, opened = directory / "xdg-open", directory / "opened"
+        opener.write_text(f'#!/bin/sh\necho "$(id -u) $HOME $1" > {opened}\n')
+        opener.chmod(0o755)
+        monkeypatch.setenv("PATH", f"{directory}:{os.environ['PATH']}")
+        monkeypatch.setenv("SUDO_UID", str(nobody.pw_uid))
+        page.open_browser(ADDRESS).wait()
+        assert opened.read_text().split() == [str(nobody.pw_uid), nobody.pw_dir, ADDRESS]
