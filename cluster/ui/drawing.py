@@ -130,7 +130,7 @@ class Picture(NamedTuple):
     def has_long_names(self) -> bool:
         """Whether a node, service or secret has a long name."""
         nodes = (*self.above, *self.below)
-        names = [one.name for node in nodes for one in (node, *node.services)]
+        names = [node.name for node in nodes] + [s.name for node in nodes for s in node.services]
         return any(len(name) > LONG_NAME for name in (*names, *self.secret_names))
 
     @property

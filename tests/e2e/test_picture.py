@@ -54,15 +54,19 @@ def names(tab, selector):
     return tab.evaluate(f"{found}.map((one) => one.textContent.trim())")
 
 
+def wait_for_element(tab, selector):
+    tab.wait_for(f"document.readyState === 'complete' && !!document.querySelector({selector!r})")
+
+
 def test_the_picture_fills_a_projector(tmp_path):
     with running_cluster(managers=3, engine="etcd") as cluster:
         fill(cluster)
         with opened_page(cluster, tmp_path) as (tab, origin):
             tab.resize(1920, 1080)
             tab.open(f"{origin}/picture")
-            tab.wait_for("document.querySelector('.service.fails') !== null")
+            wait_for_element(tab, ".service.fails")
             texts = tab.evaluate(TEXTS)
-            assert min(one["size"] for one in texts) >= 16
+            assert [one for one in texts if one["size"] < 16] == []
             on_screen = [one for one in texts if one["right"] <= 1920 and one["bottom"] <= 1080]
             assert {one["text"] for one in on_screen} >= {*NODES, *SERVICES}
             assert max(one["right"] for one in texts) > 1850
@@ -74,7 +78,7 @@ def test_the_picture_fills_a_projector(tmp_path):
 
             tab.paste("[name=secret]", SHARED)
             tab.evaluate("document.querySelector('#picture form').requestSubmit()")
-            tab.wait_for("document.querySelector('.service.has') !== null")
+            wait_for_element(tab, ".service.has")
             holders = {name for name in SERVICES if "billing" in name}
             assert set(names(tab, ".service.has strong")) == holders
             assert tab.barriers() == []
