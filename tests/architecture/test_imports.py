@@ -136,6 +136,7 @@ def test_only_system_reads_time_and_randomness(modules: Modules) -> None:
         if path != "cluster/system.py"
         for name in imported_modules(module)
         if any(is_within(name, source) for source in ("random", "secrets", "uuid"))
+        and name != "uuid.UUID"  # only reads and writes them
     ]
     assert strays == [], "take a Clock and an Entropy from strongroom.cluster.system"
 

@@ -1,8 +1,10 @@
 """No password goes to a server that is not verified; a broken server fails quickly."""
 
 import asyncio
+import re
 import ssl
 from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
 
 import pytest
 import uvloop
@@ -132,3 +134,11 @@ def test_an_entry_that_is_truncated_inside_is_not_dropped_silently():
     decoder.pending += bytes.fromhex("3009 020101 6404 0409 6162")
     with pytest.raises(ServerFailed):
         decoder.take_message()
+
+
+def test_no_other_module_imports_the_library():
+    modules = Path(connection.__file__).resolve().parents[2].rglob("*.py")
+    importing = [
+        one.name for one in modules if re.search(r"(from|import) sansldap", one.read_text())
+    ]
+    assert importing == ["connection.py"]
