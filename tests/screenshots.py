@@ -8,7 +8,7 @@ from tests.e2e.test_ui import opened_page
 from tests.support.running import RunningCluster, running_cluster
 
 PICTURES: Final = Path(__file__).parents[1] / "docs" / "images"
-PAGES: Final = (("picture", "/picture", "#picture"), ("secrets", "/secrets", "body"))
+PAGES: Final = (("picture", "/picture", "#picture"), ("secrets", "/deliveries", ".legend"))
 """Name, path, and the element that a picture ends with."""
 WIDTH: Final = 900
 SECRETS: Final = ("api-key", "db-password", "mail-password", "session-key", "signing-key")

@@ -11,8 +11,10 @@ from tests.support.running import Process, RunningCluster, wait_until
 def served_page(cluster: RunningCluster, *words: str) -> Iterator[tuple[Process, str]]:
     """Give the running command and its one-time address."""
     shell = CommandLine(cluster.base / "shell")
-    admin_socket = str(cluster.managers[0].admin_socket)
-    shell.ok("operator", "renew", "admin", "--admin-socket", admin_socket)
+    if not any(shell.home.iterdir()):  # a second renewal would revoke the cluster's own certificate
+        admin_socket = str(cluster.managers[0].admin_socket)
+        shell.ok("operator", "renew", "admin", "--admin-socket", admin_socket)
+    (shell.home / "ui.log").unlink(missing_ok=True)  # with the address of an earlier run
     command = shell.start("ui", "--quiet", *words)
     try:
         yield command, wait_until(lambda: command.text().strip(), "the command prints its address")

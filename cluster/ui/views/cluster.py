@@ -59,8 +59,8 @@ def _shown(finding: Finding, client: PageClient, commands: Commands) -> ShownFin
     kinds = _FOR_ALL | _RESTRICTED if client.sees_all else _FOR_ALL
     objects = [one for one in finding.get("objects") or [] if one["kind"] in kinds]
     why = finding.get("why") or ""
-    if any(one["name"] for one in objects):
-        why = _SEE.sub("", why)  # the object's page shows the same
+    if any(one["name"] or why.endswith(f" {one['kind']} ls`") for one in objects):
+        why = _SEE.sub("", why)  # the linked page shows the same
     parts = [(why, "")]
     unnamed = [one for one in objects if not _link_name(parts, one)]
     links = [(_title(one), _path(one)) for one in unnamed]
