@@ -77,7 +77,8 @@ def test_readme_transcript_is_what_an_ordinary_account_sees(user):
     shown = f"$ strongroom dev\n{terminal.read_until(PROMPT)}"
     assert without_variable_parts(shown) == without_variable_parts(start)
 
-    assert "dev-node" in fetch_page(re.search(r"http://\S+", shown)[0], "/nodes")
+    node = fetch_page(re.search(r"http://\S+", shown)[0], "/nodes/dev-node")
+    assert "/edit/evict?node=dev-node" in node
     terminal.type("echo sleeping; sleep 600\n")
     terminal.read_until("\nsleeping\n")
     wait_until(lambda: is_running(user, b"sleep\0"), "the shell runs `sleep`")

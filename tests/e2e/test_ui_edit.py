@@ -64,6 +64,7 @@ def test_a_typed_secret_reaches_a_new_service(cluster: RunningCluster, person: P
     person.follow("New secret")
     person.fill(name="typed", labels="team=shop", value=value)
     person.sees("strongroom secret create typed FILE --label team=shop", "#same")
+    assert person.text("#live").startswith("paused")  # no update replaces what is typed
     assert_usable(person)
     person.follow("Create secret")
     person.sees("the line ends of the value are stored as LF")

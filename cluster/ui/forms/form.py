@@ -9,7 +9,12 @@ from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.exposure import EvictionReport
 from strongroom.cluster.protocol.api.rotations import RotationStarted
-from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, PermissionDenied
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    InvalidRequest,
+    MalformedMessage,
+    PermissionDenied,
+)
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.ui.client import PageClient
@@ -38,7 +43,7 @@ def beside(name: str, *kinds: type[ClusterError], about: str = "") -> Iterator[N
     """
     try:
         yield
-    except FieldError:
+    except (FieldError, MalformedMessage):  # the latter is no fault of an entry
         raise
     except ClusterError as error:
         if not isinstance(error, kinds or InvalidRequest) or about not in error.message:

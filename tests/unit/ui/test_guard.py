@@ -119,7 +119,7 @@ def test_without_the_cookie_any_user_of_the_machine_sees_the_page(
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "PATCH", "DELETE", "OPTIONS"])
 def test_there_is_nothing_to_change(client: Browser, method: str) -> None:
-    refused = client.send(method, "/")
+    refused = client.send(method, "/edit/rotate", origin=f"http://{HOST}")
     assert (refused.status, refused.headers["allow"]) == (405, "GET, HEAD")
 
 
