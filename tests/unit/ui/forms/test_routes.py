@@ -284,9 +284,10 @@ def test_no_value_is_retained_with_the_entries(
     )
     fields = {"name": "not valid", "value": VALUE, "file": VALUE}
     submit(page, "new-secret", fields)
+    assert VALUE not in retained.pop()
     monkeypatch.setattr("strongroom.cluster.ui.forms.multipart.VALUE_FIELDS", frozenset())
     submit(page, "new-secret", fields)
-    assert [VALUE in one for one in retained] == [False, True]
+    assert VALUE in retained.pop()
 
 
 def test_an_unknown_outcome_is_reported_while_no_manager_answers(
