@@ -139,6 +139,8 @@ def _operate(ledger: Ledger, request: dict[str, Any]) -> dict[str, object]:
             ledger.adopt(request["credential"])
         case "drop":
             ledger.drop(request["credential"])
+        case _:
+            pass  # every response has the usage
     return {}
 
 
