@@ -11,6 +11,8 @@ UNDECLARED = {
     "/openapi.json": "is made from the declarations",
     "/v1/session": "a WebSocket; `protocol/wire.py` declares its messages",
     "/v1.{minor:int}/{path:path}": "refuses every other call of Docker's API",
+    "/v1/secret/{path:path}": "Vault's form of the metadata that `/v1/secrets` declares",
+    "/v1/sys/internal/ui/mounts/{path:path}": "tells Vault's command the kind of that mount",
 }
 
 

@@ -58,22 +58,24 @@ async def test_a_volume_has_no_socket_by_default(node):
         assert not any(path.is_socket() for path in node.path.iterdir())
 
 
-async def read_after_withdrawal(node):
+@pytest.mark.threat("T-168")
+@pytest.mark.control("T-168", without="agent/plugin/volumes.py::find_copied_service")
+async def test_an_unsigned_container_reads_the_socket(node, monkeypatch):
+    """Only without the comparison of the volume with its service."""
     node.store(team(GOOD))
     async with node.agent():
         assert await node.start("app", GOOD, socket="true") == ""
         assert await read(node) == (200, A_1)
         await node.assign(team(withdrawn=(GOOD,)), files=(("a", 2),))
         await until(lambda: not node.values())
-        return await read(node)
+        assert await read(node) == (503, None)
+        monkeypatch.setattr(Volumes, "find_copied_service", lambda _self, _name: "id-red")
+        assert await read(node) == (200, A_2)
 
 
-@pytest.mark.threat("T-168")
-async def test_the_socket_gives_nothing_that_the_volume_may_not_have(node):
-    assert await read_after_withdrawal(node) == (503, None)
-
-
-@pytest.mark.control("T-168", without="agent/plugin/volumes.py::find_copied_service")
-async def test_an_unsigned_container_reads_the_socket(node, monkeypatch):
-    monkeypatch.setattr(Volumes, "find_copied_service", lambda _self, _name: "id-red")
-    assert await read_after_withdrawal(node) == (200, A_2)
+async def test_the_socket_gives_nothing_of_a_service_without_the_demanded_label(node):
+    node.store()
+    async with node.agent():
+        options = {"socket": "true", "label": "team=blue", "allow-empty": "true", "wait": "0"}
+        assert await node.start("app", GOOD, **options) == ""
+        assert await read(node) == (503, None)
