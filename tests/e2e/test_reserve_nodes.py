@@ -114,3 +114,6 @@ def test_page_holds_from_the_preview_to_a_restore(tmp_path):  # noqa: PLR0915  #
         copy = f"{export} --secret typed | strongroom secret import - --prefix copy-"
         assert shell.run_program("sh", "-c", copy).code == 0
         assert json.loads(run("secret inspect copy-typed --format json"))["confined_to"] == [PROD]
+        run("secret create open-typed -", b"unconfined")
+        refused = shell.run_program("sh", "-c", copy.replace("copy-", "open- --rotate"))
+        assert (refused.code, f"--confine {PROD}" in refused.stderr) == (1, True)

@@ -13,7 +13,7 @@ from tests.unit.control.operations.test_restrictions import PROD, confine, reser
 from tests.unit.dispatcher.test_issue import issue
 
 
-async def check_withheld(lab, restrict):
+async def assert_withheld(lab, restrict):
     """Restrict a placed service without a round of placement; return its node."""
     node_id = await lab.join("n1")
     await lab.secret("db", b"hunter2")
@@ -36,14 +36,14 @@ async def check_withheld(lab, restrict):
 
 @pytest.mark.control("T-140", without="cluster/control/rules/restrictions.py::accepts")
 async def test_reserved_node_gets_nothing_of_a_stale_task(lab, monkeypatch):
-    node_id = await check_withheld(lab, lambda: reserve(lab, "n1", "team=blue"))
+    node_id = await assert_withheld(lab, lambda: reserve(lab, "n1", "team=blue"))
     monkeypatch.setattr(restrictions, "accepts", lambda *_: True)
     assert await issue(lab, node_id, "red", "db") == (1, b"hunter2")
 
 
 @pytest.mark.control("T-142", without="cluster/control/rules/restrictions.py::may_hold")
 async def test_confined_secret_does_not_reach_a_stale_task(lab, monkeypatch):
-    node_id = await check_withheld(lab, lambda: confine(lab, "db", PROD))
+    node_id = await assert_withheld(lab, lambda: confine(lab, "db", PROD))
     monkeypatch.setattr(restrictions, "may_hold", lambda *_: True)
     assert await issue(lab, node_id, "red", "db") == (1, b"hunter2")
 
