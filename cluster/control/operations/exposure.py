@@ -12,7 +12,7 @@ from typing import Final
 from strongroom.cluster.control.operations.exposed_values import ExposedValues, Versions
 from strongroom.cluster.control.operations.nodes import scheduled_primary
 from strongroom.cluster.control.operations.secrets import SECRETS
-from strongroom.cluster.control.pages import Paging, page_of
+from strongroom.cluster.control.pages import Paging, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.eviction_damage import (
@@ -141,20 +141,22 @@ class Exposure:
         self._requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
         view = self._requests.store.view
         part = contains.lower()
-        sent = {one.record.secret_id for one in view.receipts.values()} if only_delivered else None
-        page = page_of(
-            view.secrets,
-            paging,
-            prefix,
-            lambda secret: (
-                (sent is None or secret.id in sent)
-                and part in secret.name.lower()
-                and carries(secret.labels, labels)
-                and in_reach(principal, secret.labels)
-            ),
-            lambda stored: _without_receipts(stored.record),
-            scopes_of(principal),
-        )
+        paging.check()
+        if only_delivered:
+            sent = frozenset(one.record.secret_id for one in view.receipts.values())
+            candidates = iter(sorted(view.secrets.pick(sent), key=lambda one: one.record.name))
+        else:
+            candidates = view.secrets.by_name(paging.after, prefix, scopes_of(principal))
+
+        def is_wanted(secret: SecretRecord) -> bool:
+            name = secret.name
+            is_named = name > paging.after and name.startswith(prefix) and part in name.lower()
+            return (
+                is_named and carries(secret.labels, labels) and in_reach(principal, secret.labels)
+            )
+
+        wanted = (one for one in candidates if is_wanted(one.record))
+        page = page_through(wanted, paging, lambda stored: _without_receipts(stored.record))
         receipts = {
             secret["id"]: [
                 one.record

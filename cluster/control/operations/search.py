@@ -8,6 +8,7 @@ of the caller's reach are neither returned nor counted.
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from heapq import nlargest, nsmallest
 from typing import Final, Generic, TypeVar, assert_never
 
 from strongroom.cluster.control.operations.configs import CONFIGS
@@ -28,7 +29,6 @@ from strongroom.cluster.control.rules.retention import expiring
 from strongroom.cluster.protocol.api import search as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import ServiceId
-from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.store.records import (
     ConfigRecord,
     NodeRecord,
@@ -63,7 +63,7 @@ class Query:
 
 @dataclass(frozen=True, slots=True)
 class _Searched(Generic[R]):
-    """The records of a kind that the caller may see, sorted by name."""
+    """The records of a kind that the caller may see."""
 
     records: Sequence[R]
     labels_of: Callable[[R], Mapping[str, str]]
@@ -78,21 +78,37 @@ class _Searched(Generic[R]):
             found = [one for one in found if part in one.name.lower()]
         if query.only_attention:
             found = [one for one in found if one.id in troubled]
-        if query.labels:
-            found = [one for one in found if carries(self.labels_of(one), query.labels)]
-        # The sorts are stable, so equal ones stay sorted by name.
-        if query.sort == "name":
-            found = found[::-1] if query.is_reversed else found
-        elif query.sort == "state":
-            if troubled:
-                found = sorted(found, key=lambda one: (one.id in troubled) == query.is_reversed)
-        elif query.sort in self.times:
-            found = sorted(found, key=self.times[query.sort], reverse=query.is_reversed)
-        else:
-            raise InvalidRequest(f"only secrets are sorted by `{query.sort}`; choose another order")
-        page = found[query.skip : query.skip + query.limit]
+        for key, equals, value in (text.partition("=") for text in query.labels):
+            labelled = zip(found, map(self.labels_of, found), strict=True)
+            if equals:
+                found = [one for one, labels in labelled if labels.get(key) == value]
+            else:
+                found = [one for one, labels in labelled if key in labels]
+        page = self._page(found, query)
         reasons = {one.name: troubled[one.id] for one in page if one.id in troubled}
         return page, {"found": len(found), "attention": reasons}
+
+    def _page(self, found: Sequence[R], query: Query) -> Sequence[R]:
+        """Return the requested page of `found`; equal ones are sorted by name."""
+        start, end = query.skip, min(query.skip + query.limit, len(found))
+        key = self._sort_key(query)
+        is_reversed = query.is_reversed and query.sort == "name"
+        first, last = (nlargest, nsmallest) if is_reversed else (nsmallest, nlargest)
+        # Sorting only up to the nearer end of the list is several times faster than sorting all.
+        if start <= len(found) - end:
+            return first(end, found, key=key)[start:]
+        return last(len(found) - start, found, key=key)[::-1][: query.limit]
+
+    def _sort_key(self, query: Query) -> Callable[[R], tuple[float, str]]:
+        sign, troubled = -1 if query.is_reversed else 1, self.troubled
+        if query.sort == "name":
+            return lambda one: (0, one.name)
+        if query.sort == "state":
+            return lambda one: (-sign if one.id in troubled else 0, one.name)
+        if query.sort not in self.times:
+            raise InvalidRequest(f"only secrets are sorted by `{query.sort}`; choose another order")
+        time_of = self.times[query.sort]
+        return lambda one: (sign * time_of(one), one.name)
 
 
 class Search:
@@ -128,9 +144,10 @@ class Search:
 def _visible(
     table: Table[R], principal: Principal, labels_of: Callable[[R], Mapping[str, str]]
 ) -> list[R]:
-    records = [stored.record for stored in table.by_name(scopes=scopes_of(principal))]
     if sees_all(principal):
-        return records
+        # In the order of memory, which is read several times faster than that of the names.
+        return [stored.record for stored in table.values()]
+    records = (stored.record for stored in table.by_name(scopes=scopes_of(principal)))
     return [one for one in records if in_reach(principal, labels_of(one))]
 
 
