@@ -27,6 +27,8 @@ INPUT_BYTES: Final = 8192
 WORD_BYTES: Final = 64
 """What libFuzzer takes in a dictionary."""
 FOUND: Final = 1
+_INSTRUMENTED = ["strongroom", "sansldap"]
+"""The product, and the one decoder written in Python that is a beta (ADR 0027)."""
 
 
 def main() -> int:
@@ -64,7 +66,7 @@ def load_instrumented_targets() -> dict[str, Any]:
     """Return the targets, with the product instrumented. It takes seconds, so children fork."""
     atheris = importlib.import_module("atheris")  # of the venv for fuzzing alone
     module_names = io.StringIO()  # atheris prints a line for each
-    with redirect_stderr(module_names), atheris.instrument_imports(include=["strongroom"]):
+    with redirect_stderr(module_names), atheris.instrument_imports(include=_INSTRUMENTED):
         return load_targets()
 
 
