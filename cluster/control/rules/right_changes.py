@@ -6,7 +6,7 @@ With these entries, a reader can reconstruct who had which right at any time.
 from collections.abc import Iterable, Iterator, Mapping
 
 from strongroom.cluster.store.indexes import use_of
-from strongroom.cluster.store.records import ProjectRecord, Record, TeamRecord
+from strongroom.cluster.store.records import NodeRecord, ProjectRecord, Record, TeamRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 
 
@@ -67,4 +67,6 @@ def _settings(record: Record | None) -> dict[str, str]:
             }
             return {key: str(value) for key, value in settings.items() if value is not None}
         case _:
-            return {f"label {key}": repr(value) for key, value in use_of(record)[0].items()}
+            # A node's labels decide which confined secrets it gets.
+            labels = record.labels if isinstance(record, NodeRecord) else use_of(record)[0]
+            return {f"label {key}": repr(value) for key, value in labels.items()}

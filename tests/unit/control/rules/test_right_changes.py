@@ -18,6 +18,8 @@ async def test_rights_can_be_reconstructed_from_the_audit(lab: ControlLab) -> No
     await projects.remove(lab.context(), "p")
     await lab.secret("db", env="prod")
     await lab.secrets.set_labels(lab.context(), "db", {"team": "red"}, ["env"])
+    await lab.join("n1")
+    await lab.nodes.update(lab.context(), "n1", add_labels={"env": "prod"})
     group = "group 'a, b': none -> view"
     entries = [
         entry
@@ -38,5 +40,6 @@ async def test_rights_can_be_reconstructed_from_the_audit(lab: ControlLab) -> No
         ("project.create", "label: none -> team=red, max-secrets: none -> 2"),
         ("project.update", "max-secrets: 2 -> none, max-bytes: none -> 0"),
         ("project.remove", "label: team=red -> none, max-bytes: 0 -> none"),
+        ("node.update", "label env: none -> 'prod'"),
         ("secret.label", "label env: 'prod' -> none, label team: none -> 'red'"),
     }
