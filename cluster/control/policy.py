@@ -62,6 +62,9 @@ class Resource:
     labels: Mapping[str, str] = field(default_factory=dict)
     owner: str = ""
     """Id of the node, manager or operator that owns it, if only the owner may act on it."""
+    is_outcome: bool = False
+    """The labels are those after the action. Authorised only after the object as it is, so a denial
+    need not hide that the object exists."""
 
     def __str__(self) -> str:
         return f"{self.kind}/{self.name}" if self.name else self.kind
@@ -525,6 +528,11 @@ def authorize(
     """
     reach = _TABLE[principal.role].get(action)
     if reach is None or not _reaches(principal, action, reach, resource):
+        if resource.is_outcome:
+            raise PermissionDenied(
+                f"this would change the labels of {resource.kind} {resource.name} so that you no "
+                "longer control it; keep your own labels, or ask an admin to hand it over"
+            )
         raise PermissionDenied(_denial(principal, action))
     return _entry(principal, action, resource, now, allowed=True, detail=detail)
 

@@ -127,7 +127,7 @@ class Contents(Generic[R, Metadata]):
             after = changed_labels(before.labels, add, remove)
             if is_handed_back(view, context.principal, before.labels, after):
                 return [before]
-            return [before, Resource(before.kind, name, after)]
+            return [before, Resource(before.kind, name, after, is_outcome=True)]
 
         def decide(view: View) -> Decision[LabelsChanged]:
             stored = self._kind.get(view, name)

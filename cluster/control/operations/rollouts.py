@@ -123,7 +123,7 @@ class RolloutActions:
         """Raise PermissionDenied unless the caller may use everything in the previous spec, and may
         give the secret's hook the previous version."""
         if rollout.what is RolloutKind.SERVICE and rollout.before_spec_number is not None:
-            check_reach(view, principal, spec_before(rollout))
+            check_reach(view, principal, spec_before(rollout), is_previous=True)
         secret = view.secrets.get(rollout.secret_id or "")
         before = rollout.before_version
         if secret is not None and before and not hook_knows_version(view, secret.record, before):

@@ -98,7 +98,10 @@ def check_name_free(view: View, principal: Principal, name: str) -> None:
     claim = view.names.get(name_id(Kind.SERVICE, name))
     kept = claim.record.kept if claim is not None else None
     if claim is not None and (kept is None or not in_reach(principal, kept.labels, Level.CONTROL)):
-        raise AlreadyExists(f"the service name {name!r} is taken; choose another")
+        raise AlreadyExists(
+            f"the service name {name!r} is taken by a service, or reserved after its removal; "
+            "choose another"
+        )
     counted = claim is not None and claim.record.taken_by == principal.name
     if not counted and view.count_names(principal.name) >= MAX_NAMES:
         raise Conflict(
@@ -293,7 +296,7 @@ class Services:
 
         def resources(view: View) -> list[Resource]:
             before = service_resource(view, name)
-            return [before, Resource(Kind.SERVICE.value, name, body.labels)]
+            return [before, Resource(Kind.SERVICE.value, name, body.labels, is_outcome=True)]
 
         def decide(view: View) -> Decision[api.ServiceChanged]:
             stored = get_service(view, name)
@@ -333,7 +336,7 @@ class Services:
             stored = view.service_by_name(name)
             previous = stored.record.previous_spec if stored is not None else None
             labels = previous.labels if previous is not None else found.labels
-            return [found, Resource(Kind.SERVICE.value, name, labels)]
+            return [found, Resource(Kind.SERVICE.value, name, labels, is_outcome=True)]
 
         def decide(view: View) -> Decision[api.ServiceChanged]:
             stored = get_service(view, name)
@@ -348,8 +351,8 @@ class Services:
                     f"the previous spec of service {name!r} was taken back by its rollout; use "
                     "`service update` to try it again"
                 )
-            for spec in (stored.record.spec, previous):
-                check_reach(view, context.principal, spec)
+            check_reach(view, context.principal, stored.record.spec)
+            check_reach(view, context.principal, previous, is_previous=True)
             for reference in previous.references:
                 secret = view.source(reference.secret_id)
                 check_usable(reference, secret.record if secret is not None else None)
@@ -511,13 +514,20 @@ def _usable(view: View, principal: Principal, named: ReferenceDraft) -> Versione
     return stored.record if in_reach(principal, stored.record.labels, Level.USE) else None
 
 
-def check_reach(view: View, principal: Principal, spec: ServiceSpec) -> None:
+def check_reach(
+    view: View, principal: Principal, spec: ServiceSpec, *, is_previous: bool = False
+) -> None:
     """Raise PermissionDenied if a spec refers to a secret or config outside the caller's labels."""
     for reference in spec.references:
         stored = view.source(reference.secret_id)
         if stored is not None and not in_reach(principal, stored.record.labels, Level.USE):
             kind = "config" if reference.config else "secret"
             # Without its name: the spec may be an earlier one, which the caller never saw.
+            if is_previous:
+                raise PermissionDenied(
+                    f"the previous spec has a {kind} that you may not use; undo the other changes "
+                    "with `strongroom service update`, or ask an admin"
+                )
             raise PermissionDenied(
                 f"the service holds a {kind} that you may not use; ask an admin to take it away"
             )

@@ -13,7 +13,14 @@ from strongroom.cluster.control.policy import Principal, Role, in_reach
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
 from strongroom.cluster.store.indexes import label_of
-from strongroom.cluster.store.records import Level, ServiceRecord, TeamRecord, VersionedRecord
+from strongroom.cluster.store.records import (
+    ConfigRecord,
+    Level,
+    ServiceRecord,
+    TeamRecord,
+    VersionedRecord,
+    inserted_reference,
+)
 from strongroom.cluster.store.view import View
 
 _NAMED: Final = 5
@@ -77,11 +84,14 @@ def check_label_change(
         return
     kind = source.kind.value
     users = _listed([f"service {service.name!r}" for service in told], others)
-    first = told[0].name if told else "SERVICE"
+    advice = (
+        _advise_removal(view, told[0], source, "remove it")
+        if told
+        else f"remove it first with `strongroom service update SERVICE --{kind}-rm {source.name}`"
+    )
     raise Conflict(
         f"{kind} {source.name!r} is used by {users}, whose operators would lose access: let the "
-        "services keep it with --keep-services, or remove it first with "
-        f"`strongroom service update {first} --{kind}-rm {source.name}`"
+        f"services keep it with --keep-services, or {advice}"
     )
 
 
@@ -109,24 +119,50 @@ def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None
     """Raise Conflict if a service would keep a secret or config that nobody who controls the
     service may use any more."""
     were, will_be = find_parties(view), find_parties(view, after)
-    lost: dict[str, str] = {}
+    lost: dict[str, tuple[ServiceRecord, VersionedRecord]] = {}
     judged: dict[tuple[frozenset[tuple[str, str]], ...], bool] = {}
     for service, source in _held_by(view, before):
         labels = (frozenset(service.spec.labels.items()), frozenset(source.labels.items()))
         if labels not in judged:
             judged[labels] = _is_entitled(were, *labels) and not _is_entitled(will_be, *labels)
         if judged[labels]:
-            lost.setdefault(service.name, f"--{source.kind.value}-rm {source.name}")
+            lost.setdefault(service.name, (service, source))
     if not lost:
         return
-    first, flag = next(iter(lost.items()))
+    advice = _advise_removal(view, *next(iter(lost.values())), "take these away")
     more = len(lost) - _NAMED
     names = ", ".join([*list(lost)[:_NAMED], *([f"{more} more"] if more > 0 else [])])
     raise Conflict(
         f"services would keep secrets or configs that their teams may no longer use: {names}; let "
-        "them with --keep-services, or take these away first with `strongroom service update "
-        f"{first} {flag}`"
+        f"them with --keep-services, or {advice}"
     )
+
+
+def _advise_removal(view: View, service: ServiceRecord, source: VersionedRecord, verb: str) -> str:
+    """Return how a service stops getting a secret or config."""
+    if not _refers(service, SecretId(source.id)):
+        return (
+            f"first finish the update of service {service.name}, which can still be rolled back "
+            f"to a spec with {source.name}; see `strongroom rollout ls`"
+        )
+    flags = [f"--{source.kind.value}-rm {source.name}"]
+    flags += [f"--config-rm {name}" for name in _templates_inserting(view, service, source)]
+    return f"{verb} first with `strongroom service update {service.name} {' '.join(flags)}`"
+
+
+def _templates_inserting(view: View, service: ServiceRecord, source: VersionedRecord) -> list[str]:
+    """Return the names of a service's templates that insert a secret or config."""
+    references, is_config = service.spec.references, isinstance(source, ConfigRecord)
+    names = set()
+    for reference in references:
+        stored = view.source(reference.secret_id)
+        if stored is None or not isinstance(config := stored.record, ConfigRecord):
+            continue
+        for name in config.template_configs if is_config else config.template or ():
+            inserted = inserted_reference(references, name, config=is_config)
+            if inserted is not None and inserted.secret_id == source.id:
+                names.add(config.name)
+    return sorted(names)
 
 
 def _held_by(view: View, team: TeamRecord) -> Iterable[tuple[ServiceRecord, VersionedRecord]]:

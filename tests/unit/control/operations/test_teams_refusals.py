@@ -1,0 +1,102 @@
+"""A refusal between teams names its real cause, and its advice works.
+
+Deployer dan is of team red. Team blues controls team=blue and may use env=shared.
+"""
+
+import pytest
+
+from strongroom.cluster.control.operations.teams import TeamChange
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
+from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, PermissionDenied
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records import Level
+from tests.unit.control.lab import DEPLOYER, drafted
+from tests.unit.control.operations.test_teams import BLUE, RED, TeamLab
+
+
+@pytest.fixture
+async def team(lab):
+    made = TeamLab(lab)
+    await made.initialise()
+    return made
+
+
+def withdraw_grant(lab, team):
+    change = TeamChange(grants={"env=shared": Level.NONE})
+    return team.teams.update(lab.context(), "blues", change)
+
+
+def remove_label(lab, _team):
+    return lab.secrets.set_labels(lab.context(), "shared-db", {}, ["env"])
+
+
+@pytest.mark.parametrize("withdraw", [withdraw_grant, remove_label])
+async def test_secret_is_removed_with_the_templates_that_insert_it(lab, team, withdraw):
+    for name, target in (("dsn", "pw"), ("other", "blue-db")):
+        text = SecretBytes(b'{{ secret "%s" }}' % target.encode())
+        await lab.configs.create(lab.context(), name, BLUE, text, is_template=True)
+    kept = (ReferenceDraft(source="blue-db"), ReferenceDraft(source="other", config=True))
+    lost = (
+        ReferenceDraft(source="shared-db", target="pw"),
+        ReferenceDraft(source="dsn", config=True),
+    )
+    await lab.services.create(lab.context(), drafted("web", references=kept + lost, labels=BLUE))
+    with pytest.raises(Conflict, match="update web --secret-rm shared-db --config-rm dsn`"):
+        await withdraw(lab, team)
+    await lab.services.update(lab.context(), "web", drafted("web", references=kept, labels=BLUE))
+    await lab.settle(lab.duty())
+    await withdraw(lab, team)
+
+
+@pytest.mark.parametrize("withdraw", [withdraw_grant, remove_label])
+async def test_unfinished_update_is_named_instead_of_a_second_removal(lab, team, withdraw):
+    await lab.service("web", "shared-db", labels=BLUE)
+    await lab.join("n1")
+    await lab.settle(lab.duty())
+    staged = drafted("web", labels=BLUE, update=UpdateDraft(parallelism=1, monitor_s=5.0))
+    await lab.services.update(lab.context(), "web", staged)
+    with pytest.raises(Conflict, match="finish the update of service web") as refused:
+        await withdraw(lab, team)
+    assert "--secret-rm" not in refused.value.message
+
+
+async def test_refused_rollback_blames_the_previous_spec(lab, team):
+    await lab.service("web", "red-db", labels=BLUE)
+    ann = team.who("ann")
+    with pytest.raises(PermissionDenied, match=r"^the service holds a secret"):
+        await lab.services.update(lab.context(ann), "web", drafted("web", labels=BLUE))
+    await lab.services.update(lab.context(), "web", drafted("web", labels=BLUE))
+    with pytest.raises(PermissionDenied, match=r"^the previous spec.*`strongroom service update`"):
+        await lab.services.rollback(lab.context(ann), "web")
+
+
+@pytest.mark.parametrize(("own", "other"), [(BLUE, RED), (RED, BLUE)], ids=["member", "deployer"])
+async def test_giving_an_object_away_is_refused_for_its_labels(lab, team, own, other):
+    who = team.who("ann") if own is BLUE else DEPLOYER
+    await lab.service("web", labels=other)
+    await lab.services.update(lab.context(), "web", drafted("web", labels=own))
+    for refused in (
+        lab.services.update(lab.context(who), "web", drafted("web", labels=other)),
+        lab.services.rollback(lab.context(who), "web"),
+        lab.secrets.set_labels(lab.context(who), f"{own['team']}-db", other, ()),
+    ):
+        with pytest.raises(PermissionDenied, match=r"would change the labels.*no longer control"):
+            await refused
+    messages = set()
+    for name in (f"{other['team']}-db", "no-such"):
+        with pytest.raises(PermissionDenied, match="or there is no such object") as denied:
+            await lab.secrets.set_labels(lab.context(who), name, other, ())
+        messages.add(denied.value.message)
+    assert len(messages) == 1
+
+
+async def test_taken_name_may_be_that_of_a_removed_service(lab, team):
+    """Another team cannot tell which of the two it is."""
+    await lab.service("web", labels=RED)
+    ann, mine = team.who("ann"), drafted("web", labels=BLUE)
+    with pytest.raises(AlreadyExists) as in_use:
+        await lab.services.create(lab.context(ann), mine)
+    await lab.services.remove(lab.context(), "web")
+    with pytest.raises(AlreadyExists, match="reserved after its removal") as reserved:
+        await lab.services.create(lab.context(ann), mine)
+    assert in_use.value.message == reserved.value.message
