@@ -25,7 +25,7 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
-from strongroom.cluster.control.rules.ownership import is_exposed
+from strongroom.cluster.control.rules.ownership import describe_overruling, is_exposed
 from strongroom.cluster.control.rules.responses import policy_response
 from strongroom.cluster.control.rules.rollout_steps import (
     can_go_back,
@@ -41,6 +41,7 @@ from strongroom.cluster.protocol.errors import Conflict, NotFound
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.store.records import (
     Kind,
+    Level,
     RolloutKind,
     RolloutRecord,
     RolloutState,
@@ -231,7 +232,10 @@ def _visible_reason(view: View, principal: Principal, rollout: RolloutRecord) ->
     def named(match: re.Match[str]) -> str:
         return match[0] if match[1] in known else "another team's service on "
 
-    return re.sub(rf"(?<![a-z0-9-])([a-z0-9-]+) on (?=(?:{places})\b)", named, rollout.reason)
+    reason = rollout.reason
+    if not in_reach(principal, rollout_resource(view, rollout).labels, Level.CONTROL):
+        reason = reason.replace(f"; {describe_overruling(rollout.name)}", "")  # for the owner
+    return re.sub(rf"(?<![a-z0-9-])([a-z0-9-]+) on (?=(?:{places})\b)", named, reason)
 
 
 def _service_in_reach(

@@ -9,6 +9,7 @@ import pytest
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
 from strongroom.cluster.control.operations.secrets import SecretVersions
 from strongroom.cluster.control.operations.teams import TeamChange, Teams
+from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.rules import rollout_steps, rotation
 from strongroom.cluster.control.rules.ownership import Ownership
 from strongroom.cluster.control.rules.versions import with_version
@@ -123,6 +124,15 @@ async def test_owner_is_told_that_another_team_undid_the_rotation(shared):
     await let_owner_decide(shared.lab)
     await shared.rotate()
     assert (shared.has(), shared.shown()["state"]) == ((3, 3), "finished")
+
+
+async def test_other_team_is_not_told_to_overrule_itself(shared):
+    await shared.set_up()
+    await shared.rotate()
+    grants = {("team", "red"): Level.CONTROL, ("team", "blue"): Level.USE}
+    red = Principal(None, "red", Role.MEMBER, grants=grants)
+    shown = RolloutStatus(shared.lab.requests).inspect(red, shared.rollout)
+    assert shown["reason"] == "trial on n1: unhealthy"
 
 
 async def test_owner_overrules_a_pause(shared):
