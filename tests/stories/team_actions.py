@@ -2,10 +2,13 @@
 
 import copy
 import json
+from typing import Final
 
 from tests.stories.model import MEMBERS, Model, Service
 from tests.stories.story import DENIED, Story, expect, require
 from tests.support.running import wait_until
+
+_OWN_NODES: Final = {"blue": "n1", "red": "n3"}
 
 
 def toggle_reservation(story: Story, node: str, team: str) -> None:
@@ -84,14 +87,18 @@ def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
 def borrow_label(story: Story, team: str) -> None:
     """A member tags a service with the pool that a node of the other team is reserved for.
 
+    An admin reserves that team's own node first, if it is not reserved.
     Whatever the command says, the files decide: see `team_promises`.
     """
     model, member = story.model, MEMBERS[team]
     (other,) = MEMBERS.keys() - {team}
-    nodes = [n for n, one in model.nodes.items() if one.reserved_for == other and not one.evicted]
-    require(nodes and model.allows(member, "control", team))
+    node = _OWN_NODES[other]
+    require(model.nodes[node].reserved_for != team and model.allows(member, "control", team))
     secret = next(name for name, one in model.secrets.items() if one.team == team)
-    line = f"service create tagged -l team={team} -l pool={other} {_on(story, nodes[0])}"
+    line = f"service create tagged -l team={team} -l pool={other} {_on(story, node)}"
+    if model.nodes[node].reserved_for is None:
+        toggle_reservation(story, node, other)
+        story.settle()
     story.run_and_wait(f"{line} --secret {secret}", 0, DENIED, by=member)
 
 
