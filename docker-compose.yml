@@ -61,6 +61,17 @@ x-app: &app
     interval: 5s
     start_period: 600s
 
+x-lab: &lab
+  init: true
+  cap_drop: [ALL]
+  cap_add: [SYS_ADMIN, CHOWN, FOWNER, DAC_OVERRIDE, SETUID, SETGID, SETPCAP, KILL, SYS_PTRACE]
+  # Docker's profile for AppArmor forbids every mount. Its filter of system calls stays in force.
+  security_opt: ["no-new-privileges:true", "apparmor=unconfined"]
+  pids_limit: 1000
+  ports: ["127.0.0.1:${STRONGROOM_PAGE:-8000}:${STRONGROOM_PAGE:-8000}"]
+  # A published port does not lead to the container's loopback address. No other container is on its network.
+  environment: {STRONGROOM_UI_LISTEN: 0.0.0.0, STRONGROOM_UI_PORT: "${STRONGROOM_PAGE:-8000}"}
+
 services:
   m1:
     <<: *manager
@@ -192,20 +203,12 @@ services:
   # `strongroom lab` and `strongroom dev` for those without Linux: docker compose run --rm --service-ports lab
   # Its agents mount and give each service namespaces and a uid of its own, so it is root.
   # docs/how-to/lab-image.md says what each capability is needed for.
-  lab: &lab
+  lab:
+    <<: *lab
     image: strongroom-lab
     build: &lab-build {context: ., target: lab, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}"}}
     profiles: [lab]
-    init: true
-    cap_drop: [ALL]
-    cap_add: [SYS_ADMIN, CHOWN, FOWNER, DAC_OVERRIDE, SETUID, SETGID, SETPCAP, KILL, SYS_PTRACE]
-    # Docker's profile for AppArmor forbids every mount. Its filter of system calls stays in force.
-    security_opt: ["no-new-privileges:true", "apparmor=unconfined"]
-    pids_limit: 1000
     networks: [lab]
-    ports: ["127.0.0.1:${STRONGROOM_PAGE:-8000}:${STRONGROOM_PAGE:-8000}"]
-    # A published port does not lead to the container's loopback address. No other container is on its network.
-    environment: {STRONGROOM_UI_LISTEN: 0.0.0.0, STRONGROOM_UI_PORT: "${STRONGROOM_PAGE:-8000}"}
 
   # The lab with a route out, to the trainer's board, and a volume for the student's key. It is the same image under a
   # name of its own, so that `docker compose run` builds it and does not look for it in a registry.
