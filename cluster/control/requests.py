@@ -197,6 +197,19 @@ def check_labels_of_others(view: View, principal: Principal, steps: Sequence[Ste
                 )
 
 
+def _distinction(entry: AuditEntry) -> str:
+    """Return what prevents the merging of refusals with the same caller, action and kind."""
+    if entry.action == Action.IMAGE_SIGN.value:
+        # The detail begins with one of a few codes. A damaged file must not hide the use of
+        # another's key.
+        return entry.detail.partition(":")[0]
+    if entry.action == Action.OPERATOR_LOGIN.value:
+        # People share addresses. The resource names a proven person, and the detail may end with
+        # the entry that a directory found; neither is text that a caller can make up.
+        return entry.resource.partition("/")[2] or entry.detail.partition(": ")[2]
+    return ""
+
+
 class Refusals:
     """Collects refusals in memory and commits them once per window."""
 
@@ -209,10 +222,7 @@ class Refusals:
 
     def note(self, entry: AuditEntry) -> None:
         """Count a refusal. Memory is bounded by `TABLE_SIZE`."""
-        # A refused signature's detail begins with one of a few codes. A damaged file must not hide
-        # the use of another's key.
-        code = entry.detail.partition(":")[0] if entry.action == Action.IMAGE_SIGN.value else ""
-        key = (entry.caller, entry.action, entry.resource.partition("/")[0], code)
+        key = (entry.caller, entry.action, entry.resource.partition("/")[0], _distinction(entry))
         held = self._table.get(key)
         if held is not None:
             self._table[key] = msgspec.structs.replace(held, count=held.count + entry.count)

@@ -78,7 +78,7 @@ async def verify_servers(sign_on: SignOnRecord, directory: Directory, now_s: flo
         if not await reader.sees_people(directory.base):
             raise InvalidRequest(
                 f"the reader finds nobody with {directory.name_attribute} below {directory.base} "
-                f"at {reader.url}; check --base, --preset and the reader's rights"
+                f"at {reader.url}; check --base, --preset, --name-attribute and the reader's rights"
             )
         for group in filter(None, (sign_on.admin_group, *sign_on.required_groups)):
             if not is_within(group, directory.group_base) or not await reader.sees(group):

@@ -254,6 +254,7 @@ async def test_wrong_settings_are_refused_with_the_reason_and_change_nothing(sce
         ({"base": f"ou=staff,{SUFFIX}"}, "finds nobody with uid"),
         ({"preset": "ad"}, "finds nobody with sAMAccountName"),
         ({"name_attribute": "uid)(cn"}, "one attribute"),
+        ({"name_attribute": "uidd"}, "finds nobody with uidd.*--name-attribute"),
         ({"admin_group": "admins"}, "--admin-group takes a distinguished name"),
         ({"required_groups": [f"cn=staff,{GROUPS}"]}, "finds no group"),
         ({"ttl_s": 1.0}, "5 minutes to 24 hours"),
@@ -266,3 +267,22 @@ async def test_wrong_settings_are_refused_with_the_reason_and_change_nothing(sce
 async def test_only_admins_look_people_up(scene):
     with pytest.raises(PermissionDenied):
         await scene.founded.cases.directory.test(Principal(None, "eve", Role.AUDITOR), "bob")
+
+
+async def test_the_audit_does_not_merge_the_refusals_of_different_people(scene):
+    staff = scene.server.add_group("staff", scene.server.add_person("bob"))
+    scene.server.add_person("carol")
+    scene.server.add_person("dave")
+    await scene.connect(required_groups=[staff])
+    guesses = ((name, "wrong") for name in ("nobody", "no one", "bob", "bob", "carol"))
+    for name, password in (*guesses, ("carol", None), ("dave", None)):
+        with pytest.raises(PermissionDenied):
+            await scene.login(name, password)
+    entries = scene.founded.cases.refusals.take()
+    assert [(one.resource, one.detail.partition(": ")[2], one.count) for one in entries] == [
+        ("operator", "", 2),
+        ("operator", f"uid=bob,{PEOPLE}", 2),
+        ("operator", f"uid=carol,{PEOPLE}", 1),
+        ("operator/carol", "", 1),
+        ("operator/dave", "", 1),
+    ]
