@@ -33,11 +33,19 @@ def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) 
     warnings = []
     if demoted := [one.id for one in people if _is_demoted(one, after)]:
         warnings.append(f"no longer admins, as they are not in the admin group: {_join(demoted)}")
-    if unproven := [one.id for one in people if _needs_admission(one, before, after)]:
+    unproven = [one for one in people if _needs_admission(one, before, after)]
+    if names := [one.id for one in unproven if _can_claim_match(one, after)]:
         warnings.append(
             "these operators have no verified claim that recognises them if their subject changes; "
-            f"hand them over with `strongroom operator admit NAME`: {_join(unproven)}"
+            f"hand them over with `strongroom operator admit NAME`: {_join(names)}"
         )
+    if names := [one.id for one in unproven if not _can_claim_match(one, after)]:
+        warnings.append(
+            "these operators are not named from an email address, so their people would get new "
+            f"operators; before they log in, {_advise_hand_over('NAME')}: {_join(names)}"
+        )
+    if before is not None and (before.directory is None) != (after.directory is None):
+        warnings += _warn_of_other_kind(view, people)
     if before is not None:
         dropped = {
             "--client-secret-file": before.client_secret and not after.client_secret,
@@ -57,7 +65,7 @@ def hand_over(
     """Return the decision that gives an operator, with their teams, to a person at the provider.
 
     Without `subject`, that is the next person who signs on with the operator's claim, verified or
-    not. Raises Conflict for an operator who needs no hand-over.
+    not. Raises Conflict for an operator who needs no hand-over, or whose claim nobody can have.
     """
     operator, name = stored.record, stored.record.id
     if operator.person is None:
@@ -68,14 +76,21 @@ def hand_over(
             f"operator {name} is not removed, and may sign on; if their login is refused, add the "
             "--subject that it prints"
         )
+    if not subject and not _can_claim_match(operator, sign_on.record):
+        raise Conflict(
+            f"operator {name} is not named from an email address, so no login would match; "
+            + _advise_hand_over(name)
+        )
     if not subject.isprintable() or len(subject) > _LONGEST_SUBJECT:
         raise InvalidRequest("this is no subject; copy it from the refused login")
     person = Person(sign_on.record.issuer, subject or ANY_SUBJECT)
     for other in (one.record for one in view.operators.values()):
         if subject and other.person == person and other.id != name:
+            is_removed = other.removed_at is not None and not other.waits
+            removal = "" if is_removed else f"`strongroom operator rm {other.id}`, then "
             raise Conflict(
-                f"this person is operator {other.id} already; first run `strongroom operator rm "
-                f"{other.id}`, then `strongroom operator admit {other.id}`"
+                f"this person is operator {other.id} already; first run {removal}`strongroom "
+                f"operator admit {other.id}`, and repeat this command"
             )
     # The claim is that of the former person, and would hand the operator back to them.
     claim = None if subject else operator.claim
@@ -88,6 +103,34 @@ def hand_over(
     after = replace(operator, person=person, claim=claim, serials=(), enrolment=None)
     response: AdmittedOperator = {"name": name, "handed_to": whom}
     return Decision([Require(sign_on), Replace(stored, after)], response, detail=f"to {whom}")
+
+
+def _warn_of_other_kind(view: View, people: Sequence[OperatorRecord]) -> Iterator[str]:
+    """Yield the warnings for a change from a directory to a provider, or the other way."""
+    if any(one.serials for one in people):
+        yield (
+            "earlier logins stay valid until they expire, and no directory check ends them; if "
+            "somebody leaves before that, run `strongroom operator rm NAME`"
+        )
+    if teams := [one.record.id for one in view.teams.intact() if one.record.groups]:
+        yield (
+            "a directory and a provider usually name groups differently; replace those of these "
+            f"teams with `strongroom team update TEAM --group NEW --no-group OLD`: {_join(teams)}"
+        )
+
+
+def _can_claim_match(operator: OperatorRecord, sign_on: SignOnRecord) -> bool:
+    """Return False if people are named by email address, and this operator was not."""
+    names_by_email = sign_on.directory is None and sign_on.name_claim == "email"
+    return not names_by_email or operator.claim is None or "@" in operator.claim.value
+
+
+def _advise_hand_over(name: str) -> str:
+    return (
+        f"run `strongroom operator admit {name} --subject SUBJECT` with their `sub` at the "
+        "provider, or first choose a claim that has their former name with `sign-on set "
+        "--name-claim`"
+    )
 
 
 def _list_people(view: View) -> Iterator[Stored[OperatorRecord]]:
@@ -121,6 +164,8 @@ def _needs_admission(
     if claim is None:
         has_new_client = before is not None and before.client_id != after.client_id
         return person.issuer != after.issuer or has_new_client
+    if claim.why_ended:
+        return False
     has_account = claim.account and person.issuer == after.issuer
     is_verified = claim.verified and after.name_claim == "email"
     return _is_from_former(operator, after) and not (has_account or is_verified)

@@ -131,8 +131,9 @@ def _has_claim_like(operator: OperatorRecord, who: SignedOn) -> bool:
 def _unless_removed(stored: Stored[OperatorRecord]) -> Stored[OperatorRecord]:
     name = stored.record.id
     if stored.record.removed_at is not None:
+        state = "is suspended since a restore" if stored.record.waits else "was removed"
         raise PermissionDenied(
-            f"operator {name} was removed; an admin lets them sign on again with `strongroom "
+            f"operator {name} {state}; an admin lets them sign on again with `strongroom "
             f"operator admit {name}`"
         )
     return stored

@@ -19,7 +19,10 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield what the periodic check could not do, whose access it ended, and unusable groups."""
     stored = view.sign_on.get(SIGN_ON_ID)
     directory = stored.record.directory if stored else None
-    if directory is None or not (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
+    if not (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
+        return
+    if directory is None:
+        yield from _report_leavers(view)
         return
     if directory.failure:
         yield {
@@ -33,16 +36,21 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
             "reader's rights with `strongroom sign-on test NAME`, or run `strongroom operator rm "
             "NAME`"
         )
+    yield from _report_leavers(view)
+    if names := sorted(name for name, dn in collect_spellings(view).items() if dn is None):
+        yield _weak(
+            f"teams name groups that match nobody in a directory: {list_some(names)}; use the "
+            "distinguished names that `strongroom sign-on test NAME` shows"
+        )
+
+
+def _report_leavers(view: View) -> Iterator[Finding]:
+    """What leavers made outlasts the directory, so this does not depend on the settings."""
     operators = (one.record for one in view.operators.intact() if one.record.removed_at is None)
     if ended := sorted(one.id for one in operators if one.claim and one.claim.why_ended):
         yield _weak(
             f"the directory ended the access of {list_some(ended)}; if they have left, run "
             "`strongroom operator rm NAME`, which lists what they made that still gives access"
-        )
-    if names := sorted(name for name, dn in collect_spellings(view).items() if dn is None):
-        yield _weak(
-            f"teams name groups that match nobody in a directory: {list_some(names)}; use the "
-            "distinguished names that `strongroom sign-on test NAME` shows"
         )
 
 

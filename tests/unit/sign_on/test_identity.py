@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.sign_on import identity
 from strongroom.cluster.store.records import Person
+from strongroom.cluster.store.records.members import NOT_ADMITTED
 from tests.unit.sign_on.scene import scene
 
 __all__ = ["scene"]
@@ -117,3 +118,26 @@ async def test_people_keep_their_operators_where_subjects_differ_by_client(scene
         await scene.login("dave", aud="new", sub="3", oid="another", email_verified=True)
     await scene.move(client_id="new")
     assert (await scene.login("mallory", aud="new", oid="c"))["name"] == "mallory-example.org"
+
+
+async def test_the_advice_frees_a_person_who_got_a_second_operator(scene):
+    await scene.connect()
+    await scene.login("bob")
+    await scene.move()
+    second = await name_of(scene, "1", "robert@example.org")
+    with pytest.raises(Conflict, match=f"operator rm {second}"):
+        await admit(scene, BOB, "1")
+    await scene.founded.cases.operators.remove(scene.context(), second)
+    with pytest.raises(Conflict, match=f"first run `strongroom operator admit {second}`"):
+        await admit(scene, BOB, "1")
+    await admit(scene, second)
+    await admit(scene, BOB, "1")
+    assert await name_of(scene, "1", "robert@example.org") == BOB
+
+
+async def test_who_waits_after_a_restore_is_not_told_that_they_were_removed(scene):
+    await scene.connect()
+    await scene.login("bob")
+    await scene.rewrite(replace(scene.operator(BOB), removed_at=NOT_ADMITTED))
+    with pytest.raises(PermissionDenied, match=f"suspended since a restore; .* admit {BOB}"):
+        await scene.login("bob")
