@@ -34,7 +34,7 @@ WITHOUT: Final = {
     "agent/certificates/certificates.py::_pem": "a chain that `received-leaf` took",
     "agent/cli/exec.py::_asked": FRAMED,
     "agent/cli/ls.py::run": FRAMED,
-    "agent/cli/spiffe.py::_place": FRAMED,
+    "agent/cli/spiffe.py::_describe": FRAMED,
     "agent/identity.py::AgentIdentity.validity": "the own leaf, which `own-leaf` took",
     "agent/joining.py::_with_renewed_authorities": "bundles that `TrustBundle.verify` took",
     "cluster/backup/authorities.py::_has_expired": STORE,
@@ -68,7 +68,8 @@ WITHOUT: Final = {
     "cluster/cli/login_provider.py::_Exchange.redeem": "a URI that was built a moment ago",
     "cluster/sign_on/admission.py::Admission._decide": STORE,
     "cluster/sign_on/logins.py::Logins._find_reply": STORE,
-    "cluster/ui/views.py::timeline": MANAGER,
+    "cluster/ui/timeline.py::timeline": MANAGER,
+    "cluster/ui/views/secrets.py::problem_of": MANAGER,
     "cluster/pki/tls.py::key_id_of": STORE,
     "cluster/store/records/codec.py::find_newer_field": "a record that was encoded a moment ago",
 }
