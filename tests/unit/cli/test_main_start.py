@@ -75,6 +75,11 @@ def verbs(noun: str, asked: str | None) -> dict[str, Parser]:
     return added[0].choices if added else {}
 
 
+def defaults(parser):
+    """Return a verb's defaults; of a handler that is bound to its parser, the function."""
+    return {name: getattr(value, "func", value) for name, value in parser._defaults.items()}
+
+
 @pytest.mark.parametrize("noun", COMMANDS)
 def test_a_verb_is_the_same_without_the_others(noun: str) -> None:
     """The flags of the others are not made: that took longer than the request."""
@@ -84,7 +89,7 @@ def test_a_verb_is_the_same_without_the_others(noun: str) -> None:
         assert list(alone) == list(everything)
         assert alone[name].format_help() == parser.format_help()
         assert [other for other in alone if len(alone[other]._actions)] == [name]
-        assert alone[name]._defaults == parser._defaults
+        assert defaults(alone[name]) == defaults(parser)
 
 
 def test_wrong_words_exit_2(run: Run) -> None:
