@@ -1,7 +1,7 @@
 """`strongroom operator`: adds, lists and removes operators; on this machine, enrols, signs on and
 renews."""
 
-from argparse import Namespace
+from argparse import SUPPRESS, Namespace
 from datetime import datetime
 from typing import TYPE_CHECKING
 
@@ -170,6 +170,7 @@ def _add_context_name(parser: Parser) -> None:
     parser.add_argument(
         "--context",
         metavar="NAME",
+        default=SUPPRESS,  # keeps a --context from before the command
         help="name of the context (saved address and credentials) to write",
     )
 

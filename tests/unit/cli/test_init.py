@@ -309,6 +309,16 @@ def test_enrol_writes_a_context(
     assert files.load(files.current()).operator == "bob"
 
 
+def test_the_name_of_a_new_context_may_come_before_the_command(
+    run: Run, files: ContextFiles, founding: Canned, join_listener: Canned, token: str
+) -> None:
+    init = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
+    assert run("--context", "prod", *init, "--unlock-key-file", "-").code == 0
+    enrol = ("operator", "enrol", "--manager", join_listener.endpoint)
+    assert run("--context", "bob", *enrol, stdin=token.encode()).code == 0
+    assert files.names() == ["bob", "prod"]
+
+
 def test_a_further_context_does_not_take_the_place_of_the_one_in_use(
     run: Run,
     files: ContextFiles,
