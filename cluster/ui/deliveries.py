@@ -71,7 +71,7 @@ def with_states(receipts: Sequence[Receipt]) -> list[ReceiptWithState]:
     """Return the receipts, each with its `delivery`."""
     newest: dict[tuple[str, object, object], int] = {}
     for row in receipts:
-        if row.get("acked_at"):
+        if row.get("acked_at") and not row.get("dropped_at"):  # a rollback drops the newer one
             key = _holder(row)
             newest[key] = max(newest.get(key, 0), row["version"])
     return [{**row, "delivery": state_of(row, newest.get(_holder(row), 0))} for row in receipts]

@@ -32,7 +32,7 @@ LONG_NAME: Final = 22
 MOSAIC_SHAPE: Final = 1.5
 """A group of squares is this many times as wide as it is high."""
 FEWEST_IN_ROW: Final = 6
-_AWAY: Final = {"down": "cut off", "evicted": "evicted", "unknown": "never connected"}
+_AWAY: Final = {"down": "cut off", "evicted": "evicted", "unknown": "not connected yet"}
 
 
 class Manager(NamedTuple):

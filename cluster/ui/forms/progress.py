@@ -55,7 +55,8 @@ def describe_rollout(rollout: RolloutProgress) -> Line:
     nodes = f"{reached} of {total} {'node' if total == 1 else 'nodes'}"
     state, reason = rollout.get("state", "finished"), rollout.get("reason")
     if not rollout["done"]:
-        return Line("warn", f"delivering: on {nodes} so far")
+        so_far = f"delivering: on {nodes} so far"
+        return Line("warn", so_far if total else "stored, but no node has it yet")
     if rollout.get("superseded_by"):
         return Line("bad", "a newer change superseded this one before it was on every node")
     if state == "paused":

@@ -131,6 +131,11 @@ def test_what_a_node_keeps_is_never_understated() -> None:
     assert by_node(gone) == {"n1": [Delivery(2, "dropped")]}
 
 
+def test_a_version_is_mounted_again_after_a_rollback() -> None:
+    rolled_back = [receipt("n1", 1, 1, 6), receipt("n1", 2, 4, 5, 6)]
+    assert by_node(rolled_back) == {"n1": [Delivery(1, "mounted")]}
+
+
 def test_matrix_shows_who_has_what_and_had(page: Browser, manager: Canned) -> None:
     seen = page.get("/deliveries?name=d&label=a=b&node=n&after=b&limit=9")
     assert (

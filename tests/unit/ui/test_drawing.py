@@ -64,6 +64,12 @@ def text_of(html: str) -> str:
     return " ".join(re.sub(r"<[^>]*>", " ", html).split())
 
 
+def test_a_restored_node_is_not_said_to_have_never_connected() -> None:
+    """Its state is unknown, as that of a node that has only joined."""
+    (drawn,) = picture([], {"nodes": [node("n1", "unknown")]}).below
+    assert drawn.away == "not connected yet"
+
+
 @pytest.mark.parametrize("count", range(13))
 def test_every_node_is_drawn_once_and_what_fails_comes_first(count: int) -> None:
     nodes = [node(f"n{n:02}", services=n % 5) for n in range(count)]
