@@ -22,6 +22,11 @@ _HARMFUL: Final = re.compile(
 )
 """Words that delete, cut off or give up a protection. A message may name such a command with its
 condition, but it gets no line of its own to copy."""
+_INCOMPLETE: Final = re.compile(
+    r"strongroom (init|join|operator (add|enrol)|token create|store migrate"
+    r"|(secret|config|service|rollout) (inspect|logs|ps|rotate|update|versions))"
+)
+"""Commands that messages name without the arguments that they require."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +58,7 @@ class Commands:
         Such a text can quote a node, a hook or the page's own address.
         """
         is_safe = _PLAIN.fullmatch(line) and not _HARMFUL.search(line)
-        return self.for_context(line) if is_safe else None
+        return self.for_context(line) if is_safe and not _INCOMPLETE.fullmatch(line) else None
 
 
 def explained(message: str) -> Markup:

@@ -159,7 +159,8 @@ class Pages:
         self._kept: dict[str, Any] = {}
         self._tabs = [one for one in VIEWS if one.heading]
         self._commands = Commands(getattr(args, "context", None))
-        self.offers = Offers(args, clock) if getattr(args, "edit", False) else None
+        rights = Offers(args, clock)
+        self.offers = rights if getattr(args, "edit", False) else None
         self._templates = _Templates(
             loader=FileSystemLoader(_HERE / "templates"),
             autoescape=True,
@@ -173,6 +174,7 @@ class Pages:
             "command": self._commands.command,
             "named_in": self._commands.named_in,
             "offers": self.offers,
+            "rights": rights,
             "navigation": self._tabs,
         }
 

@@ -1,4 +1,4 @@
-"""Which forms the page offers to its operator.
+"""Which forms and commands the page offers to its operator.
 
 This only hides what would be refused: the managers authorise every request themselves.
 """
@@ -55,6 +55,10 @@ class Offers:
         """Return the label that a member's new objects need, if there is no choice."""
         labels = self.controlled_labels()
         return labels[0] if len(labels) == 1 else ""
+
+    def label_flags(self) -> list[str]:
+        """Return the flag that a command needs to create an object; an admin's needs none."""
+        return [] if self.is_admin() else ["--label", self.suggested_label() or "KEY=VALUE"]
 
     def _refresh(self) -> None:
         now_s = self._clock.monotonic_s()

@@ -138,6 +138,11 @@ def test_commands_are_for_the_chosen_cluster_and_quoted() -> None:
     assert named == ["strongroom unlock", "strongroom --context lab node ls", "strongroom-agent ls"]
 
 
+def test_a_command_without_its_arguments_is_not_offered() -> None:
+    message = "run `strongroom operator enrol`, `strongroom secret rotate` or `strongroom status`"
+    assert Commands(None).named_in(message) == ["strongroom status"]
+
+
 @pytest.mark.threat("T-172")
 @pytest.mark.control("T-172", without="cluster/ui/commands.py::Commands")
 @pytest.mark.parametrize(

@@ -45,6 +45,24 @@ def test_no_rollback_to_what_a_hook_replaced_is_suggested(page: Browser, manager
     assert found == ["where db", "rotation db", "rotate db --generate"]
 
 
+@pytest.mark.parametrize(
+    ("level", "changes", "creates"),
+    [
+        ("use", [], []),
+        ("control", ["rotate db FILE", "rollback db --to 1"], ["NAME FILE --label team=red"]),
+    ],
+)
+def test_a_member_gets_only_commands_that_their_teams_allow(
+    page: Browser, manager: Canned, files: ContextFiles, context: Context, level, changes, creates
+) -> None:
+    files.save(context._replace(role="member"))
+    team = {"members": {context.operator: "control"}, "groups": {}, "grants": {"team=red": level}}
+    manager.on("GET /v1/teams", (200, {"teams": [team]}))
+    manager.on("GET /v1/search", (200, {"found": 0, "attention": {}, "secrets": []}))
+    assert suggested(page, manager) == ["where db", *changes]
+    assert re.findall("strongroom secret create (.*?)<", page.get("/secrets").text) == creates
+
+
 def test_a_refused_section_is_not_requested_again(page: Browser, manager: Canned) -> None:
     """Each refusal is an entry of the audit log, and the page updates itself."""
     manager.on("GET /v1/secrets/db/access", (403, {"code": "permission_denied", "message": "no"}))
