@@ -211,7 +211,12 @@ def _credential(version: dict[str, Any]) -> str:
 def issue(path: str, file: str) -> dict[str, object]:
     """Write a new credential to a new file, and return the counts."""
     # The file comes first: a credential that cannot be written would be valid and nobody's.
-    descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    try:
+        descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    except FileExistsError:
+        raise ValueError(
+            f"{file} exists, so nothing was issued; remove it first, or name a new file"
+        ) from None
     with os.fdopen(descriptor, "w") as new:
         try:
             answer = ask(path, do="issue")
@@ -220,6 +225,15 @@ def issue(path: str, file: str) -> dict[str, object]:
             raise
         new.write(str(answer.pop("credential")))
     return answer
+
+
+def revoke(path: str, number: str) -> dict[str, object]:
+    """Revoke a credential, and return the counts."""
+    # A number that is not given out yet would revoke a later credential.
+    issued = len(ask(path, do="list")["credentials"])
+    if not number.isdecimal() or not 1 <= int(number) <= issued:
+        raise ValueError(f"no credential has the number {number}; `list` shows the numbers")
+    return ask(path, do="revoke", number=int(number))
 
 
 def write_list(path: str) -> None:
@@ -238,7 +252,7 @@ def main(words: list[str]) -> None:
         case ["issue", path, file]:
             sys.stdout.write(f"{json.dumps(issue(path, file))}\n")
         case ["revoke", path, number]:
-            sys.stdout.write(f"{json.dumps(ask(path, do='revoke', number=int(number)))}\n")
+            sys.stdout.write(f"{json.dumps(revoke(path, number))}\n")
         case ["revoke", path]:
             sys.stdout.write(f"{json.dumps(ask(path, do='revoke-older'))}\n")
         case ["hook", path]:

@@ -15,8 +15,9 @@ from strongroom.lab.steps.placing import start_third_party
 from strongroom.lab.tasks import provider, supervisor
 
 COMMANDS = """`shop order` places an order, and `shop restart` runs `shop/start.sh` again. At the
-third party, `third-party list` shows the keys, `third-party issue FILE` writes a new one to a file,
-`third-party try FILE` tests one, and `third-party revoke NUMBER` revokes one."""
+third party, `third-party list` shows the keys, `third-party issue FILE` writes a new one to a file
+that does not exist yet, `third-party try FILE` tests one, and `third-party revoke NUMBER` revokes
+one."""
 """The last paragraph of each of these tasks' texts."""
 
 _PROGRAM = (sys.executable, "-P", "-m", "strongroom.lab.tasks.supervisor")

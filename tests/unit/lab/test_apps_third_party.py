@@ -1,4 +1,4 @@
-"""The third party's console issues no credential that nobody holds."""
+"""The third party's console issues no credential that nobody holds, and revokes only its own."""
 
 import json
 import subprocess
@@ -34,7 +34,9 @@ def test_credential_is_issued_only_into_a_new_file(console: Path, tmp_path: Path
     before = new.read_text()
     again = ask("issue", console, new)
     assert again.returncode == 1
-    assert again.stderr == f"third party: [Errno 17] File exists: '{new}'\n"
+    assert again.stderr == (
+        f"third party: {new} exists, so nothing was issued; remove it first, or name a new file\n"
+    )
     assert new.read_text() == before
     assert json.loads(ask("usage", console).stdout)["accepted"] == [0]
 
@@ -43,3 +45,15 @@ def test_no_file_is_left_when_nothing_was_issued(tmp_path: Path) -> None:
     failed = ask("issue", tmp_path / "nobody", tmp_path / "new")
     assert len(failed.stderr.splitlines()) == 1
     assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize("number", ["2", "0", "-1", "D5ee-P"])
+def test_only_an_issued_credential_is_revoked(console: Path, tmp_path: Path, number: str) -> None:
+    ask("issue", console, tmp_path / "first")
+    refused = ask("revoke", console, number)
+    ask("issue", console, tmp_path / "second")
+    assert "revoked" not in ask("list", console).stdout
+    assert refused.returncode == 1
+    assert f"no credential has the number {number}; `list` shows the numbers" in refused.stderr
+    assert ask("revoke", console, "2").returncode == 0
+    assert ask("knows", console, tmp_path / "second").returncode == 1
