@@ -83,7 +83,11 @@ def _join(arguments: argparse.Namespace, layout: Layout) -> int:
     if "LAB" in os.environ and file.is_relative_to(os.environ["LAB"]):
         raise LabError("this directory ends with the task; type `exit`, and join then")
     name = " ".join(arguments.name)
-    membership.join(file, arguments.address, arguments.code, name)
+    if replaced := membership.join(file, arguments.address, arguments.code, name):
+        sys.stdout.write(
+            f"{file} had the key of {replaced}, whose results stay under that name; join as "
+            f"{replaced} to go back. Students who share a machine each need `--student FILE`.\n"
+        )
     told = f"You are in the class as {name}. Start a task with `strongroom lab task NAME`"
     place = "" if layout.repository or arguments.student else ", in this directory"
     sys.stdout.write(f"{adapt_commands(told)}{place}.\n")

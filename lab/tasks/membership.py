@@ -50,16 +50,19 @@ def _beside(student: Path) -> Path:
     return student.with_name(f"{student.name}.board")
 
 
-def join(file: Path, address: str, code: str, name: str) -> None:
-    """Get a key from a board, and save both. Raises LabError.
+def join(file: Path, address: str, code: str, name: str) -> str:
+    """Get a key from a board, and save both; return the name that it replaces, if any.
 
-    Joining again under the same name keeps key and results, and changes the address.
+    Joining again under the same name keeps key and results, and changes the address. The name
+    before the present one can be taken back. Raises LabError.
     """
     check_name(name)
     if name == "NAME":
         raise LabError("type your own name in place of NAME")
     before = Student.load(file) if file.exists() else None
-    proof = before.proof if before and before.name == name else ""
+    old = file.with_name(f"{file.name}.old")
+    known = (Student.load(one) for one in (file, old) if one.exists())
+    proof = next((one.proof for one in known if one.name == name), "")
     response = _send(address, "/join", Joining(code, name, proof))
     if not is_key(response.key):
         raise LabError(f"{address} is not the board of a class; ask the trainer for its address")
@@ -67,9 +70,10 @@ def join(file: Path, address: str, code: str, name: str) -> None:
     with files.locked(file):
         earlier = Membership.load(file) if student == before else None
         if before and student != before:
-            files.write_private(file.with_name(f"{file.name}.old"), f"{before}\n")
+            files.write_private(old, f"{before}\n")
         files.write_private(file, f"{student}\n")
         Membership(address, response.solutions, earlier.solved if earlier else []).save(file)
+    return before.name if before and before.name != name else ""
 
 
 def report(file: Path, progress: Progress) -> str:

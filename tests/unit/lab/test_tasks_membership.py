@@ -1,0 +1,43 @@
+"""A student's machine joins a board, also under a second name."""
+
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from strongroom.lab.tasks import membership
+from strongroom.lab.tasks.results import Class, Student
+from tests.support.ports import free_ports
+from tests.support.running import wait_until
+
+CLASS = (sys.executable, "-m", "strongroom", "lab", "class")
+
+
+@pytest.fixture
+def board(tmp_path: Path) -> Iterator[tuple[str, str]]:
+    file, (port,) = tmp_path / "class.key", free_ports(1)
+
+    def listens() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    with subprocess.Popen([*CLASS, "page", "--listen-port", str(port), "--file", file]) as page:
+        try:
+            wait_until(lambda: file.exists() and listens(), "the board serves")
+            yield f"127.0.0.1:{port}", Class.load(file).code
+        finally:
+            page.kill()
+
+
+def test_second_name_is_announced_and_the_first_comes_back(board, tmp_path: Path) -> None:
+    file = tmp_path / "student.key"
+    membership.join(file, *board, "alice")
+    alice = Student.load(file)
+    joining = [*CLASS, "join", *board, "bob", "--student", file]
+    told = subprocess.run(joining, capture_output=True, text=True, check=True).stdout
+    membership.join(file, *board, "alice")
+    assert Student.load(file) == alice
+    assert "had the key of alice" in told
