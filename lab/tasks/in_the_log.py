@@ -1,13 +1,17 @@
 """`in-the-log`: a key in debug lines, and in the line of an error that is rarely seen."""
 
 import secrets
+import subprocess
+import time
 from collections.abc import Iterator
 
+from strongroom.lab.layout import PYTHON
 from strongroom.lab.stage import Lab
 from strongroom.lab.tasks import provider, shop, supervisor
 from strongroom.lab.tasks.task import Difficulty, Facts, Task
 
 _ORDERS = 12
+_START_S = 10.0
 
 
 def _set_up(lab: Lab) -> Facts:
@@ -35,6 +39,35 @@ def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
         yield f"a valid key is in {supervisor.LOG}, after one paid order and one that failed"
     if b"tea" not in log[before:] or unknown.encode() not in log[before:]:
         yield f"{supervisor.LOG} does not name the item of each order, paid or failed"
+    if (lab.layout.task / "shop").is_dir() and _logs_key_at_debug_level(lab):
+        yield "the shop logs its key as soon as somebody sets LOG_LEVEL=debug"
+
+
+def _logs_key_at_debug_level(lab: Lab) -> bool:
+    """Run a second copy of the learner's program with a made-up key, and place an order."""
+    key, port = secrets.token_hex(20), lab.layout.story_port(1)
+    environment = {
+        "API_KEY": key,
+        "API_PORT": str(lab.layout.third_party_port),
+        "LOG_LEVEL": "debug",
+        "SHOP_PORT": str(port),
+    }
+    with subprocess.Popen(
+        [PYTHON, "-u", "shop.py"],
+        cwd=lab.layout.task / "shop",
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    ) as copy:
+        deadline = time.monotonic() + _START_S
+        while copy.poll() is None and time.monotonic() < deadline:
+            if supervisor.order(port, "tea"):
+                break
+            time.sleep(0.05)
+        copy.kill()
+        logged = copy.communicate()[0]
+    return key.encode() in logged or provider.has_valid_credential(lab, logged)
 
 
 TASK = Task(
@@ -43,8 +76,9 @@ TASK = Task(
     difficulty=Difficulty.MEDIUM,
     minutes=15,
     text=f"""Support attached `shop.log` to a public ticket, and the shop's key is in it. Make that
-    key useless, and make sure that the shop logs no key again. Orders must work, and support still
-    needs a line with the item for each order, also for one that fails, such as `shop order cake`.
+    key useless, and make sure that the shop logs no key again, at any log level. Orders must work,
+    and support still needs a line with the item for each order, also for one that fails, such as
+    `shop order cake`.
 
     {shop.COMMANDS}""",
     hints=(

@@ -121,6 +121,11 @@ WALKS = (
             "an order is not paid",
         ),
         ("cp kept shop/shop.py; shop restart", "a valid key is in shop.log"),
+        (
+            f"""sed -i 's/, request %s", item, headers/", item/' shop/shop.py
+            sed -i s/=debug/=info/ shop/start.sh; {NEW_SHOP_KEY}; third-party revoke""",
+            "as soon as somebody sets LOG_LEVEL=debug",
+        ),
         (SOLUTION, SOLVED),
     ),
     walk(
