@@ -10,7 +10,8 @@ from tests.support.running import RunningCluster, running_cluster
 PICTURES: Final = Path(__file__).parents[1] / "docs" / "images"
 PAGES: Final = (("picture", "/picture", "#picture"), ("secrets", "/deliveries", ".legend"))
 """Name, path, and the element that a picture ends with."""
-WIDTH: Final = 900
+WIDTH: Final = 1280
+HEIGHT: Final = 520
 SECRETS: Final = ("api-key", "db-password", "mail-password", "session-key", "signing-key")
 
 
@@ -39,7 +40,7 @@ def main() -> None:
                 tab.open(f"{origin}{path}")
                 tab.wait_for(f"location.href === {origin + path!r}")
                 tab.wait_for("document.getElementById('live')?.textContent === 'live'")
-                (PICTURES / f"ui-{name}.png").write_bytes(tab.picture(WIDTH, end))
+                (PICTURES / f"ui-{name}.png").write_bytes(tab.picture(WIDTH, end, HEIGHT))
 
 
 if __name__ == "__main__":
