@@ -74,6 +74,7 @@ class Room:
         """Run commands in a second terminal."""
         layout = self.place.layout
         prepare = f". {layout.state}/env; PATH={layout.apps}/words:$PATH; cd {layout.task}\n"
+        prepare += "LAB_ENGINE=etcd\n"
         done = finished(["bash", "-ec", prepare + script])
         assert done.returncode == 0, done
 
