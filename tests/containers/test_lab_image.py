@@ -36,6 +36,23 @@ print(json.dumps({"status": response.status, "cookie": cookie, "body": response.
 """
 OTHER_ADDRESS = ("docker", "network", "inspect", "bridge", "--format", "{{json .IPAM.Config}}")
 THIS_MACHINE, OTHER_MACHINE = "192.0.2.1", "192.0.2.7"
+FORWARD = f"""
+import asyncio, sys
+async def copy(source, sink):
+    while data := await source.read(65536):
+        sink.write(data)
+    sink.close()
+async def connect(reader, writer):
+    far_reader, far_writer = await asyncio.open_connection("{THIS_MACHINE}", 8080)
+    await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
+async def main():
+    await asyncio.start_server(connect, "{OTHER_MACHINE}", 8080)
+    print(flush=True)
+    await asyncio.to_thread(sys.stdin.read)
+asyncio.run(main())
+"""
+"""Forwards from the other machine to the board until its input ends. Student and trainer share one
+engine here, and without Docker's userland proxy no container reaches another's published port."""
 ROOM = f"""
 ip netns add room
 ip link add to-room type veth peer name eth0 netns room
@@ -211,13 +228,18 @@ def test_class_runs_as_the_manual_says(tmp_path: Path, room: tuple[str, ...]) ->
     build, start_board, start_class = commands_of("teach-a-class")
     run(*build.replace("docker compose", "docker-compose").split())
     start_board = start_board.replace(OTHER_MACHINE, THIS_MACHINE)
-    with open_terminal(tmp_path, start_board) as trainer:
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with (
+        subprocess.Popen([*room, "python", "-ISc", FORWARD], **pipes) as forwarder,
+        open_terminal(tmp_path, start_board) as trainer,
+    ):
+        forwarder.stdout.readline()
         printed = trainer.read_until("Solutions are off", PROMPT_PATIENCE_S)
         (board,) = json.loads(run("docker", "inspect", *list_containers()))
         assert (board["HostConfig"]["CapDrop"], board["HostConfig"]["CapAdd"]) == (["ALL"], None)
         (join,) = JOIN.findall(printed)
         run(*room, "strongroom", *join.split()[1:], "bob", "--student", "/tmp/bob.key")
-        run(*RUN[:-1], "class", *join.split(), "alice")
+        run(*RUN[:-1], "class", *join.replace(THIS_MACHINE, OTHER_MACHINE).split(), "alice")
 
         with open_terminal(tmp_path, start_class) as student:
             student.read_until("lab# ", PROMPT_PATIENCE_S)
