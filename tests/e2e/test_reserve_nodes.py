@@ -8,7 +8,7 @@ import pytest
 
 from tests.e2e.how_to_pages import PAGES, commands_of
 from tests.support.command_line import CommandLine
-from tests.support.running import AgentProcess, running_cluster, wait_until
+from tests.support.running import SCRIPTS, AgentProcess, running_cluster, wait_until
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.slow]
 
@@ -111,7 +111,8 @@ def test_page_holds_from_the_preview_to_a_restore(tmp_path):  # noqa: PLR0915  #
         assert f"confined to nothing, before: {PROD}" in run("audit query --format json")
 
         export = "strongroom backup export ../admin/all.backup --unlock-key-file unlock.key"
-        copy = f"{export} --secret typed | strongroom secret import - --prefix copy-"
+        pipe = f"{export} --secret typed | strongroom secret import - --prefix copy-"
+        copy = f"PATH={SCRIPTS}:$PATH; {pipe}"
         assert shell.run_program("sh", "-c", copy).code == 0
         assert json.loads(run("secret inspect copy-typed --format json"))["confined_to"] == [PROD]
         run("secret create open-typed -", b"unconfined")
