@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.bench.backups import backups
+from tests.bench.bulk import bulk
 from tests.bench.commands import commands
 from tests.bench.deliveries import deliveries
 from tests.bench.dev import dev
@@ -55,6 +56,7 @@ ALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
     "pages": pages,
     "fleet": fleet,
     "agents": by_agents,
+    "bulk": bulk,
 }
 """Each makes what it needs."""
 NAMES: Final = (*TOGETHER, *APART, *ALONE)

@@ -38,6 +38,8 @@ CREATE_OVER_PUT: Final = "create over raw engine put, 1 caller"
 ISSUE: Final = "issue by certificate, one manager, 32 connections"
 TO_FILE: Final = "rotate to new bytes in the file, 1 node, p50"
 TO_FILE_P99: Final = "rotate to new bytes in the file, 1 node, p99"
+BESIDE_BULK: Final = "rotate to new bytes in the file while tasks are placed, p50"
+BESIDE_BULK_P99: Final = "rotate to new bytes in the file while tasks are placed, p99"
 FIRST_WRITE: Final = "kill -9 of the leader to first write, p50"
 FIRST_WRITE_MAX: Final = "kill -9 of the leader to first write, max"
 GET: Final = "strongroom-agent get, cold"
@@ -73,6 +75,7 @@ _TARGETS: Final[dict[str, Target]] = {
     RESTORE_ON_ETCD_MEMORY: Target(AT_MOST, 100),
     TO_FILE: Target(AT_MOST, 15),
     TO_FILE_P99: Target(AT_MOST, 50),
+    BESIDE_BULK_P99: Target(AT_MOST, 500),
     FIRST_WRITE: Target(AT_MOST, 0.8),
     FIRST_WRITE_MAX: Target(AT_MOST, 1.2),
     GET: Target(AT_MOST, 45),

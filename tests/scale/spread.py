@@ -90,6 +90,10 @@ class SpreadFleet:
         """Return the agents that have a file of a secret."""
         return tuple(itertools.chain(*self._ask_all("holders", secret)))
 
+    def in_place(self) -> int:
+        """Return how many services the agents have files of, in all."""
+        return sum(self._ask_all("in_place"))
+
     def longest_lag_s(self) -> float:
         """Return how late an event loop of the fleet was at most since the last call."""
         return max(itertools.chain((0.0,), *self._ask_all("take_lags")))
