@@ -1,21 +1,49 @@
-"""The tables in docs/development/benchmarks.md and docs/development/performance.md: written from
-runs, each between two marks."""
+"""The figures in benchmarks.md, performance.md and the README, each table between two marks.
+
+A run writes its own section of benchmarks.md. The summary, its chart and the README's table are
+made from all sections as they then stand on the page; `python -m tests.bench.published` does
+only that.
+"""
 
 import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from tests.bench.rows import Row, as_report
+from tests.bench.chart import alternative, chart
+from tests.bench.rows import Row, as_report, from_table
+from tests.bench.summary import readme_rows, ten_rows
 
-DOCS: Final = Path(__file__).parents[2] / "docs"
-PAGE: Final = DOCS / "development" / "benchmarks.md"
-FLOORS_PAGE: Final = DOCS / "development" / "performance.md"
+ROOT: Final = Path(__file__).parents[2]
+PAGE: Final = ROOT / "docs" / "development" / "benchmarks.md"
+FLOORS_PAGE: Final = ROOT / "docs" / "development" / "performance.md"
+CHART: Final = ROOT / "docs" / "images" / "benchmarks.svg"
+README: Final = ROOT / "README.md"
 
 
-def publish(section: str, rows: Sequence[Row]) -> None:
-    """Replace a section's table by the one of some rows."""
-    PAGE.write_text(replaced(PAGE.read_text(), section, as_report(rows)))
+def publish(section: str, rows: Sequence[Row], root: Path = ROOT) -> None:
+    """Replace a section's table by the one of some rows, and all that is made from it."""
+    page = root / PAGE.relative_to(ROOT)
+    page.write_text(replaced(page.read_text(), section, as_report(rows)))
+    publish_summaries(root)
+
+
+def publish_summaries(root: Path = ROOT) -> None:
+    """Write the summary, the chart and the README's table."""
+    for path, text in summaries(root).items():
+        path.write_text(text)
+
+
+def summaries(root: Path = ROOT) -> dict[Path, str]:
+    """Return what the files with a summary should contain."""
+    page, picture, readme = (root / path.relative_to(ROOT) for path in (PAGE, CHART, README))
+    rows = {row.name: row for row in from_table(page.read_text())}
+    image = f"![{alternative(rows.values())}](../images/{CHART.name})"
+    return {
+        page: replaced(page.read_text(), "summary", f"{image}\n\n{ten_rows(rows)}"),
+        picture: chart(rows.values()),
+        readme: replaced(readme.read_text(), "figures", readme_rows(rows)),
+    }
 
 
 def publish_floors(table: str) -> None:
@@ -25,14 +53,7 @@ def publish_floors(table: str) -> None:
 
 def on_page() -> Iterator[tuple[str, float, str]]:
     """Yield name, value and unit of each row that is published."""
-    for line in PAGE.read_text().splitlines():
-        cells = [cell.strip() for cell in line.split("|")[1:-1]]
-        if len(cells) > _UNIT and _NUMBER.fullmatch(cells[_VALUE]):
-            yield cells[_NAME], float(cells[_VALUE]), cells[_UNIT]
-
-
-_NAME, _VALUE, _UNIT = 0, 1, 4
-_NUMBER: Final = re.compile(r"[0-9.]+(e[+-]?[0-9]+)?")
+    return ((row.name, row.value, row.unit) for row in from_table(PAGE.read_text()))
 
 
 def replaced(page: str, section: str, table: str) -> str:
@@ -42,3 +63,7 @@ def replaced(page: str, section: str, table: str) -> str:
     if pattern.search(page) is None:
         raise ValueError(f"the page has no section {section}")
     return pattern.sub(lambda _: f"{begin}\n\n{table}\n\n{end}", page)
+
+
+if __name__ == "__main__":
+    publish_summaries()

@@ -1,5 +1,6 @@
 """What a measurement leaves behind: rows, as JSON and as a table."""
 
+import itertools
 import json
 import os
 import platform
@@ -86,6 +87,18 @@ def as_table(rows: Sequence[Row]) -> str:
         for row in rows
     ]
     return "\n".join([_HEADING, _RULE, *lines])
+
+
+def from_table(text: str) -> list[Row]:
+    """Return the measured rows of every table in a text that `as_table` wrote."""
+    rows = []
+    for table in text.split(f"{_HEADING}\n{_RULE}\n")[1:]:
+        for line in itertools.takewhile(lambda one: one.startswith("|"), table.splitlines()):
+            cells = [cell.strip() for cell in line[1:-1].split("|", 9)]
+            name, value, low, high, unit, n, load, target, met, note = cells
+            numbers = float(value), float(low), float(high), float(load), int(n)
+            rows.append(Row(name, unit, *numbers, target, met == "yes" if met else None, note))
+    return [row for row in rows if row.n]
 
 
 def as_report(rows: Sequence[Row]) -> str:

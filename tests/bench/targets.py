@@ -63,6 +63,8 @@ DELIVERY_OF_MANY: Final = "cost per delivery, 5000 agents"
 SECRETS_GROWTH: Final = "cost per delivery, 100000 secrets over 100"
 SERVICES_GROWTH: Final = "cost per delivery, 1000 services over 1"
 CREATE_MANY_AHEAD: Final = "create, 64 callers: ahead of OpenBao"
+SOCKET_READS_AHEAD: Final = "read 1 KB on the local socket, 16 callers: ahead of OpenBao"
+SOCKET_READS_FAILED: Final = "read 1 KB on the local socket, 64 callers: failed, Strongroom"
 LIST_AHEAD: Final = "list 1000 secrets by command: ahead of OpenBao"
 
 _TARGETS: Final[dict[str, Target]] = {
@@ -93,6 +95,8 @@ _TARGETS: Final[dict[str, Target]] = {
     SECRETS_GROWTH: Target(AT_MOST, 1.2),
     SERVICES_GROWTH: Target(AT_MOST, 1.2),
     CREATE_MANY_AHEAD: Target(AT_LEAST, 2),
+    SOCKET_READS_AHEAD: Target(AT_LEAST, 1.5),
+    SOCKET_READS_FAILED: Target(AT_MOST, 0),
     LIST_AHEAD: Target(AT_LEAST, 1.2),
 }
 

@@ -46,7 +46,7 @@ umount --lazy /mnt
 exec env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
     dockerd --host "unix:///srv/$name/docker.sock" --data-root "/srv/$name/data" \
     --exec-root "/run/docker" --pidfile /run/docker.pid --cgroup-parent "/$group" \
-    --storage-driver overlay2 --log-level warn
+    --storage-driver overlay2
 """
 
 

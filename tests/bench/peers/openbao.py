@@ -1,8 +1,8 @@
 """OpenBao: three servers with raft storage over TLS, a file audit, `bao agent` as file writer.
 
-Its servers run as they would be set up for use: TLS, an audit file, a mount of KV version 2. Its
-agent renders a template each `RENDER_S`: by default it looks every five minutes, which nobody wants
-to wait for in each round.
+Its servers run as its documentation says for production: TLS, the fastest raft timing, an audit
+file, a token with a policy. Its agent renders a template each `RENDER_S`, not every five minutes as
+by default. docs/development/benchmarks.md compares each setting with the documentation.
 """
 
 import base64
@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from tests.bench.load import Asked, Target, generating, numbered
 from tests.bench.memory import own_mb
-from tests.bench.peers.sides import Amount, CannotRun, Work
+from tests.bench.peers.sides import OPENBAO, OPENBAO_BY_DEFAULT, Amount, CannotRun, Work
 from tests.bench.stage import VALUE_BYTES
 from tests.support.etcd_cluster import PeerCa
 from tests.support.ports import free_ports
@@ -41,12 +41,16 @@ PROGRAM: Final = next(
 RENDER_S: Final = 1
 PATIENCE_S: Final = 90.0
 SECRET: Final = "credential"
+PRODUCTION_TIMING: Final = "  performance_multiplier = 1\n"
+DEFAULT_TIMING: Final = ""
+POLICY: Final = 'path "secret/*" { capabilities = ["create", "read", "update", "list"] }'
 
 
 class Server(Process):
     """One server."""
 
-    def __init__(self, base: Path, name: str, program: Path, join: list[int]) -> None:
+    def __init__(self, base: Path, name: str, program: Path, join: list[int], timing: str) -> None:
+        self._timing = timing
         self.base = base / name
         self.base.mkdir()
         self.port, self.cluster_port = free_ports(2)
@@ -76,7 +80,8 @@ class Server(Process):
             f'listener "tcp" {{\n  address = "{self.endpoint}"\n'
             f'  cluster_address = "127.0.0.1:{self.cluster_port}"\n'
             f'  tls_cert_file = "{self.pem}"\n  tls_key_file = "{self.pem}"\n}}\n'
-            f'storage "raft" {{\n  path = "{self.base}"\n  node_id = "{name}"\n{joins}}}\n'
+            f'storage "raft" {{\n  path = "{self.base}"\n  node_id = "{name}"\n'
+            f"{self._timing}{joins}}}\n"
             'audit "file" "to-file" {\n  options {\n    file_path = "audit.log"\n  }\n}\n'
         )
 
@@ -84,7 +89,7 @@ class Server(Process):
 class Bao:
     """Three servers that are unsealed, and how to call them."""
 
-    def __init__(self, base: Path, program: Path) -> None:
+    def __init__(self, base: Path, program: Path, timing: str) -> None:
         self.base, self.program = base, program
         authority = PeerCa()
         self.authority = authority.write_ca(base / "ca.pem").read_text()
@@ -93,7 +98,7 @@ class Bao:
         self.servers: list[Server] = []
         self.agent: Process | None = None
         for name in ("b1", "b2", "b3"):
-            server = Server(base, name, program, [one.port for one in self.servers])
+            server = Server(base, name, program, [one.port for one in self.servers], timing)
             authority.write_leaf(server.pem, "openbao")
             self.servers.append(server)
         self._key = self.token = ""
@@ -115,8 +120,17 @@ class Bao:
         self.wait_complete()
         mount = {"type": "kv", "options": {"version": "2"}}
         self.call(self.leader(), "POST", "sys/mounts/secret", mount)
+        self._leave_root()
         # A fresh mount refuses for a while, on followers longer than on the leader.
         wait_until(self._takes_secrets, "every server of OpenBao takes a secret")
+
+    def _leave_root(self) -> None:
+        """Go on with a token that has a policy: no policy is evaluated for the root token."""
+        leader = self.leader()
+        members = 'path "sys/storage/raft/configuration" { capabilities = ["read"] }'
+        self.call(leader, "PUT", "sys/policies/acl/bench", {"policy": f"{POLICY}\n{members}"})
+        made = self.call(leader, "POST", "auth/token/create-orphan", {"policies": ["bench"]})
+        self.token = made["auth"]["client_token"]
 
     def unseal(self, server: Server) -> None:
         """Unseal a server, and wait until it is."""
@@ -151,6 +165,26 @@ class Bao:
         members = answer["data"]["config"]["servers"]
         known = [self.call(one, "GET", "sys/leader").get("leader_address") for one in self.servers]
         return len(members) == 3 and all(one["voter"] for one in members) and all(known)
+
+    def lose_leader(self) -> float:
+        """Kill the leader; return the seconds until the next write. It serves again afterwards."""
+        leader = self.leader()
+        survivors = itertools.cycle([one for one in self.servers if one is not leader])
+        body = {"data": {"value": "written"}}
+        started = time.perf_counter()
+        leader.kill()
+        while True:
+            with contextlib.suppress(OSError):
+                self.call(next(survivors), "POST", "secret/data/after", body, timeout_s=2.0)
+                break
+            if time.perf_counter() - started > PATIENCE_S:
+                raise AssertionError("OpenBao takes no write after its leader's end")
+            time.sleep(0.005)
+        taken = time.perf_counter() - started
+        leader.start()
+        self.unseal(leader)
+        self.wait_complete()
+        return taken
 
     def _takes_secrets(self) -> bool:
         body = {"data": {"value": "ready"}}
@@ -189,13 +223,14 @@ class Bao:
 class OpenBaoSide:
     """OpenBao's side of a comparison."""
 
-    name: Final = "OpenBao"
+    name: Final = OPENBAO
     notes: Final[Mapping[Work, str]] = {
         Work.CREATE_ALONE: "KV 2, file audit, not synced",
         Work.CREATE_TOGETHER: "KV 2, file audit, not synced",
+        Work.CREATE_AT_LEADER: "KV 2, file audit, not synced",
         Work.ISSUE: "by token; file audit, not synced; standbys may answer from older data",
         Work.ROTATE: f"`bao agent` that looks every {RENDER_S} s; by default it looks every 5 min",
-        Work.LOSE_LEADER: "raft defaults; writes try both survivors",
+        Work.LOSE_LEADER: "`performance_multiplier = 1`; writes try both survivors",
     }
 
     def __init__(self, bao: Bao, rendered: Path) -> None:
@@ -212,13 +247,15 @@ class OpenBaoSide:
                 return self._rate(self._create(), leader, 1, max(amount.creates // 10, 30))
             case Work.CREATE_TOGETHER:
                 return self._rate(self._create(), self._all(), 64, amount.creates)
+            case Work.CREATE_AT_LEADER:
+                return self._rate(self._create(), leader, 64, amount.creates)
             case Work.ISSUE:
                 asked = Asked("GET", f"/v1/secret/data/{SECRET}")
                 return self._rate(asked, self._all(), 32, amount.issues)
             case Work.ROTATE:
                 return self._rotate()
             case Work.LOSE_LEADER:
-                return self._lose_leader()
+                return self._bao.lose_leader()
             case Work.LIST:
                 return self._list()
 
@@ -258,25 +295,6 @@ class OpenBaoSide:
             time.sleep(0.001)
         return time.perf_counter() - started
 
-    def _lose_leader(self) -> float:
-        leader = self._bao.leader()
-        survivors = itertools.cycle([one for one in self._bao.servers if one is not leader])
-        body = {"data": {"value": "written"}}
-        started = time.perf_counter()
-        leader.kill()
-        while True:
-            with contextlib.suppress(OSError):
-                self._bao.call(next(survivors), "POST", "secret/data/after", body, timeout_s=2.0)
-                break
-            if time.perf_counter() - started > PATIENCE_S:
-                raise AssertionError("OpenBao takes no write after its leader's end")
-            time.sleep(0.005)
-        taken = time.perf_counter() - started
-        leader.start()
-        self._bao.unseal(leader)
-        self._bao.wait_complete()
-        return taken
-
     def _list(self) -> float:
         environment = {
             "BAO_ADDR": f"https://{self._bao.leader().endpoint}",
@@ -292,6 +310,26 @@ class OpenBaoSide:
         taken = time.perf_counter() - started
         assert len(done.stdout.splitlines()) > 999
         return taken * 1_000
+
+
+class DefaultTimingSide:
+    """OpenBao with the raft timing that it has when none is set; only its failover differs."""
+
+    name: Final = OPENBAO_BY_DEFAULT
+    notes: Final[Mapping[Work, str]] = {
+        Work.LOSE_LEADER: "no `performance_multiplier`, which is as 5; writes try both survivors"
+    }
+
+    def __init__(self, bao: Bao) -> None:
+        self._bao = bao
+
+    def sample(self, work: Work, _: Amount, /) -> float | None:
+        """See `Side.sample`."""
+        return self._bao.lose_leader() if work is Work.LOSE_LEADER else None
+
+    def memory(self) -> Mapping[str, float]:
+        """See `Side.memory`."""
+        return {}
 
 
 def _start_agent(bao: Bao, memory: Path) -> Path:
@@ -318,15 +356,31 @@ def _start_agent(bao: Bao, memory: Path) -> Path:
 
 @contextlib.contextmanager
 def openbao() -> Iterator[OpenBaoSide]:
-    """Run OpenBao; whatever it leaves is removed. Raises CannotRun without its program."""
+    """Run OpenBao as for production. Raises CannotRun without its program."""
+    with (
+        tempfile.TemporaryDirectory(prefix="sr-bao-", dir="/dev/shm") as memory,
+        _servers(PRODUCTION_TIMING) as bao,
+    ):
+        yield OpenBaoSide(bao, _start_agent(bao, Path(memory)))
+
+
+@contextlib.contextmanager
+def openbao_by_default() -> Iterator[DefaultTimingSide]:
+    """Run OpenBao with its default raft timing. Raises CannotRun without its program."""
+    with _servers(DEFAULT_TIMING) as bao:
+        yield DefaultTimingSide(bao)
+
+
+@contextlib.contextmanager
+def _servers(timing: str) -> Iterator[Bao]:
+    """Run three servers; whatever they leave is removed."""
     if PROGRAM is None:
         raise CannotRun("OpenBao is not installed; run `make bench-peers`")
     base = Path(tempfile.mkdtemp(prefix="sr-bao-"))
-    memory = Path(tempfile.mkdtemp(prefix="sr-bao-", dir="/dev/shm"))
-    bao = Bao(base, PROGRAM)
+    bao = Bao(base, PROGRAM, timing)
     try:
         bao.start()
-        yield OpenBaoSide(bao, _start_agent(bao, memory))
+        yield bao
     except BaseException:
         for server in bao.servers:
             sys.stderr.write(f"--- {server.name}\n{server.text()[-3000:]}\n")
@@ -334,4 +388,3 @@ def openbao() -> Iterator[OpenBaoSide]:
     finally:
         bao.close()
         shutil.rmtree(base, ignore_errors=True)
-        shutil.rmtree(memory, ignore_errors=True)

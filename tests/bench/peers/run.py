@@ -9,13 +9,14 @@ not: the sides share the machine with each other, and run all through the compar
 import argparse
 import statistics
 import sys
+import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from typing import Final
 
-from tests.bench.peers.openbao import openbao
-from tests.bench.peers.sides import Amount, CannotRun, Side, Work
+from tests.bench.peers.openbao import openbao, openbao_by_default
+from tests.bench.peers.sides import AHEAD_OF, Amount, CannotRun, Side, Work
 from tests.bench.peers.strongroom import strongroom
 from tests.bench.peers.swarm import swarm
 from tests.bench.published import publish
@@ -25,6 +26,7 @@ from tests.bench.stage import QUICK, end_in_order
 
 PEERS: Final[dict[str, Callable[[], AbstractContextManager[Side]]]] = {
     "openbao": openbao,
+    "openbao-default": openbao_by_default,
     "swarm": swarm,
 }
 REPEATED: Final = tuple(work for work in Work if work not in {Work.LIST, Work.LOSE_LEADER})
@@ -42,8 +44,10 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--publish", action="store_true", help="write the page of benchmarks")
     parser.add_argument("--only", nargs="*", choices=PEERS, default=list(PEERS), metavar="PEER")
     asked = parser.parse_args(arguments)
+    if asked.publish and set(asked.only) != set(PEERS):
+        parser.error("--publish replaces the rows of all peers; leave out --only")
     amount, rounds, losses = (
-        (Amount(2_000, 5_000), 9, 5) if asked.full else (Amount(400, 800), 3, 3)
+        (Amount(1_000, 3_000), 5, 5) if asked.full else (Amount(300, 600), 1, 1)
     )
     with ExitStack() as stack:
         sides, missing = _started(stack, asked.only)
@@ -62,8 +66,10 @@ def _started(stack: ExitStack, names: Sequence[str]) -> tuple[list[Side], list[R
     sides: list[Side] = [stack.enter_context(strongroom(QUICK))]
     missing = []
     for name in names:
+        started = time.monotonic()
         try:
             sides.append(stack.enter_context(PEERS[name]()))
+            sys.stderr.write(f"{name} runs, after {time.monotonic() - started:.0f} s\n")
         except CannotRun as error:
             missing.append(Row.missing(name, str(error)))
     return sides, missing
@@ -79,10 +85,12 @@ def compare(sides: Sequence[Side], amount: Amount, rounds: int, losses: int) -> 
     for work, turn in turns:
         for at in range(len(sides)):
             side = sides[(at + turn) % len(sides)]
+            started = time.monotonic()
             found = _sample(side, work, amount)
             if found is not None:
                 samples[work, side.name].append(found)
-                sys.stderr.write(f"{work}: {side.name} {found:.4g}\n")
+                taken = time.monotonic() - started
+                sys.stderr.write(f"{work}: {side.name} {found:.4g}, after {taken:.1f} s\n")
     return samples
 
 
@@ -109,17 +117,26 @@ def rows_of(sides: Sequence[Side], samples: Samples) -> list[Row]:
                     mine / other if work.is_rate else other / mine
                     for mine, other in zip(own, theirs, strict=True)
                 ]
-                rows.append(Row.of(f"{work}: ahead of {peer.name}", "times", ahead))
+                rows.append(Row.of(f"{work}{AHEAD_OF}{peer.name}", "times", ahead))
     return rows
 
 
 def _memory(sides: Sequence[Side]) -> list[Row]:
     """Return what each takes with its thousand secrets, before the work begins."""
-    return [
-        Row.of(f"memory, {what}: {side.name}", "MB", [megabytes], note="with 1000 secrets")
-        for side in sides
-        for what, megabytes in side.memory().items()
-    ]
+    taken = {side.name: side.memory() for side in sides}
+    ours, *peers = taken
+    rows = []
+    for what, own in taken[ours].items():
+        theirs = {peer: taken[peer][what] for peer in peers if what in taken[peer]}
+        rows += [
+            Row.of(f"memory, {what}: {name}", "MB", [megabytes], note="with 1000 secrets")
+            for name, megabytes in ({ours: own} | theirs).items()
+        ]
+        rows += [
+            Row.of(f"memory, {what}{AHEAD_OF}{peer}", "times", [megabytes / own])
+            for peer, megabytes in theirs.items()
+        ]
+    return rows
 
 
 if __name__ == "__main__":

@@ -3,7 +3,14 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Protocol
+from typing import Final, Protocol
+
+OURS: Final = "Strongroom"
+OPENBAO: Final = "OpenBao"
+OPENBAO_BY_DEFAULT: Final = "OpenBao with default timing"
+SWARM: Final = "Docker Swarm"
+AHEAD_OF: Final = ": ahead of "
+"""Between the work and the peer, in the name of a ratio's row."""
 
 
 class CannotRun(Exception):  # noqa: N818  # says what went wrong
@@ -15,7 +22,8 @@ class Work(StrEnum):
 
     CREATE_ALONE = "create, 1 caller"
     CREATE_TOGETHER = "create, 64 callers"
-    ISSUE = "read one secret of 1 KB, 32 connections"
+    CREATE_AT_LEADER = "create, 64 callers at the leader"
+    ISSUE = "read 1 KB from the servers, 32 connections (no program of ours does)"
     ROTATE = "rotate to new bytes in the service's file"
     LOSE_LEADER = "kill -9 of the leader to first write"
     LIST = "list 1000 secrets by command"
@@ -23,7 +31,7 @@ class Work(StrEnum):
     @property
     def is_rate(self) -> bool:
         """Whether more is better."""
-        return self in {Work.CREATE_ALONE, Work.CREATE_TOGETHER, Work.ISSUE}
+        return self in {Work.CREATE_ALONE, Work.CREATE_TOGETHER, Work.CREATE_AT_LEADER, Work.ISSUE}
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +55,7 @@ class Side(Protocol):
         """What a reader must know of its rows."""
         ...
 
-    def sample(self, work: Work, amount: Amount) -> float | None:
+    def sample(self, work: Work, amount: Amount, /) -> float | None:
         """Do some work once: return requests a second, seconds (milliseconds for a command), or
         None where it has no such thing."""
         ...

@@ -12,7 +12,7 @@ from tests.bench.deliveries import Operator, deliver
 from tests.bench.elections import lose_leader
 from tests.bench.load import Asked, Target, generating
 from tests.bench.memory import of_managers, own_mb
-from tests.bench.peers.sides import Amount, Work
+from tests.bench.peers.sides import OURS, Amount, Work
 from tests.bench.stage import SECRET, SERVICE, Size, Stage, creation, stage
 from tests.support.issuing import IssueCaller
 from tests.support.running import Credential, node_id_of
@@ -21,11 +21,12 @@ from tests.support.running import Credential, node_id_of
 class StrongroomSide:
     """Our side of a comparison."""
 
-    name: Final = "Strongroom"
+    name: Final = OURS
     notes: Final[Mapping[Work, str]] = {
         Work.CREATE_ALONE: "audit entry in the same transaction",
         Work.CREATE_TOGETHER: "audit entry in the same transaction",
-        Work.ISSUE: "by certificate; receipt and a barrier of the quorum first",
+        Work.CREATE_AT_LEADER: "audit entry in the same transaction",
+        Work.ISSUE: "`POST /v1/issue` by certificate; receipt and a barrier of the quorum first",
         Work.ROTATE: "push; no restart; file 0440; receipt committed first",
     }
 
@@ -44,6 +45,9 @@ class StrongroomSide:
                 return self._rate(target, self._creation(), 1, max(amount.creates // 10, 30))
             case Work.CREATE_TOGETHER:
                 return self._rate(self._stage.target(), self._creation(), 64, amount.creates)
+            case Work.CREATE_AT_LEADER:
+                target = Target.with_credential([leader], self._stage.operator)
+                return self._rate(target, self._creation(), 64, amount.creates)
             case Work.ISSUE:
                 return self._issue(amount.issues)
             case Work.ROTATE:

@@ -14,13 +14,16 @@ from typing import Any, Final
 from tests.bench.load import Asked, Target, generating, numbered
 from tests.bench.memory import own_mb
 from tests.bench.peers.engines import IMAGE, PORT, Engine, engines
-from tests.bench.peers.sides import Amount, Work
+from tests.bench.peers.sides import SWARM, Amount, Work
 from tests.bench.stage import VALUE_BYTES
 from tests.support.processes import children_of
 from tests.support.running import wait_until
 
 SERVICE: Final = "reader"
 PATIENCE_S: Final = 120.0
+MONITOR_NS: Final = 100_000_000
+"""How long an update watches its new task. The task has its secret by then, so this shortens only
+the pause between two samples."""
 _READ: Final = (
     "cat /run/secrets/credential >/out/new && mv /out/new /out/value; "
     "trap exit TERM; sleep 100000 & wait"
@@ -92,9 +95,10 @@ class Swarm:
         member.ask("POST", path, self._spec(*secret))
 
     def updated(self) -> bool:
-        """Return whether no update is under way."""
+        """Return whether no update is under way, and the replaced task has ended."""
         service = self.members[0].ask("GET", f"/services/{self._service}")
-        return service.get("UpdateStatus", {}).get("State") in {None, "completed"}
+        completed = service.get("UpdateStatus", {}).get("State") in {None, "completed"}
+        return completed and len(self.members[0].ask("GET", "/containers/json")) == 1
 
     def _new_secret(self, value: bytes) -> tuple[str, str]:
         name = f"credential-{next(self._number)}"
@@ -115,17 +119,18 @@ class Swarm:
             "Name": SERVICE,
             "TaskTemplate": {"ContainerSpec": container, "Placement": where},
             "Mode": {"Replicated": {"Replicas": 1}},
-            "UpdateConfig": {"Parallelism": 1, "Order": "start-first"},
+            "UpdateConfig": {"Parallelism": 1, "Order": "start-first", "Monitor": MONITOR_NS},
         }
 
 
 class SwarmSide:
     """Swarm's side of a comparison."""
 
-    name: Final = "Docker Swarm"
+    name: Final = SWARM
     notes: Final[Mapping[Work, str]] = {
         Work.CREATE_ALONE: "unix socket, no TLS to the caller, no audit",
         Work.CREATE_TOGETHER: "unix socket, no TLS to the caller, no audit",
+        Work.CREATE_AT_LEADER: "unix socket, no TLS to the caller, no audit",
         Work.ROTATE: "new secret and service update, start-first: the task is replaced",
         Work.LOSE_LEADER: "defaults; writes try both survivors",
     }
@@ -145,6 +150,8 @@ class SwarmSide:
             case Work.CREATE_TOGETHER:
                 every = [member.socket for member in self._swarm.members]
                 return self._rate(name, every, 64, amount.creates)
+            case Work.CREATE_AT_LEADER:
+                return self._rate(name, [self._swarm.leader().socket], 64, amount.creates)
             case Work.ISSUE:
                 return None
             case Work.ROTATE:
@@ -172,7 +179,6 @@ class SwarmSide:
             return generator.round(count).rate
 
     def _rotate(self) -> float:
-        wait_until(self._swarm.updated, "the service's last update is complete")
         value = base64.b64encode(os.urandom(VALUE_BYTES * 3 // 4))
         started = time.perf_counter()
         self._swarm.rotate(value)
@@ -180,7 +186,10 @@ class SwarmSide:
             if time.perf_counter() - started > PATIENCE_S:
                 raise AssertionError("the swarm's service did not read the rotated secret")
             time.sleep(0.001)
-        return time.perf_counter() - started
+        taken = time.perf_counter() - started
+        # Ending the old task takes processor time, which must not fall into another side's turn.
+        wait_until(self._swarm.updated, "the service's update is complete")
+        return taken
 
     def _lose_leader(self) -> float:
         leader = self._swarm.leader()
