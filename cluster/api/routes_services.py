@@ -137,8 +137,15 @@ def rollout_routes(edge: Edge, rollouts: RolloutStatus, actions: RolloutActions)
 
     @router.read(rollouts_api.inspect_rollout)
     async def inspect_rollout(
-        principal: Principal, rollout_id: str, *, wait: float = 0.0, after: int | None = None
+        principal: Principal,
+        rollout_id: str,
+        *,
+        wait: float = 0.0,
+        after: int | None = None,
+        changes: bool = False,
     ) -> rollouts_api.RolloutProgress:
+        since = after if changes else None
+
         def is_over(progress: rollouts_api.RolloutProgress) -> bool:
             stepwise = progress["policy"] is not None and after is not None
             return progress["done"] or (stepwise and progress["step"] != after)
@@ -146,7 +153,7 @@ def rollout_routes(edge: Edge, rollouts: RolloutStatus, actions: RolloutActions)
         with edge.waiting(principal, wait):
             return await long_poll(
                 edge.store.view,
-                lambda: rollouts.inspect(edge.current(principal), rollout_id),
+                lambda: rollouts.inspect(edge.current(principal), rollout_id, since),
                 is_over,
                 wait,
                 _rest_s,

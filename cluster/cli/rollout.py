@@ -303,9 +303,13 @@ class _Watch:
 
     def _poll(self, seen: api.RolloutProgress | None, wait_s: float) -> api.RolloutProgress | None:
         step = 0 if seen is None else seen.get("step", 0)
-        request = api.inspect_rollout(self._rollout, wait=round(wait_s, 3), after=step)
+        request = api.inspect_rollout(
+            self._rollout, wait=round(wait_s, 3), after=step, changes=seen is not None
+        )
         try:
-            return self._connection.send(request, timeout_s=wait_s + POLL_MARGIN_S)
+            return _completed(
+                seen, self._connection.send(request, timeout_s=wait_s + POLL_MARGIN_S)
+            )
         except Unavailable:
             # The change is durable, so a short outage of the managers does not end the wait.
             time.sleep(PAUSE_S)
@@ -322,6 +326,19 @@ class _Watch:
                 error = f": {target['error']}" if target.get("error") else ""
                 say(f"{key[0]} (service {key[1] or _HIDDEN}): {state}{error}")
             self._printed[key] = state
+
+
+def _completed(
+    seen: api.RolloutProgress | None, progress: api.RolloutProgress
+) -> api.RolloutProgress:
+    """Return a response with all tasks, also those that it left out because they are as seen."""
+    places = progress.pop("places", None)
+    if seen is not None and places is not None:
+        targets = list(seen["targets"])
+        for place, target in zip(places, progress["targets"], strict=True):
+            targets[place : place + 1] = [target]
+        progress["targets"] = targets
+    return progress
 
 
 def _report(

@@ -38,6 +38,7 @@ from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.history import RETURNING, History
 from strongroom.cluster.store.records import AuditEntry, Kind, Record, encode
 from strongroom.cluster.store.records.codec import check_writable
+from strongroom.cluster.store.rollout_journal import next_step_id
 from strongroom.cluster.store.steps import (
     Create,
     Remove,
@@ -286,6 +287,9 @@ class _Parts:
     def require(self, stored: Stored[Record]) -> bytes:
         key = self.key(stored.record.kind, stored.record.id)
         self.compares.append(Unchanged(key, stored.mod_revision))
+        if (step_id := next_step_id(stored.record)) is not None:
+            # A step changes a rollout without a write of its record.
+            self.compares.append(Absent(self.key(Kind.ROLLOUT_STEP, step_id)))
         return key
 
     def put(self, record: Record, key: bytes, generation: int) -> None:

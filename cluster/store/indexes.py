@@ -13,7 +13,7 @@
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, cast
 
@@ -38,6 +38,7 @@ from strongroom.cluster.store.records import (
     TaskStatusRecord,
     task_id,
 )
+from strongroom.cluster.store.rollout_journal import changed_places
 from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.tables import Stored, Table
 
@@ -272,7 +273,16 @@ class RolloutHolds:
         if not is_holding(rollout):
             self.drop(rollout)
             return
-        targets = {task_id(t.service_id, t.node_id): t for t in rollout.targets}
+        known = (
+            self._of_secret.get(rollout.secret_id)
+            if rollout.secret_id is not None
+            else self._of_service.get(ServiceId(rollout.service_id or ""))
+        )
+        targets = {} if known is None else known.targets
+        old, new = _different(None if known is None else known.rollout, rollout)
+        for target in old:
+            targets.pop(task_id(target.service_id, target.node_id), None)
+        targets.update({task_id(t.service_id, t.node_id): t for t in new})
         entry = _Open(rollout, targets)
         if rollout.secret_id is not None:
             self._of_secret[rollout.secret_id] = entry
@@ -342,23 +352,34 @@ def nodes_moved(
 ) -> tuple[frozenset[NodeId], bool]:
     """Return the nodes whose tasks a change of a rollout releases or holds back, and whether it
     affects tasks that are not among its targets."""
-    then = _released(before)
-    now = _released(after)
-    moved = {task.node_id for task in then.keys() | now.keys() if then.get(task) != now.get(task)}
+    before = before if before is not None and is_holding(before) else None
+    after = after if after is not None and is_holding(after) else None
+    old, new = _different(before, after)
+    then, now = _held(before, old), _held(after, new)
+    moved = {task[1] for task in then.keys() | now.keys() if then.get(task) != now.get(task)}
     return frozenset(moved), _default(before) != _default(after)
 
 
-@dataclass(frozen=True, slots=True)
-class _Place:
-    service_id: ServiceId
-    node_id: NodeId
+def _different(
+    before: RolloutRecord | None, after: RolloutRecord | None
+) -> tuple[Sequence[RolloutTarget], Sequence[RolloutTarget]]:
+    """Return the targets of two states of a rollout, without those that a step left as they are."""
+    old, new = () if before is None else before.targets, () if after is None else after.targets
+    if before is None or after is None or before.steps >= after.steps or before.id != after.id:
+        return old, new
+    places = changed_places(old, new)
+    return [old[at] for at in places if at < len(old)], [new[at] for at in places]
 
 
-def _released(rollout: RolloutRecord | None) -> dict[_Place, int | None]:
-    if rollout is None or not is_holding(rollout):
-        return {}
-    held = {_Place(t.service_id, t.node_id): held_number(rollout, t) for t in rollout.targets}
-    return {place: number for place, number in held.items() if number is not None}
+def _held(
+    rollout: RolloutRecord | None, targets: Iterable[RolloutTarget]
+) -> dict[tuple[ServiceId, NodeId], int]:
+    """Return the numbers that some targets of a rollout are held at."""
+    return {
+        (target.service_id, target.node_id): number
+        for target in targets
+        if rollout is not None and (number := held_number(rollout, target)) is not None
+    }
 
 
 def _default(rollout: RolloutRecord | None) -> int | None:

@@ -49,6 +49,7 @@ from strongroom.cluster.store.records import (
     RecoveryKeyRecord,
     RequestRecord,
     RolloutRecord,
+    RolloutStepRecord,
     RootKeyRecord,
     RotationRecord,
     SecretRecord,
@@ -66,6 +67,7 @@ from strongroom.cluster.store.records import (
     task_id,
 )
 from strongroom.cluster.store.records.directory import FailedLoginsRecord
+from strongroom.cluster.store.rollout_journal import RolloutJournal
 from strongroom.cluster.store.suspensions import Suspensions
 from strongroom.cluster.store.tables import SealedRow, SealedValue, SealedValues, Stored, Table
 
@@ -262,6 +264,8 @@ class View:
         """Only the receipts with a record of their own, as format 1 has them."""
         self.deliveries = Table[DeliveryRecord](Kind.DELIVERY)
         self.rollouts = Table[RolloutRecord](Kind.ROLLOUT)
+        """With all their steps applied."""
+        self.rollout_steps = RolloutJournal(self.rollouts)
         self.rotations = Table[RotationRecord](Kind.ROTATION)
         self.requests = Table[RequestRecord](Kind.REQUEST)
         self.names = Table[NameRecord](Kind.NAME)
@@ -525,6 +529,9 @@ class View:
         self.project_use.move(before.record if before else None, record)
         if isinstance(record, RolloutRecord):
             self._holds.put(record)
+            self.rollout_steps.note(record)
+        elif isinstance(record, RolloutStepRecord):
+            self.rollout_steps.note(record)
         elif isinstance(record, ProjectRecord):
             kinds = (self.secrets, self.configs, self.services)
             self.project_use.follow(record, (s.record for t in kinds for s in t.rows.values()))
@@ -546,6 +553,7 @@ class View:
         self.project_use.move(before.record, None)
         if isinstance(before.record, RolloutRecord):
             self._holds.drop(before.record)
+            self.rollout_steps.forget(before.record)
         elif isinstance(before.record, ProjectRecord):
             self.project_use.forget(before.record)
         return (RecordChange(kind, record_id, before.record, None),)
@@ -577,6 +585,12 @@ class View:
                 yield RecordChange(Kind.TASK_STATUS, task, before, after)
         self._reported.clear()
 
+    def _advance_rollouts(self) -> Iterator[RecordChange]:
+        """Show in rollouts what their new steps changed, and yield the changes."""
+        for before, after in self.rollout_steps.apply():
+            self._holds.put(after)
+            yield RecordChange(Kind.ROLLOUT, after.id, before, after)
+
     def fault(self, kind: str, what: str, key: bytes | None = None) -> None:
         """Report an integrity fault and refuse all further reads that depend on the record.
 
@@ -592,11 +606,13 @@ class View:
                 collection.poison(what)
         if kind in (*_WITH_RECEIPTS, ALL_KINDS):
             self.receipts.poison(what)
+        if kind == Kind.ROLLOUT_STEP:
+            self.rollouts.poison(what)
 
     def publish(self, revision: int, changed: tuple[RecordChange, ...]) -> None:
         """Make a revision visible once all its changes are applied; notify waiters and
         subscribers."""
-        changed = (*changed, *self._mount())
+        changed = (*changed, *self._mount(), *self._advance_rollouts())
         self._revision = max(self._revision, revision)
         due = [waiter for waiter in self._waiting if waiter[0] <= self._revision]
         self._waiting = [waiter for waiter in self._waiting if waiter[0] > self._revision]

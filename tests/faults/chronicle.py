@@ -25,7 +25,14 @@ from strongroom.cluster.seal.keyring import PREFIX_SIZE, Keyring
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.audit_chain import open_link
 from strongroom.cluster.store.key_epochs import KEYRING_KEY, load_wrapped_keyring
-from strongroom.cluster.store.records import DeliveryRecord, Kind, decode
+from strongroom.cluster.store.records import (
+    DeliveryRecord,
+    Kind,
+    RolloutRecord,
+    RolloutStepRecord,
+    decode,
+)
+from strongroom.cluster.store.rollout_journal import with_step
 from strongroom.cluster.system import Clock, Entropy
 from tests.faults.duties import DUTY, DUTY_ACTIONS, DUTY_KEY, LINK
 from tests.faults.entitlements import KINDS, Body, Event
@@ -88,11 +95,12 @@ class _Opener:
 
     def __init__(self, keyring: Keyring) -> None:
         self._keyring = keyring
-        kinds = (*KINDS, Kind.AUDIT_STREAM, Kind.DELIVERY)
+        kinds = (*KINDS, Kind.AUDIT_STREAM, Kind.DELIVERY, Kind.ROLLOUT_STEP)
         self._kinds = {keyring.kind_prefix(kind): Kind(kind) for kind in kinds}
         self._streams: dict[bytes, str] = {}
         self._known: dict[bytes, str] = {}
         """Engine key -> id, of every record."""
+        self._rollouts: dict[str, RolloutRecord] = {}
 
     def records(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[Told]:
         """Yield the changes of records; learn which chains there are."""
@@ -113,8 +121,20 @@ class _Opener:
                 for place in range(len(record.states)):
                     yield "receipt", f"{record.id}/{place}", plain(record.receipt(place))
                 continue
+            if isinstance(record, RolloutStepRecord):
+                yield from self._stepped(record)
+                continue
+            if isinstance(record, RolloutRecord):
+                self._rollouts[record.id] = record
             self._known[key] = record.id
             yield kind.value, record.id, plain(record)
+
+    def _stepped(self, step: RolloutStepRecord) -> Iterator[Told]:
+        """Yield a step as a change of its rollout, unless it was only sealed again."""
+        rollout = self._rollouts.get(step.rollout_id)
+        if rollout is not None and step.number > rollout.steps:
+            self._rollouts[rollout.id] = after = with_step(rollout, step)
+            yield Kind.ROLLOUT.value, after.id, plain(after)
 
     def duty(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[Told]:
         """Yield who holds the duty from now on, and what was done under it."""

@@ -241,8 +241,8 @@ T = TypeVar("T")
 DEBOUNCE_S: Final = 0.01
 """One round handles the changes within this time."""
 DEBOUNCE_PER_TARGET_S: Final = 0.0001
-"""Added for each target of an open rollout: each write contains the whole rollout, so a large one
-should collect more reports per write."""
+"""Added for each target of an open rollout that is written whole, as before store format 3: a large
+one should collect more reports per write."""
 PAUSE_PER_ROUND: Final = 4.0
 """Pause after a round, as a multiple of its computing time: placement checks all records and a
 rollout all its tasks, and they may use at most a fifth of a manager's time."""
@@ -345,7 +345,7 @@ class PlacementDuty:
             _confinement(changed.before) != _confinement(changed.after)
             for changed in change.changed
         )
-        self._rollouts.notice(kinds)
+        self._rollouts.notice(change)
         self._retirement.notice(kinds)
         return self._place_due or self._rollouts.is_due
 
@@ -364,7 +364,7 @@ class PlacementDuty:
             for service_id, stored in services.items()
             if service_id not in unsettled
         }
-        self._rollouts.look_again()
+        self._rollouts.is_due = True  # a rollout may wait until its service is settled
         waiting = {skipped.service_id: skipped.reason for skipped in changes.skipped}
         for service_id, reason in waiting.items() - self._waiting.items():
             log.info("placement.waiting", service_id=service_id, reason=reason)

@@ -1,10 +1,12 @@
 """Advances open rollouts, step by step.
 
 Part of the placement duty. Level-triggered: each round decides from the records and the clock. Each
-step is one transaction, so the next holder of the duty never finds half a step.
+step is one transaction, so the next holder of the duty never finds half a step. A step of a
+large rollout judges a window of its targets (`rollout_window`) and writes those that changed
+(`rollout_journal`).
 """
 
-from collections.abc import Awaitable, Callable, Collection, Container, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -15,12 +17,15 @@ from strongroom.cluster.control.duties.reconcile_loop import RecordClocks
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.damage import check_sessions_possible
 from strongroom.cluster.control.rules.rollout_steps import due_s, newest_s, rollback_steps, step
-from strongroom.cluster.control.rules.rollouts import facts_of
+from strongroom.cluster.control.rules.rollout_window import Changed, RolloutWindow
+from strongroom.cluster.control.rules.rollouts import Facts, facts_of
 from strongroom.cluster.protocol.errors import Conflict, InvalidReference, StaleVersion
+from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import Kind, RolloutRecord, RolloutState
+from strongroom.cluster.store.rollout_journal import has_journal
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Step
-from strongroom.cluster.store.view import Stored, View
+from strongroom.cluster.store.view import Stored, View, ViewChange
 from strongroom.cluster.system import Clock
 
 log = structlog.get_logger(__name__)
@@ -52,23 +57,30 @@ class RolloutDuty:
     commit: Commit
     is_due: bool = True
     open_targets: int = 0
-    """The number of targets of all open rollouts."""
+    """The number of targets of the open rollouts that each step writes whole."""
     judging_s: float = 0.0
     """How long the last round took to decide; `PlacementDuty` pauses accordingly and resets it."""
     _look_at_s: float | None = None
     """Monotonic time."""
     _times: RecordClocks = field(init=False)
+    _windows: dict[str, RolloutWindow] = field(default_factory=dict)
+    """Of the large rollouts, by id."""
+    _changed: Changed = field(default_factory=Changed)
+    """Since the last round; noted only while there is a window."""
 
     def __post_init__(self) -> None:
         self._times = RecordClocks(self.clock)
 
-    def notice(self, kinds: Collection[Kind]) -> None:
-        """Note which kinds of records changed."""
-        self.is_due |= not _JUDGED.isdisjoint(kinds)
+    def notice(self, change: ViewChange) -> None:
+        """Note which records changed."""
+        self.is_due = self.is_due or any(one.kind in _JUDGED for one in change.changed)
+        if self._windows:
+            self._changed.add(change.changed)
 
     def look_again(self) -> None:
-        """Make the next round check all rollouts."""
+        """Make the next round check all targets of all rollouts."""
         self.is_due = True
+        self._windows.clear()
 
     def next_look_s(self) -> float:
         """Return in how many seconds a rollout is due even if nothing is reported."""
@@ -85,7 +97,11 @@ class RolloutDuty:
         self._look_at_s = None
         view = self.store.view
         open_ones = [s for s in view.rollouts.values() if s.record.finished_at is None]
-        self.open_targets = sum(len(stored.record.targets) for stored in open_ones)
+        whole = (s.record for s in open_ones if not _is_journalled(view, s.record))
+        self.open_targets = sum(len(rollout.targets) for rollout in whole)
+        # A window is kept only if this round brings it up to date.
+        windows, self._windows = self._windows, {}
+        changed, self._changed = self._changed, Changed()
         self._times.keep_only({stored.record.id for stored in open_ones})
         if not open_ones:
             return
@@ -97,19 +113,39 @@ class RolloutDuty:
         for stored in open_ones:
             if view.services_with_damage(target.service_id for target in stored.record.targets):
                 continue
-            now_s = self._times.now_s(stored.record.id, newest_s(stored.record))
             with view.suspensions.skip_if_damaged("rollouts"):
-                rollout = step(stored.record, facts, now_s)
-                after.append((stored, rollout))
-                if (due := due_s(rollout, now_s)) is not None:
-                    self._look_by(monotonic_s + due - now_s)
+                window = windows.get(stored.record.id)
+                rollout = self._step_window(stored.record, window, changed, facts)
+                after.append((stored, rollout or self._step_all(stored.record, facts)))
         self.judging_s = self.clock.monotonic_s() - started_s
         try:
             await self._write(view, after, self.clock.now_s())
         except BaseException:
             # Whatever failed, the next round checks these again.
-            self.is_due = True
+            self.look_again()
             raise
+
+    def _step_window(
+        self, rollout: RolloutRecord, window: RolloutWindow | None, changed: Changed, facts: Facts
+    ) -> RolloutRecord | None:
+        """Return the next state of a rollout; None if that needs a look at all its targets."""
+        monotonic_s = self.clock.monotonic_s()
+        if window is None or not window.is_valid(rollout, changed, self.store.view, monotonic_s):
+            return None
+        now_s = self._times.now_s(rollout.id, window.newest_s)
+        after = window.step(rollout, changed, facts, now_s)
+        if after is not None:
+            self._windows[rollout.id] = window
+            self._look_by(window.due_s, now_s)
+        return after
+
+    def _step_all(self, rollout: RolloutRecord, facts: Facts) -> RolloutRecord:
+        now_s = self._times.now_s(rollout.id, newest_s(rollout))
+        after = step(rollout, facts, now_s)
+        if has_journal(after) and after.state is rollout.state:
+            self._windows[rollout.id] = RolloutWindow(after, facts, self.clock.monotonic_s())
+        self._look_by(due_s(after, now_s), now_s)
+        return after
 
     async def _write(
         self,
@@ -117,16 +153,17 @@ class RolloutDuty:
         after: Sequence[tuple[Stored[RolloutRecord], RolloutRecord]],
         now_s: float,
     ) -> None:
-        plain: list[Step] = []
+        plain: list[list[Step]] = []
         for stored, rollout in after:
             if _begins_rollback(stored.record, rollout):
                 with view.suspensions.skip_if_damaged("rollouts"):
                     await self._roll_back(view, stored, rollout, now_s)
             elif rollout != stored.record:
-                plain.append(Replace(stored, rollout))
+                plain.append(_replacement(view, stored, rollout))
                 _log_state(stored.record, rollout)
         for start in range(0, len(plain), ROLLOUTS_PER_WRITE):
-            await self.commit(plain[start : start + ROLLOUTS_PER_WRITE], Action.ROLLOUT_UPDATE, "")
+            steps = [one for some in plain[start : start + ROLLOUTS_PER_WRITE] for one in some]
+            await self.commit(steps, Action.ROLLOUT_UPDATE, "")
 
     async def _roll_back(
         self, view: View, stored: Stored[RolloutRecord], after: RolloutRecord, now_s: float
@@ -144,8 +181,21 @@ class RolloutDuty:
         await self.commit(steps, Action.ROLLOUT_UPDATE, detail)
         _log_state(stored.record, after)
 
-    def _look_by(self, at_s: float) -> None:
-        self._look_at_s = at_s if self._look_at_s is None else min(self._look_at_s, at_s)
+    def _look_by(self, due_at: float | None, now_s: float) -> None:
+        """Have a round at `due_at` at the latest; both times are by a rollout's clock."""
+        if due_at is not None:
+            at_s = self.clock.monotonic_s() + due_at - now_s
+            self._look_at_s = at_s if self._look_at_s is None else min(self._look_at_s, at_s)
+
+
+def _is_journalled(view: View, rollout: RolloutRecord) -> bool:
+    return view.format >= FORMAT_3 and has_journal(rollout)
+
+
+def _replacement(view: View, stored: Stored[RolloutRecord], after: RolloutRecord) -> list[Step]:
+    if _is_journalled(view, stored.record):
+        return view.rollout_steps.write(stored, after)
+    return [Replace(stored, after)]
 
 
 def _begins_rollback(before: RolloutRecord, after: RolloutRecord) -> bool:

@@ -150,6 +150,7 @@ def _overdue(
         if token.record.expires_at + TOKEN_KEPT_S <= now_s:
             yield Remove(token)
     yield from (Remove(stored) for stored in outdated(view.rollouts.values()))
+    yield from (Remove(stored) for stored in view.rollout_steps.unneeded())
     yield from _joins(view, now_s)
     yield from _evicted(view, now_s, return_grace_s)
     yield from _statuses(view)

@@ -152,6 +152,7 @@ def _require(rollout: RolloutRecord, *states: RolloutState) -> None:
 
 _REACHED = frozenset({TargetState.DONE})
 _BACK = frozenset({TargetState.BACK})
+_MOVING = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 
 
 class RolloutStatus:
@@ -160,10 +161,13 @@ class RolloutStatus:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    def inspect(self, principal: Principal, rollout_id: str) -> api.RolloutProgress:
+    def inspect(
+        self, principal: Principal, rollout_id: str, since: int | None = None
+    ) -> api.RolloutProgress:
         """Return a rollout with `done`, `reached`, `total` and each of its tasks. Raises NotFound.
 
         `done` is also true if it is paused or superseded: waiting longer would change nothing.
+        `since`: a `step` that the caller has seen; tasks that are the same since may be left out.
         """
         view = self._requests.store.view
         stored = view.rollouts.get(rollout_id)
@@ -175,15 +179,22 @@ class RolloutStatus:
         self._requests.check(principal, Action.ROLLOUT_INSPECT, rollout_resource(view, rollout))
         if rollout.finished_at is None and rollout.policy is None:
             rollout = step(rollout, facts_of(view), now_s)
-        targets = [_target_response(one, view, principal) for one in rollout.targets]
+        places = None
+        if since is not None and rollout.policy is not None and rollout.state in _MOVING:
+            places = view.rollout_steps.places_since(rollout, since - stored.generation)
+        shown = rollout.targets if places is None else [rollout.targets[at] for at in places]
+        targets = [_target_response(one, view, principal) for one in shown]
         reason = _visible_reason(view, principal, rollout)
         secret = view.secrets.get(rollout.secret_id or "")
-        return {
+        progress: api.RolloutProgress = {  # type: ignore[typeddict-item]  # `places` is optional
             **_rollout_response(stored, rollout, now_s, reason),
             "before_exposed": secret is not None
             and is_exposed(secret.record, rollout.before_version),
             "targets": targets,
         }
+        if places is not None:
+            progress["places"] = places
+        return progress
 
     def list(self, principal: Principal) -> list[api.Rollout]:
         """Return the rollouts in the caller's reach, the newest first, without their tasks."""
@@ -217,7 +228,7 @@ def rollout_resource(view: View, rollout: RolloutRecord) -> Resource:
 def _visible_reason(view: View, principal: Principal, rollout: RolloutRecord) -> str:
     """Return why a rollout stopped, without names of services outside the caller's reach: another
     team's services may use the same secret, or did until they were removed."""
-    if sees_all(principal):
+    if sees_all(principal) or not rollout.reason:
         return rollout.reason
     nodes = [view.nodes.get(target.node_id) for target in rollout.targets]
     # The names of nodes that were removed since are not known any more.
@@ -264,7 +275,7 @@ def _rollout_response(
         "spec_number": rollout.spec_number,
         "state": rollout.state.value,
         "reason": reason,
-        "step": stored.generation,
+        "step": stored.generation + rollout.steps,
         "started_at": iso_time(rollout.started_at),
         "started_by": rollout.started_by,
         "finished_at": iso_time(rollout.finished_at),

@@ -16,7 +16,7 @@ from strongroom.cluster.store.view import View
 
 _NEEDED_BY_EVICTIONS: Final = (
     Kind.SECRET, Kind.SECRET_VALUE, Kind.EXPOSED_VALUE, Kind.ROTATION, Kind.ROLLOUT, Kind.SERVICE,
-    Kind.TASK,
+    Kind.TASK, Kind.ROLLOUT_STEP,
 )  # fmt: skip
 """A damaged record of these kinds may hide an exposed value, or prevent its rotation."""
 

@@ -7,6 +7,7 @@ an old file than with none.
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -91,7 +92,7 @@ def needed_by_rollouts(view: View, secret: SecretRecord) -> frozenset[int]:
             left = previous_primary(secret)
             needed |= {left.number} if left is not None and left.retire_at is None else set()
         else:
-            held = (rollout.before_version, *(target.before for target in rollout.targets))
+            held = {rollout.before_version, *map(attrgetter("before"), rollout.targets)}
             needed |= {number for number in held if number is not None}
     return frozenset(needed)
 

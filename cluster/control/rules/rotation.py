@@ -529,7 +529,7 @@ def _has_reached(view: View, rollout: RolloutRecord) -> bool:
     followers = Ownership(view).followers(rollout, failed)
     return not any(
         _is_waited_for(view, target)
-        for target in rollout.targets
+        for target in reversed(rollout.targets)  # the last ones wait longest
         if target.state is not TargetState.FAILED or target.service_id not in followers
     )
 

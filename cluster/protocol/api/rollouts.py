@@ -72,6 +72,9 @@ class RolloutProgress(Rollout):
     before_exposed: NotRequired[bool]
     """Whether a rollback would return to a version that an evicted node had."""
     targets: list[RolloutTarget]
+    places: NotRequired[list[int]]
+    """Only with `changes`, if `targets` has only the tasks that changed: the index of each in the
+    list of all. The first index beyond that list adds a task."""
 
 
 class RolloutList(TypedDict):
@@ -99,10 +102,11 @@ def inspect_rollout(
     *,
     wait: Annotated[float, Bounds(ge=0, le=WAIT_LIMIT_S)] = 0.0,
     after: Annotated[int | None, Bounds(ge=0)] = None,
+    changes: bool = False,
 ) -> RolloutProgress:
     """Show a rollout's progress. With `wait`, respond when it is complete or paused, or after so
     many seconds; with `after` too, for a rollout by steps also as soon as its `step` is a different
-    one."""
+    one. With `changes`, `targets` may have only the tasks that changed since the step `after`."""
 
 
 @operation("POST", "/v1/rollouts/{rollout_id}/pause")

@@ -29,7 +29,12 @@ from strongroom.cluster.store.records.cluster import (
     RootKeyRecord,
     SignOnRecord,
 )
-from strongroom.cluster.store.records.deliveries import DeliveryRecord, ReceiptRecord, RolloutRecord
+from strongroom.cluster.store.records.deliveries import (
+    DeliveryRecord,
+    ReceiptRecord,
+    RolloutRecord,
+    RolloutStepRecord,
+)
 from strongroom.cluster.store.records.directory import FailedLoginsRecord
 from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
@@ -81,6 +86,7 @@ RECORD_TYPES: dict[Kind, type[Record]] = {
         ReceiptRecord,
         DeliveryRecord,
         RolloutRecord,
+        RolloutStepRecord,
         RotationRecord,
         RequestRecord,
         NameRecord,
@@ -186,6 +192,8 @@ NEW_IN_3: Final = frozenset(
         "operator.created_by",
         "project.closed",
         "recovery-key.waiting",
+        "rollout-step",
+        "rollout.steps",
         "rotation.exposed_at",
         "rotation.login",
         "rotation.on_failure",

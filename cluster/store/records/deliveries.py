@@ -267,7 +267,7 @@ class HeldSpec(msgspec.Struct, frozen=True):
     spec: ServiceSpec
 
 
-class RolloutRecord(Record, frozen=True, kw_only=True):
+class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """A rollout with the state of each task; id is its RolloutId.
 
     While `finished_at` is None it is open, and may hold tasks back.
@@ -301,3 +301,17 @@ class RolloutRecord(Record, frozen=True, kw_only=True):
     """Since when no released task is still in progress."""
     back_spec_number: int | None = None
     """The new number of the previous spec after a rollback."""
+    steps: int = 0
+    """The number of the last `RolloutStepRecord` that it includes."""
+
+
+class RolloutStepRecord(Record, frozen=True, kw_only=True):
+    """What one step changed in a large rollout; id is `rollout_journal.step_id`."""
+
+    kind = Kind.ROLLOUT_STEP
+    rollout_id: str
+    number: int
+    targets: tuple[tuple[int, RolloutTarget], ...]
+    """The changed and the added targets, each with its index, in order."""
+    canary_passed: bool
+    rested_since: float | None

@@ -29,6 +29,7 @@ class Kind(StrEnum):
     RECEIPT = "receipt"
     DELIVERY = "delivery"
     ROLLOUT = "rollout"
+    ROLLOUT_STEP = "rollout-step"
     ROTATION = "rotation"
     REQUEST = "request"
     NAME = "name"

@@ -66,7 +66,22 @@ def test_each_task_is_told_as_its_state_changes(
         "version 3 on 2 of 2 nodes in 2.0 s",
     ]
     asked = [one.path.rpartition("after=")[2] for one in manager.asked[1:]]
-    assert asked == ["0", "1", "2", "3"]
+    assert asked == ["0", "1&changes=true", "2&changes=true", "3&changes=true"]
+
+
+def test_a_response_with_only_the_changed_tasks_is_completed_from_the_one_before(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    whole = shown("running", "done", "pending", "released", step=2)
+    first, _, added = whole["targets"]
+    follow(
+        manager,
+        shown("running", "released", "pending"),
+        whole | {"targets": [first, added], "places": [0, 2]},
+        whole | {"targets": [], "places": []},
+    )
+    done = run("secret", "rotate", "db", "--timeout", "0.3s", "--format", "json", stdin=b"value")
+    assert json.loads(done.out)["progress"] == whole
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,225 @@
+"""Rollouts of many tasks, whose steps are records of their own, over a real store."""
+
+import dataclasses
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.cluster.control.duties.sweep import overdue
+from strongroom.cluster.control.rules.rollouts import PolicyChange
+from strongroom.cluster.protocol.api.service_specs import UpdateDraft
+from strongroom.cluster.protocol.errors import IntegrityError, StaleVersion
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
+from strongroom.cluster.store import batch, rollout_journal
+from strongroom.cluster.store.indexes import nodes_moved
+from strongroom.cluster.store.records import (
+    Kind,
+    MountedVersion,
+    NodeState,
+    NodeStatusRecord,
+    RolloutState,
+    TargetState,
+    TaskStatusRecord,
+)
+from strongroom.cluster.store.rollout_journal import FEW_TARGETS, step_id
+from strongroom.cluster.store.steps import Create, Replace, Write
+from tests.support.stores import node, sqlite_lab
+from tests.unit.bench.counting import CountingEngine
+from tests.unit.control.lab import ADMIN, MANAGER, ControlLab, drafted
+from tests.unit.control.rollout_lab import Fleet
+
+GROUP = 20
+COUNT = FEW_TARGETS + GROUP
+
+
+class LargeFleet(Fleet):
+    """A rotation in groups; the duty learns of changes as its loop does."""
+
+    async def begin(self, count=COUNT):
+        self.nodes = [f"n{number:04}" for number in range(count)]
+        ready = {"state": NodeState.READY, "manager_id": MANAGER, "session_id": "s", "since": 0.0}
+        statuses = [NodeStatusRecord(id=one, **ready) for one in self.nodes]
+        nodes = [replace(node(one), serials=("1",)) for one in self.nodes]
+        await self.write_all([*nodes, *statuses])
+        await self.lab.secret("db")
+        draft = drafted("app", "db", global_=True, update=UpdateDraft())
+        await self.lab.services.create(self.lab.context(), draft)
+        await self.settle()
+        await self.answer(self.nodes)
+        await self.settle()
+        self.id = await self.rotate(PolicyChange(parallelism=GROUP))
+        self.lab.view.subscribe(self.duty._concerns)
+        return self
+
+    @property
+    def record(self):
+        return self.rollout(self.id)
+
+    async def write_all(self, records):
+        for start in range(0, len(records), 100):
+            some = records[start : start + 100]
+            found = [(self.lab.view.table(one.kind).get(one.id), one) for one in some]
+            steps = [Create(one) if was is None else Replace(was, one) for was, one in found]
+            await self.lab.store.commit(Write(tuple(steps)))
+
+    async def answer(self, nodes):
+        db = self.lab.view.secret_by_name("db").record.id
+        await self.write_all([
+            TaskStatusRecord(
+                id=self.task(one).id, spec_number=1, at=0.0,
+                mounted=(MountedVersion(db, self.assigned(one), 0.0),),
+            )
+            for one in nodes
+        ])  # fmt: skip
+
+    def released(self):
+        return [one.node_id for one in self.record.targets if one.state is TargetState.RELEASED]
+
+    async def next_group(self):
+        await self.answer(self.released())
+        await self.duty.round()
+
+    async def finish(self):
+        for _ in range(len(self.nodes) // GROUP):
+            await self.next_group()
+
+
+@pytest.fixture
+async def large(lab):
+    return await LargeFleet(lab).begin()
+
+
+async def cost_of_a_group(directory, seed, count):
+    """Return what the third group costs the holder of the duty and another manager together."""
+    directory.mkdir()
+    async with sqlite_lab(directory, seed) as stores:
+        engine = CountingEngine(stores.engine)
+        lab = ControlLab(stores, await stores.open("m1", engine=engine))
+        await lab.initialise()
+        fleet = await LargeFleet(lab).begin(count)
+        await fleet.next_group()
+        await fleet.answer(fleet.released())
+        other, woken = await stores.open("m2", "b2"), set()
+
+        def wake(change):
+            for one in change.changed:
+                if one.kind is Kind.ROLLOUT:
+                    woken.update(nodes_moved(one.before, one.after)[0])
+
+        other.view.subscribe(wake)
+        with engine.counting() as counts:
+            await fleet.duty.round()
+            await other.view.wait_for(lab.view.revision, 5.0)
+        assert woken == set(fleet.released()) == set(fleet.nodes[2 * GROUP : 3 * GROUP])
+        assert other.view.rollouts[fleet.id].record == fleet.record
+        return counts
+
+
+async def test_a_group_costs_the_same_in_a_larger_fleet(tmp_path, seed):
+    small = await cost_of_a_group(tmp_path / "small", seed, COUNT)
+    large = await cost_of_a_group(tmp_path / "large", seed, 5 * COUNT)
+    assert (large.transactions, large.operations) == (1, 2), "the step and its audit link"
+    assert large.written_bytes <= min(small.written_bytes + 100, 1_000 + 2 * GROUP * 100)
+    assert large.opened == small.opened == 1
+    assert large.work <= 1.05 * small.work
+
+
+async def test_a_new_holder_continues_from_the_steps_and_removes_them_at_the_end(large, stores):
+    await large.next_group()
+    await large.next_group()
+    assert len(large.lab.view.rollout_steps) >= 3
+    later = LargeFleet(ControlLab(stores, await stores.open("m2", "b2")))
+    later.nodes, later.id = large.nodes, large.id
+    later.lab.view.subscribe(later.duty._concerns)
+    assert later.record == large.record
+    assert later.held() == [1] * (COUNT - 3 * GROUP) + [2] * 3 * GROUP
+    await later.finish()
+    assert later.record.state is RolloutState.FINISHED
+    assert {one.state for one in later.record.targets} == {TargetState.DONE}
+    await later.lab.store.commit(Write(tuple(overdue(later.lab.view, 0.0, 0.0))))
+    assert len(later.lab.view.rollout_steps) == 0
+    assert (await stores.open("m3", "b3")).view.rollouts[large.id].record == later.record
+
+
+@pytest.mark.threat("T-177")
+@pytest.mark.control("T-177", without="cluster/store/rollout_journal.py::next_step_id")
+async def test_a_write_that_missed_a_step_is_refused(large, monkeypatch):
+    """Else a manager that lags would store a pause that does not know who was released."""
+    stale = large.lab.view.rollouts[large.id]
+    await large.next_group()
+    pause = Write((Replace(stale, replace(stale.record, state=RolloutState.PAUSED)),))
+    with pytest.raises(StaleVersion):
+        await large.lab.store.commit(pause)
+    monkeypatch.setattr(batch, "next_step_id", lambda _: None)
+    await large.lab.store.commit(pause)
+    assert large.record.state is RolloutState.PAUSED
+
+
+@pytest.mark.threat("T-177")
+async def test_no_group_is_released_after_a_pause_and_all_return_in_a_rollback(large):
+    view, store = large.lab.view, large.lab.store
+    await large.next_group()
+    stale = view.rollouts[large.id]
+    steps = view.rollout_steps.write(stale, replace(stale.record, rested_since=1.0))
+    await large.actions.pause(large.lab.context(), large.id)
+    with pytest.raises(StaleVersion):
+        await store.commit(Write(tuple(steps)))
+    await large.next_group()
+    assert large.held().count(2) == 2 * GROUP
+    await large.actions.resume(large.lab.context(), large.id)
+    await large.duty.round()
+    assert large.held().count(2) == 3 * GROUP
+    await large.actions.rollback(large.lab.context(), large.id)
+    await large.duty.round()
+    assert set(large.held()) == {1}
+    await large.answer(large.released()[:GROUP])
+    await large.duty.round()
+    assert large.record.state is RolloutState.ROLLING_BACK
+    await large.next_group()
+    assert large.record.state is RolloutState.ROLLED_BACK
+
+
+async def test_a_follower_gets_only_the_tasks_that_changed(large, monkeypatch):
+    seen = large.status.inspect(ADMIN, large.id)
+    await large.next_group()
+    whole = large.status.inspect(ADMIN, large.id)
+    changes = large.status.inspect(ADMIN, large.id, seen["step"])
+    assert "places" not in whole
+    assert whole["step"] > seen["step"]
+    assert changes["places"] == list(range(2 * GROUP))
+    assert changes == whole | {
+        "places": changes["places"],
+        "targets": whole["targets"][: 2 * GROUP],
+    }
+    assert seen["targets"][2 * GROUP :] == whole["targets"][2 * GROUP :]
+    assert large.status.inspect(ADMIN, large.id, whole["step"] + 1) == whole
+    # After many steps the record includes them, and what they changed is no longer known.
+    monkeypatch.setattr(rollout_journal, "MAX_STEPS", large.record.steps)
+    await large.next_group()
+    again = large.status.inspect(ADMIN, large.id, whole["step"])
+    assert (again["step"], len(again["targets"])) == (whole["step"] + 1, COUNT)
+    assert len([*large.lab.view.rollout_steps.unneeded()]) == large.record.steps
+
+
+async def test_a_rollout_has_steps_only_from_the_end_of_the_upgrade(tmp_path, seed):
+    async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
+        lab = ControlLab(stores, await stores.open("m1"))
+        await lab.initialise()
+        fleet = await LargeFleet(lab).begin()
+        await fleet.next_group()
+        assert (len(lab.view.rollout_steps), fleet.held().count(2)) == (0, 2 * GROUP)
+        await lab.store.replace_keyring(dataclasses.replace(lab.store.keyring, format=FORMAT_3))
+        await fleet.next_group()
+        assert (len(lab.view.rollout_steps), fleet.held().count(2)) == (1, 3 * GROUP)
+        await fleet.finish()
+        assert fleet.record.state is RolloutState.FINISHED
+
+
+@pytest.mark.threat("T-177")
+async def test_a_damaged_step_stops_deliveries_and_does_not_change_who_is_released(large, stores):
+    await large.next_group()
+    key = stores.key(Kind.ROLLOUT_STEP, step_id(large.id, large.record.steps))
+    await stores.put_raw(key, (await stores.entry(key)).value[:-1])
+    restarted = await stores.open("m2", "b2")
+    with pytest.raises(IntegrityError):
+        restarted.view.holds.held_uids()
