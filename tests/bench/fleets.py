@@ -25,10 +25,10 @@ PAUSE_S: Final = 0.2
 
 def fleet(size: Size) -> Iterator[Row]:
     """Measure rotations, memory and a manager's loss with `size.agents` agents."""
-    with _fleet_stage(size) as (own, agents):
+    with fleet_stage(size) as (own, agents):
         fill(own, SECRETS)
         agents.start(size.agents)
-        _settled(agents, size.agents)
+        settled(agents, size.agents)
         yield from _memory(own, size.agents, "")
         yield from _rotations(own, agents, size.agents)
         yield from _memory(own, size.agents, ", after the rotations")
@@ -45,10 +45,10 @@ def _memory(own: Stage, count: int, when: str) -> Iterator[Row]:
 def by_agents(size: Size) -> Iterator[Row]:
     """Measure what a delivery costs the managers and engines as the fleet grows."""
     costs = []
-    with _fleet_stage(size) as (own, agents):
+    with fleet_stage(size) as (own, agents):
         for count in size.growth_agents:
             agents.start(count, PATIENCE_S + count / 10)
-            _settled(agents, count)
+            settled(agents, count)
             cost = [_cost(own, agents, count) for _ in range(size.rounds)]
             costs.append(percentile(cost, MEDIAN))
             yield Row.of(f"cost per delivery, {count} agents", "CPU ms", cost)
@@ -60,7 +60,7 @@ def by_agents(size: Size) -> Iterator[Row]:
 
 
 @contextlib.contextmanager
-def _fleet_stage(size: Size) -> Iterator[tuple[Stage, SpreadFleet]]:
+def fleet_stage(size: Size) -> Iterator[tuple[Stage, SpreadFleet]]:
     with (
         running_cluster(managers=3, engine="etcd") as cluster,
         SpreadFleet(cluster) as agents,
@@ -74,7 +74,7 @@ def _fleet_stage(size: Size) -> Iterator[tuple[Stage, SpreadFleet]]:
         yield Stage(cluster, size), agents
 
 
-def _settled(agents: SpreadFleet, count: int) -> None:
+def settled(agents: SpreadFleet, count: int) -> None:
     wait_until(lambda: len(agents.holders(SECRET)) == count, "every agent has its file", 600.0)
     time.sleep(PAUSE_S)
 

@@ -1,0 +1,90 @@
+"""A rotation in groups to a small and a large fleet: the managers' processor time for each agent.
+
+Counted is the time of the three manager processes, without their etcd members, from the start of
+`strongroom secret rotate` until it has seen the end of the rollout. What they take at rest, for the
+sessions' heartbeats and leases, is measured before and subtracted. The command waits as it does by
+default, so the reads with which it follows the rollout are included.
+"""
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from tests.bench.fleets import fleet_stage, settled
+from tests.bench.rows import MEDIAN, Row, percentile
+from tests.bench.stage import SECRET, VALUE_BYTES, Size, Stage, processor_s
+from tests.scale.fleet import PATIENCE_S
+from tests.scale.spread import SpreadFleet
+from tests.support.command_line import CommandLine
+
+GROUP: Final = 100
+REST_S: Final = 3.0
+ROUNDS: Final = 3
+
+
+class Cost(NamedTuple):
+    """Of one rotation."""
+
+    busiest_ms: float
+    """Processor time for each agent, of the manager that took most."""
+    all_ms: float
+    """The same of all managers together."""
+    took_s: float
+
+
+def groups(size: Size) -> Iterator[Row]:
+    """Measure with a tenth of the largest fleet, but two groups at least, and with the largest."""
+    large = max(size.growth_agents[-1], 4 * GROUP)
+    small = max(large // 10, 2 * GROUP)
+    medians = []
+    with fleet_stage(size) as (own, agents):
+        shell = _admin(own)
+        for count in (small, large):
+            agents.start(count, PATIENCE_S + count / 10)
+            settled(agents, count)
+            costs = [_cost(own, shell, agents, count) for _ in range(ROUNDS)]
+            busiest, together, took = zip(*costs, strict=True)
+            medians.append(percentile(together, MEDIAN))
+            name = f"rotation in groups of {GROUP}, {count} agents"
+            yield Row.of(f"{name}, all 3 managers", "CPU ms", together, note="for each agent")
+            yield Row.of(f"{name}, busiest manager", "CPU ms", busiest, note="for each agent")
+            yield Row.of(f"{name}, until the command ends", "s", took)
+    name = f"rotation in groups of {GROUP}, {large} agents over {small}"
+    yield Row.of(f"{name}, all 3 managers", "ratio", [medians[1] / medians[0]])
+
+
+def _admin(own: Stage) -> CommandLine:
+    shell = CommandLine(own.cluster.base / "operator")
+    added = own.cluster.ok("POST", "/v1/operators", {"name": "groups", "role": "admin"})
+    join = own.cluster.managers[0].join
+    shell.ok("operator", "enrol", "--manager", join, stdin=str(added["token"]).encode())
+    return shell
+
+
+def _cost(own: Stage, shell: CommandLine, agents: SpreadFleet, count: int) -> Cost:
+    def rotate() -> None:
+        command = shell.start("secret", "rotate", SECRET, str(value), "--parallelism", str(GROUP))
+        try:
+            assert command.wait(PATIENCE_S + count / 10) == 0, command.text()[-500:]
+        finally:
+            command.kill()
+        assert f"on {count} of {count} nodes" in command.text().splitlines()[-1]
+
+    value = shell.home / "value"
+    value.write_bytes(os.urandom(VALUE_BYTES))
+    rest, rest_s = _used_by(own, lambda: time.sleep(REST_S))
+    used, took_s = _used_by(own, rotate)
+    each = [
+        (one - idle * took_s / rest_s) / count * 1_000 for one, idle in zip(used, rest, strict=True)
+    ]
+    return Cost(max(each), sum(each), took_s)
+
+
+def _used_by(own: Stage, work: Callable[[], None]) -> tuple[list[float], float]:
+    """Return the processor time of each manager during `work`, and how long that took."""
+    pids = [manager.pid for manager in own.cluster.managers]
+    before, began_s = [processor_s(pid) for pid in pids], time.perf_counter()
+    work()
+    took_s = time.perf_counter() - began_s
+    return [processor_s(pid) - one for pid, one in zip(pids, before, strict=True)], took_s
