@@ -3,17 +3,19 @@
 The file and the secrets that the operator sees are checked before the first write. New secrets come
 first, and all have the same labels (except those of an export), so a request that is refused for
 them has changed nothing. A name that another team has is found only by its write. To complete an
-interrupted import, run it again: `cluster.pki.value_mark` recognises the values that arrived.
+interrupted import, run it again: `marked_values` recognises the values that arrived.
 """
 
 import shlex
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
+from contextlib import closing
 from enum import StrEnum
 from typing import Final, NamedTuple, NotRequired, TypedDict
 
 from strongroom.cluster.cli.import_entries import STORE_WHOLE_FILE, Entry
 from strongroom.cluster.cli.import_formats import read_entries
+from strongroom.cluster.cli.marked_values import MarkedValues, Value
 from strongroom.cluster.cli.ownership import explain_lacking_labels
 from strongroom.cluster.cli.restrictions import require_confinement
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
@@ -29,17 +31,9 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
-from strongroom.cluster.pki.value_mark import marked
 from strongroom.cluster.protocol.api import secrets as api
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    ClusterError,
-    InvalidName,
-    InvalidRequest,
-)
+from strongroom.cluster.protocol.errors import ClusterError, InvalidName, InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Entropy
 
 _SHOWN: Final = 20
 """The most problems that are printed."""
@@ -76,12 +70,13 @@ def run(args: Namespace) -> int:
     connection = connect(args)
     if any(entry.confined_to for entry in named.values()):
         require_confinement(connection)
-    steps = _planned(connection, named, dict(args.label), rotate=args.rotate)
+    values = MarkedValues(connection)
+    steps = _planned(connection, values, named, dict(args.label), rotate=args.rotate)
     if args.dry_run:
         _report(args, [_line(args, step, step.plan) for step in steps])
         return ExitCode.DONE
     steps.sort(key=lambda step: step.plan is not _Plan.CREATE)
-    return _write(args, connection, steps)
+    return _write(args, values, steps)
 
 
 def secret_name(key: str, prefix: str = "", *, keep: bool = False) -> str:
@@ -148,7 +143,6 @@ def _describe_collision(name: str, first: Entry, second: Entry) -> str:
 def _refuse(problems: Sequence[str]) -> None:
     if not problems:
         return
-    clear_progress()
     for problem in problems[:_SHOWN]:
         warn(problem)
     more = len(problems) - _SHOWN
@@ -158,7 +152,12 @@ def _refuse(problems: Sequence[str]) -> None:
 
 
 def _planned(
-    connection: Connection, named: Mapping[str, Entry], labels: Mapping[str, str], *, rotate: bool
+    connection: Connection,
+    values: MarkedValues,
+    named: Mapping[str, Entry],
+    labels: Mapping[str, str],
+    *,
+    rotate: bool,
 ) -> list[_Step]:
     """Return what to do with each value; raise InvalidRequest if a secret is in the way."""
     existing = {
@@ -166,21 +165,31 @@ def _planned(
         for page in connection.pages(api.list_secrets())
         for one in page["secrets"]
     }
+    present = {
+        name: existing[name.lower()]
+        for name, entry in named.items()
+        if entry.value and name.lower() in existing
+    }
+    obstacles = {
+        name: _explain_foreign(there, named[name], labels)
+        or _explain_unconfined(there, named[name])
+        for name, there in present.items()
+    }
+    unchanged = values.find_unchanged(
+        (there, named[name].value) for name, there in present.items() if not obstacles[name]
+    )
     steps, problems = [], []
-    for count, (name, entry) in enumerate(named.items(), 1):
-        there = existing.get(name.lower())
+    for name, entry in named.items():
+        there = present.get(name)
         if not entry.value:
             steps.append(_Step(name, entry, _Plan.SKIP))
         elif there is None:
             steps.append(_Step(name, entry, _Plan.CREATE))
-        elif obstacle := _explain_foreign(there, entry, labels) or _explain_unconfined(
-            there, entry
-        ):
-            problems.append(f"{entry.where}: {obstacle}")
+        elif obstacles[name]:
+            problems.append(f"{entry.where}: {obstacles[name]}")
         else:
-            show_progress(f"comparing {count} of {len(named)}")
             step = _Step(there["name"], entry, _Plan.ROTATE)
-            if has_value(connection, step.name, entry.value):
+            if step.name in unchanged:
                 steps.append(step._replace(plan=_Plan.KEEP))
                 if there.get("must_rotate"):
                     warn(f"secret {step.name} {there['must_rotate']}")
@@ -193,7 +202,6 @@ def _planned(
                     f"{entry.where}: {step.name} exists already; --rotate gives it this value"
                 )
     _refuse(problems)
-    clear_progress()
     return steps
 
 
@@ -223,45 +231,38 @@ def _explain_unconfined(secret: api.Secret, entry: Entry) -> str:
     )
 
 
-def has_value(connection: Connection, name: str, value: SecretBytes) -> bool:
-    """Return whether this operator gave the secret the same value, in a marked request."""
-    versions = connection.send(api.list_versions(name))["versions"]
-    for version in versions:
-        # Managers of 0.1.0 do not send the id.
-        sent = version.get("request_id")
-        if version.get("state") == "primary" and sent:
-            return marked(sent, connection.context.key_pem, name, value) == sent
-    return False
-
-
 def _hook_of(secret: api.Secret) -> str:
     schedule = secret.get("schedule")
     return schedule.get("hook", "") if schedule is not None else ""
 
 
-def _write(args: Namespace, connection: Connection, steps: Sequence[_Step]) -> int:
+def _write(args: Namespace, values: MarkedValues, steps: Sequence[_Step]) -> int:
     lines: list[_ReportLine] = []
     code = ExitCode.DONE
+    written = [_value_of(args, step) for step in steps if step.plan in _DONE]
     try:
-        for step in steps:
-            if step.plan not in _DONE:
-                lines.append(_line(args, step, step.plan))
-                continue
-            try:
-                version = _store(args, connection, step)
-            except AlreadyExists:
-                # Its labels hide it from this operator.
-                code = complain(
-                    f"{step.entry.where}: {step.name} exists already, for another team, and is "
-                    "left out; to import it under another name, name only its KEY and add --prefix"
-                )
-                continue
-            lines.append(_line(args, step, _DONE[step.plan], version))
+        with closing(values.store(written)) as responses:
+            for count, step in enumerate(steps, 1):
+                if step.plan not in _DONE:
+                    lines.append(_line(args, step, step.plan))
+                    continue
+                show_progress(f"storing {count} of {len(steps)}")
+                if (response := next(responses)) is None:
+                    # Its labels hide it from this operator.
+                    code = complain(
+                        f"{step.entry.where}: {step.name} exists already, for another team, and is "
+                        "left out; to import it under another name, name only its KEY and add "
+                        "--prefix"
+                    )
+                    continue
+                warn_if_exposed(response)
+                lines.append(_line(args, step, _DONE[step.plan], response["version"]))
     except ClusterError:
         if any("version" in line for line in lines):
             warn("the import is incomplete; run the same command again for the rest")
         raise
     finally:
+        clear_progress()
         _report(args, lines)
     rotated = sum(step.plan is _Plan.ROTATE for step in steps)
     if rotated and args.format == "table" and not args.quiet:
@@ -269,23 +270,11 @@ def _write(args: Namespace, connection: Connection, steps: Sequence[_Step]) -> i
     return code
 
 
-def _store(args: Namespace, connection: Connection, step: _Step) -> int:
-    """Create or rotate the secret; return the version's number."""
-    value = step.entry.value
-    request_id = marked(Entropy().id(), connection.context.key_pem, step.name, value)
-    response: api.PrimarySet
-    if step.plan is _Plan.CREATE:
-        given = dict(args.label)
-        exported = (pair for pair in (step.entry.labels or {}).items() if pair[0] not in given)
-        labels = [f"{key}={item}" for key, item in (*exported, *args.label)]
-        creation = api.create_secret(
-            body=value, name=step.name, label=labels, confine=step.entry.confined_to
-        )
-        response = connection.send(creation, request_id=request_id)
-    else:
-        response = connection.send(api.rotate_secret(step.name, body=value), request_id=request_id)
-    warn_if_exposed(response)
-    return response["version"]
+def _value_of(args: Namespace, step: _Step) -> Value:
+    entry, given = step.entry, dict(args.label)
+    exported = (pair for pair in (entry.labels or {}).items() if pair[0] not in given)
+    labels = [f"{key}={item}" for key, item in (*exported, *args.label)]
+    return Value(step.name, entry.value, step.plan is _Plan.CREATE, labels, entry.confined_to)
 
 
 def _line(args: Namespace, step: _Step, result: str, version: int | None = None) -> _ReportLine:

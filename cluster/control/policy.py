@@ -105,6 +105,8 @@ class Action(StrEnum):
     SECRET_LIST = "secret.list"  # noqa: S105  # an action's name
     SECRET_INSPECT = "secret.inspect"  # noqa: S105  # an action's name
     SECRET_ROTATE = "secret.rotate"  # noqa: S105  # an action's name
+    SECRET_COMPARE = "secret.compare"  # noqa: S105  # an action's name
+    """To compare the marks of values that one has imported."""
     SECRET_REMOVE = "secret.remove"  # noqa: S105  # an action's name
     SECRET_LABEL = "secret.label"  # noqa: S105  # an action's name
     SECRET_UPDATE = "secret.update"  # noqa: S105  # an action's name
@@ -300,6 +302,7 @@ _READS = (
 )
 _OPERATOR_WRITES = (
     Action.SECRET_CREATE,
+    Action.SECRET_COMPARE,
     Action.SECRET_ROTATE,
     Action.SECRET_REMOVE,
     Action.SECRET_LABEL,
@@ -405,6 +408,7 @@ _VIEWS = frozenset(
 _CREATES = frozenset({Action.SECRET_CREATE, Action.CONFIG_CREATE, Action.SERVICE_CREATE})
 _DEPLOYER_LISTED = (
     Action.SECRET_LIST,
+    Action.SECRET_COMPARE,
     Action.CONFIG_LIST,
     Action.SERVICE_LIST,
     Action.ROLLOUT_LIST,

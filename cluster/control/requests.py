@@ -318,6 +318,8 @@ class Decision(Generic[Response_co]):
     """Added to the first response only and never stored: a token's text. A repeat gets null."""
     detail: str = ""
     """For the audit entry, if action and resource do not say what was done."""
+    further_details: Sequence[str] = ()
+    """For a request that acts on several resources: an audit entry for each after the first."""
 
     def __repr__(self) -> str:
         return f"Decision(status={self.status})"
@@ -504,10 +506,12 @@ class _Attempt:
         touched = {_target(step) for step in steps}
         still = [step for step in standing if _target(step) not in touched]
         details = (decision.detail, describe_changes(decision.steps, entries[0].resource))
-        entry = msgspec.structs.replace(
-            entries[0], request_id=self._context.request_id, detail="; ".join(filter(None, details))
+        texts = ("; ".join(filter(None, details)), *decision.further_details)
+        audit = tuple(
+            msgspec.structs.replace(entry, request_id=self._context.request_id, detail=text)
+            for entry, text in zip(entries, texts, strict=False)
         )
-        return Write(steps=(*steps, *still, Create(record)), audit=(entry,))
+        return Write(steps=(*steps, *still, Create(record)), audit=audit)
 
     def result(self, revision: int) -> Result[dict[str, object]]:
         """Return the response after the commit at `revision`, or the one of an earlier attempt."""

@@ -13,6 +13,7 @@ from strongroom.cluster.api import (
     routes_cluster,
     routes_directory,
     routes_events,
+    routes_imports,
     routes_join,
     routes_lost,
     routes_metrics,
@@ -40,6 +41,7 @@ from strongroom.cluster.backup.lost_credentials import LostCredentials
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.audit import AuditStatements
 from strongroom.cluster.control.operations.image_signatures import ImageSignatures
+from strongroom.cluster.control.operations.imports import Imports
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.operations.leftovers import Leftovers
 from strongroom.cluster.control.operations.restrictions import Restrictions
@@ -101,6 +103,7 @@ class Applications:
             routes_directory.routes(edge, cases.directory),
             routes_teams.team_routes(edge, Teams(cases.requests)),
             routes_teams.project_routes(edge, Projects(cases.requests)),
+            routes_imports.routes(edge, Imports(cases.requests, cases.secrets)),
             routes_search.routes(edge, Search(cases.requests)),
             routes_restrictions.routes(edge, Restrictions(cases.requests)),
             routes_signing.key_routes(edge, SigningKeys(cases.requests)),

@@ -147,6 +147,9 @@ class Listeners:
 
 
 def _body_limit(path: str) -> int:
-    if path.endswith(("/secrets/create", "/configs/create")):  # Docker's clients send base64
+    # Docker's clients and imports send values in base64.
+    if path.endswith(
+        ("/secrets/create", "/configs/create", "/imports/secrets", "/imports/versions")
+    ):
         return VALUE_BYTES * 4 // 3 + JSON_BYTES
     return VALUE_BYTES if path.startswith(("/v1/secrets", "/v1/configs")) else JSON_BYTES

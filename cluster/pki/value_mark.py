@@ -1,12 +1,13 @@
-"""Marks the request that stores a value, so that its sender can recognise the value later.
+"""Marks a value that is stored, so that its sender can recognise it later. Source: ADR 0028.
 
-A second run of `secret import` must know which values arrived, but managers neither return nor
-compare values. So the client marks the id of each request that stores one: the last 16 of its 26
-characters follow from the others, the secret's name, the value and the operator's private key.
-Managers keep the id with the version.
+A second run of `secret import` must know which values arrived, but managers return no value. A mark
+follows from the value, the secret's name and the operator's private key. There are two kinds:
 
-Whoever reads the ids in a log or the audit cannot test guesses of a password without the key. With
-a stolen key, each guess costs a scrypt (RFC 7914, N=2^14: some 50 ms and 16 MiB).
+- `private_mark` is an HMAC. Managers keep it sealed, never show it, and limit comparisons with it.
+- `marked` puts a mark into the request's id, for clusters before store format 3: the last 16 of its
+  26 characters. Whoever reads the ids in a log or the audit cannot test guesses of a password
+  without the key. With a stolen key, each guess costs a scrypt (RFC 7914, N=2^14: some 50 ms and
+  16 MiB).
 """
 
 import hashlib
@@ -20,6 +21,12 @@ _RANDOM: Final = 10
 """Characters of the id that stay random, so that no two requests have the same."""
 _MARK_SIZE: Final = 10
 """Bytes of the mark; 16 characters in base32."""
+
+
+def private_mark(key_pem: SecretBytes, name: str, value: SecretBytes) -> bytes:
+    """Return 32 bytes, HMAC-SHA-256 under a key for this name. Send them to managers only."""
+    key = hmac.digest(key_pem.reveal(), b"strongroom value mark 2: " + name.encode(), "sha256")
+    return hmac.digest(key, value.reveal(), "sha256")
 
 
 def marked(request_id: str, key_pem: SecretBytes, name: str, value: SecretBytes) -> str:

@@ -5,6 +5,7 @@ refusal is never a request that fails for another reason. A route without a row 
 """
 
 import base64
+import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -23,6 +24,7 @@ from strongroom.cluster.api import (
     routes_cluster,
     routes_directory,
     routes_events,
+    routes_imports,
     routes_lost,
     routes_metrics,
     routes_restrictions,
@@ -80,6 +82,7 @@ DIGESTS = {"digests": [f"sha256:{0:064}"]}
 CSR = base64.b64encode(make_csr(new_key())).decode()
 UNLOCK_KEY = UnlockKey.generate(Entropy()).for_cluster().to_json()
 RECOVERY_KEY = RecoveryKey.generate(Entropy()).for_cluster().to_json()
+MARKED = {"value": "dg==", "mark": base64.b64encode(bytes(32)).decode()}
 SPEC = {"uid": 20_001, "gid": 20_001, "labels": {"team": "red"}, "replicas": 0}
 
 Body = bytes | dict[str, Any] | None
@@ -105,10 +108,7 @@ class Row:
     def body_for(self, caller: str) -> Body:
         if not isinstance(self.body, dict):
             return self.body
-        return {
-            key: value.replace("{caller}", caller) if isinstance(value, str) else value
-            for key, value in self.body.items()
-        }
+        return json.loads(json.dumps(self.body).replace("{caller}", caller))
 
 
 # Callers are tried in the order of `allowed`, after everybody who is not in it.
@@ -147,6 +147,15 @@ TABLE = (
     Row("POST", "/v1/secrets/{name}/rollback", OPERATORS, "/v1/secrets/idle/rollback", {}),
     Row("POST", "/v1/secrets/{name}/prune", OPERATORS, "/v1/secrets/idle/prune", {"keep": 1}),
     Row("DELETE", "/v1/secrets/{name}", OPERATORS, "/v1/secrets/held"),
+    Row(
+        "POST", "/v1/imports/secrets", OPERATORS,
+        body={"secrets": [{**MARKED, "name": "imported-{caller}", "labels": ["team=red"]}]},
+    ),
+    Row("POST", "/v1/imports/versions", OPERATORS, body={**MARKED, "name": "idle"}),
+    Row(
+        "POST", "/v1/imports/comparisons", ALL.replace("auditor ", ""),
+        body={"secrets": [{"name": "idle", "mark": MARKED["mark"]}]},
+    ),
     Row("POST", "/v1/configs", OPERATORS, "/v1/configs?name=new-{caller}&label=team=red", b"c"),
     Row("GET", "/v1/configs", ALL),
     Row("GET", "/v1/configs/{name}", VIEWERS, "/v1/configs/plain"),
@@ -348,6 +357,7 @@ ROUTERS: tuple[Callable[..., APIRouter], ...] = (
     routes_cluster.key_routes,
     routes_services.log_routes,
     routes_cluster.manager_routes,
+    routes_imports.routes,
     routes_lost.routes,
     routes_metrics.routes,
     routes_restrictions.routes,

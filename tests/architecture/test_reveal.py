@@ -24,6 +24,7 @@ MAY_REVEAL = {
     "cluster/client/credentials.py": "reads and shows tokens and keys on the terminal or in a file",
     "cluster/cli/backup_export.py": "writes a backup's values to a pipe or a tmpfs, for its key",
     "cluster/cli/import_formats.py": "reads the values in a file to import",
+    "cluster/cli/marked_values.py": "puts imported values into the body of their request",
     "cluster/control/operations/configs.py": (
         "answers a config, which may be read back, to operators"
     ),
@@ -54,7 +55,7 @@ MAY_REVEAL = {
     "cluster/pki/generated_keys.py": "derives the public half of a key that was just generated",
     "cluster/pki/join_token.py": "writes the token for the operator, and its digest for the store",
     "cluster/pki/trust_bundle.py": "sends a token to a manager that has proven its cluster",
-    "cluster/pki/value_mark.py": "derives from a value, with a key, the mark in a request id",
+    "cluster/pki/value_mark.py": "derives from a value, with a key, the marks that recognise it",
     "cluster/protocol/written_files.py": "removes from tokens and keys what copying added",
     "cluster/seal/aead.py": "hands keys and plaintext to the cipher",
     "cluster/seal/keyring.py": "encodes the epoch keys before they are wrapped",

@@ -7,17 +7,18 @@ secret goes to a further service only if it is known to have that service's valu
 
 import socket
 from collections.abc import Mapping
+from contextlib import closing
 from pathlib import Path
 from typing import Final, TypeVar
 
 from strongroom.cluster.cli.adopt.moves import Adoption, Move
 from strongroom.cluster.cli.adopt.planning import Plan
-from strongroom.cluster.cli.importing import has_value
+from strongroom.cluster.cli.marked_values import MarkedValues, Value
 from strongroom.cluster.cli.ownership import explain_commands, explain_conflicting_labels
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.service_changes import references_of, update_request
-from strongroom.cluster.pki.value_mark import marked, salt_of
+from strongroom.cluster.pki.value_mark import salt_of
 from strongroom.cluster.protocol.api import configs, secrets, services
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.nodes import list_nodes
@@ -29,7 +30,6 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.system import Entropy
 
 LABEL: Final = "adopted"
 
@@ -77,6 +77,8 @@ class Objects:
         self._changed = {one.service for one in plan.new}
         pages = connection.pages
         existing_secrets = _fetch_secrets(connection)
+        self._secrets = {one["name"].lower(): one for one in existing_secrets}
+        self._marked = MarkedValues(connection)
         existing_configs = [
             one for page in pages(configs.list_configs()) for one in page["configs"]
         ]
@@ -106,8 +108,14 @@ class Objects:
                     self._require_own("config", move.config_name(template), is_new=True)
             for name in move.secret_files().values():
                 self._require_own("secret", name, is_new=name in self._values)
-        for name, value in self._values.items():
-            if self._exists("secret", name) and not has_value(self._connection, name, value):
+        present = {
+            name: (self._secrets[name.lower()], value)
+            for name, value in self._values.items()
+            if self._exists("secret", name)
+        }
+        unchanged = self._marked.find_unchanged(present.values())
+        for name in present:
+            if name not in unchanged:
                 raise AlreadyExists(
                     f"secret {name} is this project's, but is not known to have the value in the "
                     "files; choose a new name with --secret-name, or remove the secret"
@@ -117,11 +125,16 @@ class Objects:
         """Create what is missing; return the spec's number of each service that has to wait."""
         labels = {**self._given, LABEL: self._adoption.owner}
         pairs = [f"{key}={value}" for key, value in labels.items()]
-        for name, value in self._values.items():
-            if not self._exists("secret", name):
-                request_id = marked(Entropy().id(), self._connection.context.key_pem, name, value)
-                secret = secrets.create_secret(body=value, name=name, label=pairs)
-                warn_if_exposed(self._create("secret", name, secret, request_id))
+        missing = [
+            Value(name, value, labels=pairs)
+            for name, value in self._values.items()
+            if not self._exists("secret", name)
+        ]
+        with closing(self._marked.store(missing)) as responses:
+            for one, response in zip(missing, responses, strict=True):
+                if response is None:  # its labels hide it from this operator
+                    raise _foreign("secret", one.name)
+                warn_if_exposed(response)
         specs = {}
         for move in self._adoption.moves:
             if move.service in self._changed:
@@ -156,11 +169,9 @@ class Objects:
         changes = ServiceDraft(name=move.name, references=list(by_target.values()))
         return self._connection.send(update_request(found, changes))
 
-    def _create(
-        self, kind: str, name: str, request: ApiRequest[Response], request_id: str | None = None
-    ) -> Response:
+    def _create(self, kind: str, name: str, request: ApiRequest[Response]) -> Response:
         try:
-            return self._connection.send(request, request_id=request_id)
+            return self._connection.send(request)
         except AlreadyExists:  # its labels hide it from this operator
             raise _foreign(kind, name) from None
 

@@ -95,6 +95,8 @@ class Event:
 
 def event_of(audited: AuditedChange, name_of_node: Callable[[str], str]) -> Event | None:
     """Return the event for a change of a record; None if the object itself did not change."""
+    if audited.entry is not None and audited.entry.action == Action.SECRET_COMPARE:
+        return None  # It only counts mismatches; a dry run must not look like an update.
     change = audited.change
     known = [record for record in (change.before, change.after) if record is not None]
     if change.kind is Kind.NODE_STATUS:

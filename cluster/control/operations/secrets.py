@@ -5,7 +5,8 @@ Source: docs/explanation/versions.md.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Final
+from dataclasses import dataclass
+from typing import Final, Self
 
 import msgspec
 
@@ -59,6 +60,7 @@ from strongroom.cluster.control.rules.rotation import (
     rotation_removals,
 )
 from strongroom.cluster.control.rules.signatures import signed_by_field
+from strongroom.cluster.control.rules.value_marks import with_mark
 from strongroom.cluster.control.rules.versions import (
     NO_TERMS,
     changed_terms,
@@ -86,6 +88,7 @@ from strongroom.cluster.store.records import (
     SecretRecord,
     VersionState,
 )
+from strongroom.cluster.store.records.secrets import ValueMark
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy
@@ -111,6 +114,43 @@ SECRETS: Final = ContentKind(
     to_list=Action.SECRET_LIST,
     to_inspect=Action.SECRET_INSPECT,
 )
+
+
+@dataclass(frozen=True, slots=True)
+class NewSecret:
+    """A secret to create, checked as far as that is possible without the store."""
+
+    name: str
+    labels: dict[str, str]
+    value: SecretBytes
+    terms: VersionTerms
+    public_key: str
+    confined_to: tuple[str, ...]
+    mark: ValueMark | None
+
+    @classmethod
+    def checked(
+        cls,
+        name: str,
+        labels: Mapping[str, str],
+        value: SecretBytes,
+        terms: VersionTerms = NO_TERMS,
+        public_key: str = "",
+        *,
+        confine: Sequence[str] = (),
+        mark: ValueMark | None = None,
+    ) -> Self:
+        """Return the secret, or raise InvalidRequest; arguments are those of `Secrets.create`."""
+        check_name(name)
+        check_terms(terms)
+        check_size(value)
+        wanted = check_labels(labels)
+        return cls(name, wanted, value, terms, public_key, check_confinement(confine), mark)
+
+    @property
+    def resource(self) -> Resource:
+        """What the policy checks."""
+        return Resource(Kind.SECRET.value, self.name, self.labels)
 
 
 class SecretVersions:
@@ -286,45 +326,43 @@ class Secrets(Contents[SecretRecord, api.Secret]):
 
         `public_key`: of a generated key; stored from format 3 on. `confine`: its constraints.
         """
-        check_name(name)
-        check_terms(terms)
-        check_size(value)
-        wanted = check_labels(labels)
-        constraints = check_confinement(confine)
+        new = NewSecret.checked(name, labels, value, terms, public_key, confine=confine)
+        return await self._requests.run_once(
+            context,
+            Action.SECRET_CREATE,
+            new.resource,
+            lambda view: self.decide_creation(view, context, new),
+        )
 
-        def decide(view: View) -> Decision[api.SecretCreated]:
-            check_name_free(view, Kind.SECRET, name)
-            if constraints:
-                require_format(view, FORMAT_3, "confining a secret")
-            now_s = self._requests.clock.now_s()
-            by, request_id = context.principal.name, context.request_id
-            version = first_version(len(value), now_s, by, request_id=request_id)
-            if view.format >= FORMAT_3:
-                version = msgspec.structs.replace(version, public_key=public_key)
-            record = SecretRecord(
-                id=self._entropy.id(),
-                name=name,
-                labels=wanted,
-                versions=(version,),
-                next_number=2,
-                confined_to=constraints,
-                created_at=now_s,
-                updated_at=now_s,
-            )
-            if terms != NO_TERMS:
-                record = _with_terms(view, record, terms, now_s)
-            record, digests = self._exposed.inherit_mark(context.principal, record, value)
-            response: api.SecretCreated = {
-                "id": record.id,
-                "name": name,
-                "version": 1,
-            }
-            add_exposure_warning(response, record)
-            detail = f"confined to {' '.join(constraints)}" if constraints else ""
-            return Decision([*creation(record, value), *digests], response, 201, detail=detail)
-
-        resource = Resource(Kind.SECRET.value, name, wanted)
-        return await self._requests.run_once(context, Action.SECRET_CREATE, resource, decide)
+    def decide_creation(
+        self, view: View, context: RequestContext, new: NewSecret
+    ) -> Decision[api.SecretCreated]:
+        """Return the steps that create a secret; the caller has checked the right to do so."""
+        check_name_free(view, Kind.SECRET, new.name)
+        if new.confined_to:
+            require_format(view, FORMAT_3, "confining a secret")
+        now_s = self._requests.clock.now_s()
+        by, request_id = context.principal.name, context.request_id
+        version = first_version(len(new.value), now_s, by, request_id=request_id)
+        if view.format >= FORMAT_3:
+            version = msgspec.structs.replace(version, public_key=new.public_key, mark=new.mark)
+        record = SecretRecord(
+            id=self._entropy.id(),
+            name=new.name,
+            labels=new.labels,
+            versions=(version,),
+            next_number=2,
+            confined_to=new.confined_to,
+            created_at=now_s,
+            updated_at=now_s,
+        )
+        if new.terms != NO_TERMS:
+            record = _with_terms(view, record, new.terms, now_s)
+        record, digests = self._exposed.inherit_mark(context.principal, record, new.value)
+        response: api.SecretCreated = {"id": record.id, "name": new.name, "version": 1}
+        add_exposure_warning(response, record)
+        detail = f"confined to {' '.join(new.confined_to)}" if new.confined_to else ""
+        return Decision([*creation(record, new.value), *digests], response, 201, detail=detail)
 
     async def rotate(
         self,
@@ -333,11 +371,13 @@ class Secrets(Contents[SecretRecord, api.Secret]):
         value: SecretBytes,
         terms: VersionTerms = NO_TERMS,
         policy: PolicyChange = UNCHANGED,
+        *,
+        mark: ValueMark | None = None,
     ) -> Result[api.SecretRotated]:
         """Make `value` the primary version and start its rollout. Raises SecretNotFound.
 
         `terms`: overlap and expiry for this rotation only, and an overlap of 0 ends the running
-        ones too; `policy`: changes of the rollout policy for it.
+        ones too; `policy`: changes of the rollout policy for it; `mark`: of an import.
         The secret's hook is not called, and the response names it. A value that an evicted
         node had keeps its mark, and the response says so.
         """
@@ -363,6 +403,8 @@ class Secrets(Contents[SecretRecord, api.Secret]):
                 request_id=context.request_id,
                 first_version=self._requests.store.cluster.first_version,
             )
+            if mark is not None:
+                after = with_mark(after, mark)
             after, digests = self._exposed.inherit_mark(context.principal, after, value)
             change = new_primary(view, stored, after, self._entropy.id(), by, policy)
             number = after.primary.number

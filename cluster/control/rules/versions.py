@@ -226,6 +226,7 @@ def made_primary(
                 retire_at=retire_at,
                 left_turn=turn,
                 taken_back=taken_back,
+                mark=None,
             )
         return version
 

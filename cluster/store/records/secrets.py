@@ -70,6 +70,17 @@ class QueuedRotation(msgspec.Struct, frozen=True):
     on_failure: FailureAction | None = None
 
 
+class ValueMark(msgspec.Struct, frozen=True):
+    """By which the operator who imported a value recognises it; no response contains it."""
+
+    digest: bytes
+    mismatches: int = 0
+    """How many comparisons with it have failed."""
+
+    def __repr__(self) -> str:
+        return f"ValueMark(mismatches={self.mismatches})"
+
+
 class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     """A version's metadata, without a field for the value."""
 
@@ -100,6 +111,8 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     revoked: Revoked | None = None
     public_key: str = ""
     """The public half of a private key that a manager generated."""
+    mark: ValueMark | None = None
+    """Only while it is primary, so that it never outlives the value. Format 3."""
 
 
 class RotationSchedule(msgspec.Struct, frozen=True):

@@ -92,7 +92,7 @@ def _accept_secrets(manager: Canned) -> None:
 
 def _created(manager: Canned) -> dict[str, tuple[bytes, list[str]]]:
     """Return the value and the labels of each secret that was created."""
-    posted = [one for one in manager.asked if one.method == "POST"]
+    posted = [one for one in manager.asked if one.path.startswith("/v1/secrets?name=")]
     queries = [(parse_qs(urlsplit(one.path).query), one.body) for one in posted]
     return {query["name"][0]: (body, query.get("label", [])) for query, body in queries}
 

@@ -1,5 +1,6 @@
 """`strongroom secret import`, as transcripts."""
 
+import hashlib
 import json
 from pathlib import Path
 from typing import Any
@@ -8,18 +9,21 @@ import pytest
 
 from strongroom.cluster.cli.export_format import ExportedSecret, encode_batches
 from strongroom.cluster.client.context_files import Context
+from tests.support.authority import TRUST_DOMAIN
 from tests.unit.cli.canned import Asked, Canned
 from tests.unit.cli.conftest import Run
 
 ENV = b"DB_PASSWORD='c4n4ry one'\nAPI_KEY=c4n4ry-two\nNONE=\n"
+PROBE = "/v1/imports/comparisons"
 
 
 class Stored:
-    """The secrets of a manager: each name with the ids of the requests that gave it values."""
+    """A manager of 0.2.0: each secret's name with the ids of the requests that gave it values."""
 
     def __init__(self, manager: Canned, **secrets: str) -> None:
         self._manager = manager
         self.ids = {name.replace("_", "-"): [one] for name, one in secrets.items()}
+        self.own = [{"state": "primary", "created_by": f"spiffe://{TRUST_DOMAIN}/operator/alice"}]
         self.hooks: dict[str, str] = {}
         manager.on("GET /v1/secrets", lambda _: (200, {"secrets": self._listed()}))
         manager.on("POST /v1/secrets", self._create)
@@ -29,10 +33,14 @@ class Stored:
 
     def writes(self) -> list[str]:
         """Return the changes in order."""
-        return [f"{one.method} {one.path}" for one in self._manager.asked if one.method != "GET"]
+        posted = (one for one in self._manager.asked if one.path != PROBE and one.method != "GET")
+        return [f"{one.method} {one.path}" for one in posted]
 
     def _listed(self) -> list[dict[str, Any]]:
-        return [{"name": name, "schedule": {"hook": self.hooks.get(name, "")}} for name in self.ids]
+        return [
+            {"name": name, "schedule": {"hook": self.hooks.get(name, "")}, "versions": self.own}
+            for name in self.ids
+        ]
 
     def _create(self, asked: Asked) -> tuple[int, Any]:
         name = asked.path.partition("name=")[2].partition("&")[0]
@@ -66,7 +74,7 @@ def test_each_value_is_stored_under_its_name_and_reported_by_line(
         "POST /v1/secrets?name=app-db-password&label=team%3Dred",
         "POST /v1/secrets?name=app-api-key&label=team%3Dred",
     ]
-    values = [one.body for one in manager.asked if one.method == "POST"]
+    values = [one.body for one in manager.asked if one.path.startswith("/v1/secrets?name")]
     assert values == [b"c4n4ry one", b"c4n4ry-two"]
 
 
@@ -189,6 +197,45 @@ def test_a_folder_is_imported_by_file(
     assert manager.asked[-1].body == b"\0\xff"
 
 
+def take_marks(manager: Canned, *created: Any) -> None:
+    """Answer as a manager with a store of format 3."""
+    manager.on("GET /v1/secrets", (200, {"secrets": []}))
+    manager.on(f"POST {PROBE}", (200, {"same": [], "request_ids": {}}))
+    manager.on("POST /v1/imports/secrets", *created)
+
+
+def created(asked: Asked) -> tuple[int, Any]:
+    return 201, {"secrets": [{"name": one["name"], "version": 1} for one in asked.json["secrets"]]}
+
+
+def test_a_thousand_values_take_no_scrypt_and_32_writes(run, manager, context, monkeypatch):
+    take_marks(manager, created)
+    monkeypatch.delattr(hashlib, "scrypt")
+    content = b"".join(b"K%d=c4n4ry\n" % number for number in range(1_000))
+    done = run("secret", "import", "-", "-q", stdin=content)
+    assert (done.code, done.out.split()) == (0, [f"k{number}" for number in range(1_000)])
+    assert len(manager.asked) == 2 + 32
+
+
+@pytest.mark.threat("T-175")
+def test_a_request_with_marks_cannot_be_guessed_from_its_values(run, manager, context):
+    """A manager tells whether a request with a known id is the same as the first."""
+    take_marks(manager, created)
+    for _ in range(2):
+        run("secret", "import", "-", stdin=ENV)
+    first, second = (one for one in manager.asked if one.path == "/v1/imports/secrets")
+    assert first.json["secrets"] == second.json["secrets"]
+    assert first.body != second.body
+
+
+def test_a_batch_that_may_have_been_stored_is_not_sent_again_in_parts(run, manager, context):
+    failed = (500, {"code": "internal", "message": "no", "retryable": False})
+    take_marks(manager, failed, created)
+    done = run("secret", "import", "-", stdin=ENV)
+    assert (done.code, done.out) == (1, "")
+    assert [one.path for one in manager.asked].count("/v1/imports/secrets") == 1
+
+
 @pytest.mark.threat("T-145")
 @pytest.mark.parametrize(
     ("exported", "flags", "present", "is_rotated"),
@@ -206,7 +253,8 @@ def test_a_secret_with_other_labels_gets_no_value(
     run, manager, context, exported, flags, present, is_rotated
 ) -> None:
     stored = Stored(manager, db_password="")
-    manager.on("GET /v1/secrets", (200, {"secrets": [{"name": "db-password", "labels": present}]}))
+    listed = {"name": "db-password", "labels": present, "versions": stored.own}
+    manager.on("GET /v1/secrets", (200, {"secrets": [listed]}))
     content = b"DB_PASSWORD=c4n4ry"
     if exported is not None:
         content = b"".join(encode_batches([ExportedSecret("db-password", exported, b"c4n4ry")]))

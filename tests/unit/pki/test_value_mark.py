@@ -1,9 +1,9 @@
-"""Request ids by which the sender of a value, and nobody else, recognises it."""
+"""Marks by which the sender of a value, and nobody else, recognises it."""
 
 import pytest
 
 from strongroom.cluster.pki import value_mark
-from strongroom.cluster.pki.value_mark import marked
+from strongroom.cluster.pki.value_mark import marked, private_mark
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -19,6 +19,23 @@ def test_a_marked_id_is_an_id_and_knows_its_value_name_and_key() -> None:
     assert marked(sent, KEY, "db", GUESSES[0]) != sent
     assert marked(sent, KEY, "web", GUESSES[1]) != sent
     assert marked(sent, OTHER, "db", GUESSES[1]) != sent
+
+
+def test_a_mark_of_release_0_2_0_is_recognised() -> None:
+    released = "abcdefghij7xmffos3z4aol3m6"
+    assert marked(released, KEY, "db", GUESSES[1]) == released
+
+
+def test_a_private_mark_knows_its_value_name_and_key() -> None:
+    """Line ends count: they are part of the value."""
+    marks = [
+        private_mark(KEY, "db", GUESSES[1]),
+        private_mark(KEY, "db", SecretBytes(b"hunter2\n")),
+        private_mark(KEY, "web", GUESSES[1]),
+        private_mark(OTHER, "db", GUESSES[1]),
+    ]
+    assert len(set(marks)) == len(marks)
+    assert marks[0] == private_mark(KEY, "db", GUESSES[1])
 
 
 def test_equal_values_get_different_ids() -> None:

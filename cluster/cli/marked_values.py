@@ -1,0 +1,226 @@
+"""Stores values with marks, and recognises them later, for `secret import` and `compose adopt`.
+
+Since store format 3, managers keep the marks and compare them, many in a request. Before, a mark is
+part of the request's id and costs a scrypt, which runs on all cores. Source: ADR 0028.
+"""
+
+import os
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from functools import cached_property
+from typing import Final, NamedTuple, TypeVar
+
+from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.client.output import clear_progress, show_progress
+from strongroom.cluster.pki.value_mark import marked, private_mark
+from strongroom.cluster.protocol.api import imports
+from strongroom.cluster.protocol.api import secrets as api
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    Conflict,
+    InvalidRequest,
+    NotFound,
+    PermissionDenied,
+)
+from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.system import Entropy
+
+_BATCH_BYTES: Final = 128 * 1024
+"""Of the values in one request, so that other writes do not wait long. A larger one goes alone."""
+_MAX_THREADS: Final = 8
+"""Each scrypt takes 16 MiB."""
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class Value(NamedTuple):
+    """A value to store."""
+
+    name: str
+    value: SecretBytes
+    is_new: bool = True
+    """Whether the secret is created; otherwise it is rotated."""
+    labels: Sequence[str] = ()
+    """Of a new secret, as `KEY=VALUE`."""
+    confine: Sequence[str] = ()
+
+
+class MarkedValues:
+    """The values that the operator of a connection stores with their present key."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def find_unchanged(self, values: Iterable[tuple[api.Secret, SecretBytes]]) -> set[str]:
+        """Return the names of the secrets to which this operator gave the same value."""
+        own = {secret["name"]: value for secret, value in values if self._may_be_own(secret)}
+        if not own:
+            return set()
+        same: set[str] = set()
+        request_ids: Iterable[tuple[str, str]]
+        if self._has_private_marks:
+            same, request_ids = self._compare(own)
+        else:
+            request_ids = ((name, self._fetch_request_id(name)) for name in own)
+        key_pem = self._connection.context.key_pem
+
+        def check(pair: tuple[str, str]) -> tuple[str, bool]:
+            name, sent = pair
+            return name, bool(sent) and marked(sent, key_pem, name, own[name]) == sent
+
+        with closing(_on_all_cores(check, request_ids)) as checked:
+            for count, (name, is_same) in enumerate(checked, len(same) + 1):
+                show_progress(f"comparing {count} of {len(own)}")
+                if is_same:
+                    same.add(name)
+        clear_progress()
+        return same
+
+    def store(self, values: Sequence[Value]) -> Generator[api.PrimarySet | None, None, None]:
+        """Store the values in order; yield each response, or None if a new secret's name is taken.
+
+        Any other error ends it, and no later value has been stored then.
+        """
+        if not values:
+            return
+        if self._has_private_marks:
+            for batch in _batches(values):
+                yield from self._create(batch) if batch[0].is_new else [self._rotate(batch[0])]
+            return
+
+        def mark(one: Value) -> str:
+            return marked(Entropy().id(), self._connection.context.key_pem, one.name, one.value)
+
+        with closing(_on_all_cores(mark, values)) as request_ids:
+            for one, request_id in zip(values, request_ids, strict=True):
+                yield self._store_by_request_id(one, request_id)
+
+    @cached_property
+    def _has_private_marks(self) -> bool:
+        try:
+            self._connection.send(imports.compare_marks(body=imports.MarkedNames(secrets=[])))
+        except (NotFound, Conflict, PermissionDenied):
+            # An older manager, an older store format, or a role that stores no values.
+            return False
+        return True
+
+    def _may_be_own(self, secret: api.Secret) -> bool:
+        context = self._connection.context
+        own = str(SpiffeId(context.trust_domain, Kind.OPERATOR, context.operator))
+        return any(
+            one["state"] == "primary" and one["created_by"] == own for one in secret["versions"]
+        )
+
+    def _mark(self, name: str, value: SecretBytes) -> bytes:
+        return private_mark(self._connection.context.key_pem, name, value)
+
+    def _compare(self, values: Mapping[str, SecretBytes]) -> tuple[set[str], list[tuple[str, str]]]:
+        """Return the names with the same mark, and name and request id of those without a mark."""
+        same: set[str] = set()
+        request_ids: list[tuple[str, str]] = []
+        names = list(values)
+        for start in range(0, len(names), imports.COMPARED_AT_ONCE):
+            show_progress(f"comparing {start + 1} of {len(names)}")
+            batch = names[start : start + imports.COMPARED_AT_ONCE]
+            marks = [
+                imports.MarkedName(name=name, mark=self._mark(name, values[name])) for name in batch
+            ]
+            request = imports.compare_marks(body=imports.MarkedNames(secrets=marks, nonce=_nonce()))
+            response = self._connection.send(request)
+            same.update(response["same"])
+            ids = response["request_ids"]
+            request_ids += [(name, ids[name]) for name in batch if name in ids]
+        return same, request_ids
+
+    def _fetch_request_id(self, name: str) -> str:
+        versions = self._connection.send(api.list_versions(name))["versions"]
+        # Managers of 0.1.0 do not send the id.
+        return next((v.get("request_id", "") for v in versions if v["state"] == "primary"), "")
+
+    def _create(self, batch: Sequence[Value]) -> Iterator[api.PrimarySet | None]:
+        secrets = [
+            imports.MarkedSecret(
+                name=one.name,
+                value=one.value.reveal(),
+                mark=self._mark(one.name, one.value),
+                labels=one.labels,
+                confine=one.confine,
+            )
+            for one in batch
+        ]
+        request = imports.import_secrets(
+            body=imports.MarkedSecrets(secrets=secrets, nonce=_nonce())
+        )
+        try:
+            created = self._connection.send(request)["secrets"]
+        except (Conflict, InvalidRequest, PermissionDenied) as error:
+            if len(batch) > 1:
+                # None was stored. One at a time, those before the refused one are.
+                for one in batch:
+                    yield from self._create([one])
+            elif isinstance(error, AlreadyExists):
+                yield None
+            else:
+                raise
+        else:
+            yield from created
+
+    def _rotate(self, one: Value) -> api.PrimarySet:
+        mark = self._mark(one.name, one.value)
+        body = imports.MarkedVersion(
+            name=one.name, value=one.value.reveal(), mark=mark, nonce=_nonce()
+        )
+        return self._connection.send(imports.import_version(body=body))
+
+    def _store_by_request_id(self, one: Value, request_id: str) -> api.PrimarySet | None:
+        if not one.is_new:
+            rotation = api.rotate_secret(one.name, body=one.value)
+            return self._connection.send(rotation, request_id=request_id)
+        creation = api.create_secret(
+            body=one.value, name=one.name, label=one.labels, confine=one.confine
+        )
+        try:
+            return self._connection.send(creation, request_id=request_id)
+        except AlreadyExists:
+            return None
+
+
+def _nonce() -> bytes:
+    return Entropy().token(16)
+
+
+def _batches(values: Iterable[Value]) -> Iterator[list[Value]]:
+    """Yield the values of each request, in order: several new secrets, or one rotation."""
+    batch: list[Value] = []
+    size = 0
+    for one in values:
+        size += len(one.value)
+        is_full = len(batch) == imports.CREATED_AT_ONCE or size > _BATCH_BYTES
+        if batch and (is_full or not (one.is_new and batch[0].is_new)):
+            yield batch
+            batch, size = [], len(one.value)
+        batch.append(one)
+    if batch:
+        yield batch
+
+
+def _on_all_cores(work: Callable[[T], R], items: Iterable[T]) -> Generator[R, None, None]:
+    """Yield the result for each item, in order, while threads work a few items ahead.
+
+    `hashlib.scrypt` releases the interpreter's lock.
+    """
+    from concurrent.futures import Future, ThreadPoolExecutor
+
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    threads = min(cores or 1, _MAX_THREADS)
+    ahead: deque[Future[R]] = deque()
+    with ThreadPoolExecutor(threads) as pool:
+        for item in items:
+            ahead.append(pool.submit(work, item))
+            if len(ahead) > 2 * threads:
+                yield ahead.popleft().result()
+        while ahead:
+            yield ahead.popleft().result()

@@ -1,0 +1,92 @@
+"""Values with a mark, by which their sender recognises them later. Source: ADR 0028.
+
+All operations need store format 3. No response contains a mark.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from strongroom.cluster.protocol.api.declaration import Body, Written, operation
+from strongroom.cluster.protocol.api.secrets import SecretCreated, SecretRotated
+
+MARK_BYTES: Final = 32
+CREATED_AT_ONCE: Final = 32
+"""Each is three of the 128 operations of a transaction."""
+COMPARED_AT_ONCE: Final = 50
+
+
+class WithNonce(Body):
+    """The base of requests with marks."""
+
+    nonce: bytes = b""
+    """Random bytes. Without them, a thief of the sender's key could repeat the request's id with a
+    guess, and the manager would tell whether it is the same request."""
+
+
+class MarkedName(Body):
+    """A secret's name with the mark of a value."""
+
+    name: str
+    mark: bytes
+    """32 bytes that nobody can compute without the sender's key, such as an HMAC of the value."""
+
+
+class MarkedVersion(MarkedName, WithNonce):
+    """A new value of a secret."""
+
+    value: bytes
+
+
+class MarkedSecret(MarkedName):
+    """A new secret."""
+
+    value: bytes
+    labels: Sequence[str] = ()
+    """Each as `KEY=VALUE`."""
+    confine: Sequence[str] = ()
+    """Constraints that a node must satisfy to get the secret."""
+
+
+class MarkedSecrets(WithNonce):
+    """1 to 32 new secrets."""
+
+    secrets: Sequence[MarkedSecret]
+
+
+class MarkedNames(WithNonce):
+    """Up to 50 marks to compare, each for another secret."""
+
+    secrets: Sequence[MarkedName]
+
+
+class SecretsImported(Written):
+    """The new secrets, in the order of the request."""
+
+    secrets: list[SecretCreated]
+
+
+class MarksCompared(Written):
+    """What is known of the primary versions that the caller stored."""
+
+    same: list[str]
+    """The secrets whose primary version has the given mark."""
+    request_ids: dict[str, str]
+    """For each secret whose primary version was stored without a mark, the id of that request."""
+
+
+@operation("POST", "/v1/imports/secrets", status=201)
+def import_secrets(*, body: MarkedSecrets) -> SecretsImported:
+    """Create secrets whose values have marks: all of them, or none. After a refusal, send each by
+    itself."""
+
+
+@operation("POST", "/v1/imports/versions")
+def import_version(*, body: MarkedVersion) -> SecretRotated:
+    """Rotate a secret to a value with a mark."""
+
+
+@operation("POST", "/v1/imports/comparisons")
+def compare_marks(*, body: MarkedNames) -> MarksCompared:
+    """Compare marks with those of primary versions that the caller stored and still controls. After
+    10 mismatches a version's mark matches nothing. An empty list changes nothing, and shows whether
+    the cluster takes marks."""

@@ -1,0 +1,141 @@
+"""`secret import` at a real manager: what a second run knows, and how many requests a run takes."""
+
+import json
+import shutil
+from collections import Counter
+
+import pytest
+
+from tests.support.command_line import CommandLine
+from tests.support.running import running_cluster
+
+VALUES = 100
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with running_cluster() as running:
+        yield running
+
+
+def enrolled(cluster, name, **rights):
+    shell = CommandLine(cluster.base / name)
+    added = cluster.ok("POST", "/v1/operators", {"name": name, **rights})
+    shell.ok(
+        "operator", "enrol", "--manager", cluster.managers[0].join, stdin=added["token"].encode()
+    )
+    return shell
+
+
+@pytest.fixture(scope="module")
+def admin(cluster):
+    return enrolled(cluster, "ada", role="admin")
+
+
+@pytest.fixture(scope="module")
+def red(cluster):
+    return enrolled(cluster, "dan", role="deployer", labels={"team": "red"})
+
+
+def env_file(prefix, count, **changed):
+    values = {f"{prefix}_{number}": f"value-{number}" for number in range(count)} | changed
+    return "".join(f"{key}={value}\n" for key, value in values.items()).encode()
+
+
+def imported(shell, content, *flags):
+    """Return how often each result was reported, and how often each route was asked."""
+    done = shell.run("secret", "import", "-", "--verbose", "--format=json", *flags, stdin=content)
+    assert done.code == 0, done
+    routes = Counter(line.split()[2].rstrip(":") for line in done.stderr.splitlines())
+    return Counter(one["result"] for one in json.loads(done.stdout)), routes
+
+
+def test_runs_take_few_requests_and_know_what_changed(admin, red):
+    """One comparison of each run only asks whether the cluster takes marks."""
+    content, label = env_file("A", VALUES), "--label=team=red"
+    first = {"/v1/secrets": 1, "/v1/imports/comparisons": 1, "/v1/imports/secrets": 4}
+    assert imported(red, content, label) == ({"created": VALUES}, first)
+    second = {"/v1/secrets": 1, "/v1/imports/comparisons": 3}
+    assert imported(red, content) == ({"unchanged": VALUES}, second)
+    content = env_file("A", VALUES, A_7="other", A_70="value-71")
+    assert imported(red, content, "--rotate", "--dry-run") == (
+        {"unchanged": VALUES - 2, "changed": 2},
+        second,
+    )
+    assert imported(red, content, "--rotate") == (
+        {"unchanged": VALUES - 2, "rotated": 2},
+        {**second, "/v1/imports/versions": 2},
+    )
+    assert imported(red, content) == ({"unchanged": VALUES}, second)
+    by_another = imported(admin, content, "--rotate", "--dry-run")
+    assert by_another == ({"changed": VALUES}, {"/v1/secrets": 1})
+
+
+def test_a_refusal_inside_a_batch_stops_at_its_line(cluster, admin, red):
+    """Another team's name is left out; a full project ends the run, and the next completes it."""
+    cluster.create_secret("b-1", b"of another team")
+    admin.ok("project", "create", "small", "--label=size=small", "--max-secrets=3")
+    words = ("secret", "import", "-", "--label=team=red", "--label=size=small")
+    done = red.run(*words, stdin=env_file("B", 6))
+    assert done.code == 1
+    assert done.stdout == "line 1: b-0 created\nline 3: b-2 created\nline 4: b-3 created\n"
+    assert "line 2: b-1 exists already, for another team" in done.stderr
+    assert "run the same command again for the rest" in done.stderr
+    listed = cluster.ok("GET", "/v1/secrets?prefix=b-")["secrets"]
+    assert [one["name"] for one in listed] == ["b-0", "b-1", "b-2", "b-3"]
+    admin.ok("project", "update", "small", "--max-secrets=9")
+    done = red.run(*words, stdin=env_file("B", 6))
+    assert done.stdout == (
+        "line 5: b-4 created\nline 6: b-5 created\n"
+        "line 1: b-0 unchanged\nline 3: b-2 unchanged\nline 4: b-3 unchanged\n"
+    )
+
+
+def test_the_largest_values_are_created_and_rotated(cluster, admin):
+    for letter, result in (("x", "created"), ("y", "rotated")):
+        content = env_file("C", 0, C_1=letter * 511_999, C_2=letter * 511_999)
+        assert imported(admin, content, "--rotate")[0] == {result: 2}
+    assert cluster.ok("GET", "/v1/secrets/c-2")["versions"][-1]["size"] == 511_999
+
+
+@pytest.mark.parametrize(
+    ("route", "body"),
+    [
+        ("secrets", {"secrets": []}),
+        ("secrets", {"secrets": [{"name": "d", "value": "", "mark": "A" * 43 + "="}]}),
+        ("versions", {"name": "d", "value": "c4n4", "mark": "c4n4"}),
+        ("comparisons", {"secrets": [{"name": "d", "mark": "A" * 43 + "="}] * 2}),
+        ("comparisons", {"secrets": [{"name": "d", "mark": "c4n4!"}]}),
+    ],
+)
+def test_a_bad_body_is_refused_and_not_quoted(cluster, route, body):
+    answer = cluster.call("POST", f"/v1/imports/{route}", body)
+    assert answer.status == 400
+    assert "c4n4" not in str(answer.body)
+
+
+@pytest.mark.extended
+def test_a_run_after_a_restore_stores_every_value_again():
+    """A restore refuses the old key, and no other key has its marks."""
+    with running_cluster() as cluster:
+        (manager,) = cluster.managers
+        shell, local = (
+            enrolled(cluster, "ada", role="admin"),
+            f"--admin-socket={manager.admin_socket}",
+        )
+        imported(shell, env_file("E", 3))
+        shell.ok("backup", "create", "early", local)
+        content = env_file("E", 4, E_0="later")
+        imported(shell, content, "--rotate")
+        manager.kill()
+        shutil.rmtree(manager.base / "data")
+        manager.start()
+        (shell.home / "key").write_text(cluster.unlock_key)
+        (shell.home / "key").chmod(0o600)
+        shell.ok("backup", "restore", "early", "--engine=sqlite", "--unlock-key-file=key", local)
+        shell.refused(3, "secret", "import", "-", "--dry-run", stdin=content)
+        token = shell.json("operator", "add", "ada", "--role=admin", local)["token"]
+        shell = CommandLine(cluster.base / "again")
+        shell.ok("operator", "enrol", "--manager", manager.join, stdin=token.encode())
+        assert imported(shell, content, "--rotate")[0] == {"rotated": 3, "created": 1}
+        assert imported(shell, content)[0] == {"unchanged": 4}
