@@ -23,6 +23,7 @@ from tests.bench.fleets import by_agents, fleet
 from tests.bench.floors import as_table as distances_table
 from tests.bench.floors import distances, floors, measured, publish_distances
 from tests.bench.growth import by_secrets, by_services
+from tests.bench.imports import imports
 from tests.bench.maximums import maximums
 from tests.bench.memory import memory
 from tests.bench.pages import pages
@@ -44,6 +45,7 @@ TOGETHER: Final[dict[str, Callable[[Stage], Iterable[Row]]]] = {
 """Measured one after the other on one cluster of three managers."""
 APART: Final[dict[str, Callable[[Stage], Iterable[Row]]]] = {
     "maximums": maximums,
+    "import": imports,
 }
 """Each on three managers of its own, which it fills."""
 ALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {

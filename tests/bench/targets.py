@@ -44,6 +44,7 @@ FIRST_WRITE: Final = "kill -9 of the leader to first write, p50"
 FIRST_WRITE_MAX: Final = "kill -9 of the leader to first write, max"
 GET: Final = "strongroom-agent get, cold"
 LISTED: Final = "strongroom secret ls, 1000 secrets, cold"
+IMPORT: Final = "secret import, 1000 new values"
 AGENT_MEMORY: Final = "memory of an agent"
 MEMORY_AT_FIRST: Final = "memory of a manager, 1 agent, 1000 secrets"
 MANAGER_MEMORY: Final = "memory of a manager, 1000 agents, 1000 secrets"
@@ -82,6 +83,7 @@ _TARGETS: Final[dict[str, Target]] = {
     FIRST_WRITE_MAX: Target(AT_MOST, 1.2),
     GET: Target(AT_MOST, 45),
     LISTED: Target(AT_MOST, 120),
+    IMPORT: Target(AT_MOST, 5),
     AGENT_MEMORY: Target(AT_MOST, 40),
     MEMORY_AT_FIRST: Target(AT_MOST, 80),
     MANAGER_MEMORY: Target(AT_MOST, 140),
