@@ -4,10 +4,14 @@ A change that affects a thousand nodes wakes a thousand sessions. If each sessio
 most of the processor time would go into waiting for a thousand writes. No request is delayed to
 fill a batch: a free worker takes what is queued, even a single item. Where requests trickle in, as
 acks do, a worker can rest after a batch of several items, so that the next ones share a write.
+
+Urgent items pass the others, in every second batch at least. The batches between are filled in the
+order of arrival, so no item waits for ever.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
@@ -42,7 +46,14 @@ class Batcher(Generic[T]):
     """The most batches at a time."""
     rest_s: float = 0.0
     """How long a worker rests after a batch of more than one item. After a single one it does not:
-    the next item may be of the same node, which waits for it."""
+    the next item may be of the same node, which waits for it. Nor does it after a full batch."""
+    is_urgent: Callable[[T], bool] = lambda _: False
+    """Asked for each batch: an item may become urgent while it waits."""
+    _is_turn_of_oldest: bool = False
+    """Whether urgent items have passed the oldest one."""
+    _is_behind: bool = False
+    """Whether the last batch had no room for all items."""
+    _rest_ends: asyncio.Event = field(default_factory=asyncio.Event)
     _queue: list[_Request[T]] = field(default_factory=list)
     _active_keys: set[Hashable] = field(default_factory=set)
     _workers: set[asyncio.Task[None]] = field(default_factory=set)
@@ -54,10 +65,25 @@ class Batcher(Generic[T]):
         the same records, and a retried item must not undo a later one. `touches`: what counts
         towards the limit of a batch; a key that several items touch counts once.
         """
-        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._queue.append(_Request(item, key, touches, done))
+        await self.do_all([(item, key, touches)])
+
+    async def do_all(self, items: Iterable[tuple[T, Hashable, frozenset[str]]]) -> None:
+        """Queue several items at once, each as for `do`; the first error cancels the rest."""
+        new_future = asyncio.get_running_loop().create_future
+        requests = [_Request(*one, new_future()) for one in items]
+        self._queue += requests
         self._start_worker()
-        await done
+        try:
+            for request in requests:
+                await request.done
+        finally:
+            for request in requests:
+                request.done.cancel()
+
+    def end_rest_for(self, key: Hashable) -> None:
+        """End the workers' rest if an item with this key waits."""
+        if any(request.key == key for request in self._queue):
+            self._rest_ends.set()
 
     def _start_worker(self) -> None:
         if len(self._workers) < self.workers:
@@ -77,6 +103,7 @@ class Batcher(Generic[T]):
 
     async def _run_batches(self) -> None:
         while batch := self._take():
+            self._rest_ends.clear()
             try:
                 outcomes = await self._outcomes([request.item for request in batch])
             except BaseException:
@@ -90,8 +117,10 @@ class Batcher(Generic[T]):
                     self._start_worker()
             for request, error in zip(batch, outcomes, strict=True):
                 _finish(request.done, error)
-            if self.rest_s and len(batch) > 1:
-                await asyncio.sleep(self.rest_s)
+            if self.rest_s and len(batch) > 1 and not self._is_behind:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(self.rest_s):
+                        await self._rest_ends.wait()
 
     async def _outcomes(self, items: Sequence[T]) -> Sequence[Exception | None]:
         try:
@@ -104,24 +133,30 @@ class Batcher(Generic[T]):
         return [outcome for task in each for outcome in task.result()]
 
     def _take(self) -> list[_Request[T]]:
-        """Remove the next batch from the queue, in order, and mark its keys as active."""
+        """Remove the next batch from the queue, and mark its keys as active."""
+        self._queue = [one for one in self._queue if not one.done.done()]  # else cancelled
+        free = [one for one in self._queue if one.key not in self._active_keys]
         batch: list[_Request[T]] = []
-        left: list[_Request[T]] = []
         touched: set[str] = set()
-        for number, request in enumerate(self._queue):
-            if request.done.done():
-                continue  # its caller was cancelled
+        self._is_behind = False
+        for request in free if self._is_turn_of_oldest else self._urgent_first(free):
             if request.key in self._active_keys:
-                left.append(request)
                 continue
-            if batch and len(touched | request.touches) > self.max_keys:
-                left += self._queue[number:]
+            if batch and len(touched) + len(request.touches - touched) > self.max_keys:
+                self._is_behind = True
                 break
             batch.append(request)
             self._active_keys.add(request.key)
             touched |= request.touches
-        self._queue = left
+        taken = set(batch)
+        self._is_turn_of_oldest = bool(free) and free[0] not in taken
+        self._queue = [one for one in self._queue if one not in taken]
         return batch
+
+    def _urgent_first(self, requests: list[_Request[T]]) -> list[_Request[T]]:
+        """Return the requests reordered; those with the same key keep their order."""
+        keys = {one.key for one in requests if self.is_urgent(one.item)}
+        return sorted(requests, key=lambda one: one.key not in keys) if keys else requests
 
 
 def _finish(done: asyncio.Future[None], error: Exception | None) -> None:

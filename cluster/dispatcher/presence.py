@@ -76,6 +76,9 @@ DOWN_AFTER_S: Final = 15.0
 SWEEP_S: Final = 2.0
 SHOWN: Final = 3
 """How many later incarnations, and nodes that name them, `strongroom status` shows."""
+URGENT_NODES: Final = 64
+"""A rotation or update that affects at most so many nodes passes bulk work: larger ones, and the
+deliveries of new tasks."""
 _FOR_ALL: Final = frozenset(
     {Kind.MANAGER, Kind.AUTHORITY, Kind.SIGNING_POLICY, Kind.IMAGE_SIGNATURE}
 )
@@ -172,16 +175,21 @@ class Presence:
         affected: set[NodeId] = set()
         if any(kind in _FOR_ALL for kind, *_ in change.changed):
             affected.update(self._sessions)
-        for _kind, _id, before, after in change.changed:
-            for record in (before, after):
-                affected.update(_nodes_of(self.store.view, record))
-            affected.update(_nodes_released(self.store.view, before, after))
+        urgent: set[NodeId] = set()
+        for kind, _id, before, after in change.changed:
+            nodes = {*_nodes_of(self.store.view, before), *_nodes_of(self.store.view, after)}
+            nodes.update(_nodes_released(self.store.view, before, after))
+            affected |= nodes
+            if kind is not Kind.TASK and len(nodes) <= URGENT_NODES:
+                urgent |= nodes
         for kind, node_id, before, after in change.changed:
             if kind is Kind.NODE_STATUS and node_id in self._sessions:
                 self._on_status(before, after)
         for node_id in affected & self._sessions.keys():
             for session in self._sessions[node_id]:
                 session.wake()
+                if node_id in urgent:
+                    session.parts.receipts.hurry(node_id)
 
     def note_incarnation(self, node_id: NodeId, obeyed: Incarnation) -> None:
         """Remember, for `strongroom status`, that a node says it obeys a later incarnation.

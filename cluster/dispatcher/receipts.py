@@ -16,6 +16,7 @@ open: they belong to a later delivery, perhaps by another manager.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice, takewhile
 from typing import Final
 
 import msgspec
@@ -88,6 +89,10 @@ moved to several managers since."""
 REST_S: Final = 0.1
 """How long acks are collected after a write for several nodes. Agents answer a rotation one by one,
 and a write for each would take a third of a delivery's processor time."""
+URGENT_S: Final = 2.0
+"""How long a node's receipts and acks go first after `hurry`: enough for a delivery and its ack."""
+PIECES_AT_ONCE: Final = 16
+"""Writes of receipts that one node queues at a time, so that it does not hold up the others."""
 RETRY_ALONE: Final = (TransactionTooLarge, StaleVersion, AlreadyExists)
 """Errors that the records of one node can cause for a write for many."""
 
@@ -199,11 +204,31 @@ class Receipts:
     _wanted: Batcher[_Wanted] = field(init=False)
     _reported: Batcher[Reported] = field(init=False)
 
+    _urgent: dict[NodeId, float] = field(default_factory=dict)
+    """The nodes that go first, and until when in monotonic time; the earliest first."""
+
     def __post_init__(self) -> None:
-        self._wanted = Batcher(self._issue_all, REQUIRED_PER_WRITE, RETRY_ALONE)
-        self._reported = Batcher(
-            self._complete_all, STEPS_PER_WRITE, RETRY_ALONE, workers=1, rest_s=REST_S
+        self._wanted = Batcher(
+            self._issue_all, REQUIRED_PER_WRITE, RETRY_ALONE, is_urgent=self._is_urgent
         )
+        self._reported = Batcher(
+            self._complete_all, STEPS_PER_WRITE, RETRY_ALONE, workers=1, rest_s=REST_S,
+            is_urgent=self._is_urgent,
+        )  # fmt: skip
+
+    def hurry(self, node_id: NodeId) -> None:
+        """Let a node's receipts and acks pass those of others, also the ones that wait already:
+        its session sends nothing before they are written."""
+        self._urgent.pop(node_id, None)
+        self._urgent[node_id] = self.clock.monotonic_s() + URGENT_S
+
+    def _is_urgent(self, item: _Wanted | Reported) -> bool:
+        return item.node_id in self._urgent
+
+    def _expire_urgent(self) -> None:
+        now_s = self.clock.monotonic_s()
+        for node_id in list(takewhile(lambda one: self._urgent[one] <= now_s, self._urgent)):
+            del self._urgent[node_id]
 
     def missing(self, node_id: NodeId, assignments: Iterable[ServiceAssignment]) -> bool:
         """Return whether a version in `assignments` has no open receipt for this node."""
@@ -216,9 +241,13 @@ class Receipts:
         Raises PermissionDenied if the node may no longer have one of them; the caller then computes
         the assignments again.
         """
-        for assignment in assignments:
-            for wanted in _pieces(self.store.view, node_id, assignment):
-                await self._wanted.do(wanted, (node_id, wanted.service_id), wanted.touches)
+        self._expire_urgent()
+        view = self.store.view
+        pieces = (piece for one in assignments for piece in _pieces(view, node_id, one))
+        while some := list(islice(pieces, PIECES_AT_ONCE)):
+            await self._wanted.do_all((one, (node_id, one.service_id), one.touches) for one in some)
+        if node_id in self._urgent:
+            self._reported.end_rest_for(node_id)  # the session waits for that ack next
 
     async def _issue_all(self, wanted: Sequence[_Wanted]) -> Sequence[Exception | None]:
         outcomes: list[Exception | None] = []

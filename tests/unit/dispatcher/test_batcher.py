@@ -254,3 +254,30 @@ async def test_one_that_is_cancelled_before_its_first_step_keeps_nobody_from_a_w
     await asyncio.sleep(0)
     assert await asked(together, "b") == [None]
     await asking
+
+
+async def test_urgent_items_pass_in_every_second_batch_so_that_the_others_go_on() -> None:
+    work = Work()
+    await asked(Batcher(work, 1, workers=1, is_urgent=str.isupper), *"abcXYZ")
+    assert work.portions == [[one] for one in "XaYbZc"]
+
+
+async def test_an_urgent_item_does_not_pass_one_with_its_key() -> None:
+    work = Work()
+    together = Batcher(work, 1, workers=1, is_urgent=str.isupper)
+    keys = {"a": "other", "b": "node", "X": "node"}
+    await together.do_all((item, key, frozenset(item)) for item, key in keys.items())
+    assert work.portions == [["b"], ["a"], ["X"]]
+
+
+async def test_a_worker_does_not_rest_while_it_is_behind_or_a_session_waits() -> None:
+    work = Work()
+    together = Batcher(work, 2, workers=1, rest_s=3_600)
+    await asyncio.wait_for(asked(together, *"abcd"), 20)
+    later = asyncio.create_task(asked(together, "e"))
+    await turns()
+    together.end_rest_for("other")
+    await turns()
+    assert not later.done()
+    together.end_rest_for("e")
+    await asyncio.wait_for(later, 20)

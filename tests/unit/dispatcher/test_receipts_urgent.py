@@ -1,0 +1,38 @@
+"""A small rotation passes the receipts of many new tasks, which are still all written."""
+
+import asyncio
+
+from strongroom.cluster.dispatcher.assignments import assignments_of
+from strongroom.cluster.protocol import wire
+
+NODES, SERVICES = 32, 20
+
+
+async def test_a_rotation_passes_the_receipts_of_new_tasks(lab):
+    small = await lab.running("db")
+    nodes = [await lab.join(f"n{number}") for number in range(NODES)]
+    await lab.secret("bulk")
+    elsewhere = ("node.name!=node-of-red",)
+    for number in range(SERVICES):
+        uid = 30_000 + number
+        await lab.service(f"bulk-{number}", "bulk", global_=True, uid=uid, constraints=elsewhere)
+    await lab.settle(lab.duty(), rounds=1)
+
+    def issued():
+        return len(lab.view.receipts_of_secret(lab.key_of("bulk").secret_id))
+
+    issued_before = []
+
+    def note(_):
+        if lab.receipt(small, "db", 2) is not None:
+            issued_before.append(issued())
+
+    async with lab.talk(small) as talk:
+        await talk.carry_out(await talk.link.next(wire.Snapshot))
+        lab.view.subscribe(note)
+        bulk = [lab.receipts.ensure(n, assignments_of(lab.view, n).values()) for n in nodes]
+        await asyncio.gather(*bulk, lab.rotate("db", b"new"))
+        await talk.link.next(wire.Delta)
+        assert talk.link.values() == [b"db", b"new"]
+    assert issued_before[0] < NODES * SERVICES // 2
+    assert issued() == NODES * SERVICES
