@@ -109,21 +109,36 @@ class NodePool:
 
     def __init__(self, nodes: Iterable[NodeRecord]) -> None:
         """`nodes`: those that are ready; evicted and drained ones are left out."""
-        able = [node for node in nodes if not unfit(node, ())]
-        self._ids = frozenset(node.id for node in able)
+        self._ids: set[str] = set()
         self._matching = defaultdict[tuple[str, str, str], set[str]](set)
         """(field, key, value) as in a constraint -> the ids of the nodes with that value."""
-        self._reserved = frozenset(node.id for node in able if node.reserved_for)
-        for node in able:
-            self._matching["id", "", node.id].add(node.id)
-            self._matching["name", "", node.name].add(node.id)
-            for key, value in node.labels.items():
-                self._matching["labels", key, value].add(node.id)
-            for label in node.reserved_for:
-                self._matching["reserved", "", label].add(node.id)
+        self._reserved: set[str] = set()
+        for node in nodes:
+            self.add(node)
 
-    def fitting(self, constraints: Sequence[str]) -> frozenset[str]:
-        """Return the ids of the nodes that satisfy every constraint."""
+    def add(self, node: NodeRecord) -> None:
+        """Add a node that is ready, unless it is evicted or drained."""
+        if unfit(node, ()):
+            return
+        self._ids.add(node.id)
+        if node.reserved_for:
+            self._reserved.add(node.id)
+        for term in _terms(node):
+            self._matching[term].add(node.id)
+
+    def discard(self, node: NodeRecord) -> None:
+        """Remove a node, given as it was added, if it is there."""
+        if node.id not in self._ids:
+            return
+        self._ids.discard(node.id)
+        self._reserved.discard(node.id)
+        for term in _terms(node):
+            self._matching[term].discard(node.id)
+            if not self._matching[term]:
+                del self._matching[term]
+
+    def fitting(self, constraints: Sequence[str]) -> set[str]:
+        """Return the ids of the nodes that satisfy every constraint; do not change them."""
         found = self._ids
         for constraint in map(parse_constraint, constraints):
             if not found:
@@ -133,12 +148,19 @@ class NodePool:
             found = found & matching if constraint.equal else found - matching
         return found
 
-    def accepting(self, node_ids: frozenset[str], labels: Mapping[str, str]) -> frozenset[str]:
+    def accepting(self, node_ids: set[str], labels: Mapping[str, str]) -> set[str]:
         """Return those nodes that are unreserved, or reserved for one of a service's labels."""
         if not self._reserved:
             return node_ids
         own = (self._matching.get(("reserved", "", "=".join(one)), ()) for one in labels.items())
         return node_ids - (node_ids & self._reserved).difference(*own)
+
+
+def _terms(node: NodeRecord) -> Iterator[tuple[str, str, str]]:
+    yield "id", "", node.id
+    yield "name", "", node.name
+    yield from (("labels", key, value) for key, value in node.labels.items())
+    yield from (("reserved", "", label) for label in node.reserved_for)
 
 
 def check_preferences(texts: Iterable[str]) -> tuple[str, ...]:

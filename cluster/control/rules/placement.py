@@ -18,8 +18,10 @@ Source: docs/how-to/services.md#tasks.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
+from heapq import nsmallest
 from itertools import islice
 from typing import Final
 
@@ -52,7 +54,7 @@ from strongroom.cluster.store.records import (
     TaskState,
     task_id,
 )
-from strongroom.cluster.store.signing import has_policies, required_teams
+from strongroom.cluster.store.signing import required_teams
 from strongroom.cluster.store.view import View
 
 # Why a service has fewer tasks than requested, as text for operators.
@@ -75,12 +77,6 @@ def needs_image_check(view: View, service: ServiceRecord) -> bool:
         return bool(required_teams(view, service))
     except IntegrityError:
         return False  # the tasks of such a service are neither added nor moved
-
-
-def services_needing_image_check(view: View) -> set[str]:
-    """Return the ids of the services that have a signing policy."""
-    services = view.services.values() if has_policies(view) else ()
-    return {one.record.id for one in services if needs_image_check(view, one.record)}
 
 
 def uid_seniority(service: ServiceRecord) -> tuple[float, float, str]:
@@ -252,6 +248,11 @@ def _taken(
     return {i for i in found if i not in statuses or statuses[i].mounts != "given"}
 
 
+_GLOBAL: Final = "global: the node fits"
+_RANKED_PER_LOOK: Final = 16
+"""Comparing the loads of so many nodes takes as long as judging one task."""
+
+
 @dataclass(frozen=True, slots=True)
 class Skipped:
     """A task that cannot be placed, and why; for the log."""
@@ -305,17 +306,36 @@ def place(
     - `checks_images`: node id -> whether its agent does; if unknown, its tasks stay.
     - `confined`: service id -> the confined secrets that it refers to.
     """
-    plan = _Plan(nodes, states, tasks, now_s, shared_uids, held_uids or {})
+    by_id = {node.id: node for node in nodes}
+    plan = Plan(services, by_id, states, tasks, now_s, shared_uids, held_uids or {})
     plan.set_health(unhealthy or {}, avoided or {})
     plan.set_signing(signed, checks_images or {})
     plan.set_confinements(confined or {})
-    by_age = sorted(services, key=lambda service: (service.created_at, service.id))
-    plan.remove_orphans({service.id for service in by_age})
-    for service in sorted(by_age, key=uid_seniority):
-        plan.keep(service)
-    for service in by_age:
-        plan.add(service)
+    for _ in plan.steps():
+        pass
     return plan.changes()
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """Limits a plan to what changed; the other tasks were judged before, and stay.
+
+    The plan has all tasks of the services in `whole`, and all tasks on the nodes in `node_ids`.
+    """
+
+    whole: Collection[str]
+    """With each service all that share a uid with it; also those with a task to move."""
+    node_ids: Collection[str]
+    placed: Mapping[str, AbstractSet[str]]
+    """Service id -> the nodes of all its tasks."""
+    competing: Collection[str]
+    """The services that share a uid with another one."""
+    short: Collection[str]
+    """The replicated services for which no node was left when they were last judged."""
+    load: Counter[str]
+    """Node id -> the number of all its tasks."""
+    pool: NodePool
+    """All nodes that are ready."""
 
 
 @dataclass(slots=True)
@@ -328,6 +348,8 @@ class _Kept:
     unhealthy: list[TaskRecord] = field(default_factory=list)
     left: list[Ending] = field(default_factory=list)
     """Tasks that ended and are to be replaced."""
+    elsewhere: int = 0
+    """The number of its tasks that the plan does not have; see `Part`."""
 
     @property
     def all(self) -> list[TaskRecord]:
@@ -335,19 +357,21 @@ class _Kept:
         return [*self.steady, *self.stranded, *self.unhealthy]
 
 
-class _Plan:
-    """The state of one call of `place`: first `keep` for every service, then `add`."""
+class Plan:
+    """One placement, with the arguments of `place`: `steps` decides, `changes` has the result."""
 
     def __init__(
         self,
-        nodes: Iterable[NodeRecord],
+        services: Iterable[ServiceRecord],
+        nodes: Mapping[str, NodeRecord],
         states: Mapping[str, NodeState],
         tasks: Iterable[TaskRecord],
         now_s: float,
         shared_uids: Collection[str],
         held_uids: Mapping[str, Collection[int]],
     ) -> None:
-        self._nodes = {node.id: node for node in sorted(nodes, key=lambda node: node.id)}
+        self._services = sorted(services, key=lambda service: (service.created_at, service.id))
+        self._nodes = nodes
         self._states = states
         self._now_s = now_s
         self._shared_uids = shared_uids
@@ -356,6 +380,9 @@ class _Plan:
         for task in sorted(tasks, key=lambda task: task.id):
             self._tasks.setdefault(task.service_id, []).append(task)
         self._load: Counter[str] = Counter()
+        """Node id -> its tasks in this plan that stay or are new, less those it has in `_part`."""
+        self._all_loads: dict[str, int] | None = None
+        """Node id -> all its tasks, once a service has a choice."""
         self._holders = defaultdict[int, dict[str, str]](dict)
         """Uid -> node id -> the service that has the uid there."""
         self._pool: NodePool | None = None
@@ -368,6 +395,31 @@ class _Plan:
         self._checks_images: Mapping[str, bool | None] = {}
         self._confined: Mapping[str, Sequence[SecretRecord]] = {}
         self._skipped: list[Skipped] = []
+        self._part: Part | None = None
+        self._part_pool: NodePool | None = None
+        self._looks = 0
+        self.undecided: set[str] = set()
+        """The services that must be added to `Part.whole`; if there are any, the changes are not
+        valid."""
+
+    def steps(self) -> Iterator[int]:
+        """Decide; yield after each service how many tasks and nodes were looked at for it."""
+        self._remove_orphans({service.id for service in self._services})
+        for service in sorted(self._services, key=uid_seniority):
+            self._keep(service)
+            yield 1 + len(self._tasks.get(service.id, ()))
+        if self.undecided:
+            return
+        for service in self._services:
+            self._looks = 1
+            part = self._part
+            if part is None or service.id in part.whole:
+                self._add(service)
+            elif service.spec.replicas is None or service.id in part.short:
+                self._add_on_changed_nodes(service, part)
+            else:
+                self._add(service)
+            yield self._looks
 
     def changes(self) -> Changes:
         """Return the decided changes."""
@@ -375,6 +427,11 @@ class _Plan:
         return Changes(
             tuple(self._create), remove, tuple(self._skipped), endings=tuple(self._endings)
         )
+
+    def set_part(self, part: Part) -> None:
+        """Judge only a part of the cluster."""
+        self._part, self._pool = part, part.pool
+        self._load.subtract(task.node_id for tasks in self._tasks.values() for task in tasks)
 
     def set_health(
         self, unhealthy: Mapping[str, str], avoided: Mapping[str, Collection[str]]
@@ -392,13 +449,13 @@ class _Plan:
         """Set the confined secrets of each service; see `place`."""
         self._confined = confined
 
-    def remove_orphans(self, service_ids: Collection[str]) -> None:
+    def _remove_orphans(self, service_ids: Collection[str]) -> None:
         """Remove the tasks of removed services."""
         for service_id, tasks in self._tasks.items():
             if service_id not in service_ids:
                 self._endings.extend(self._ending(task, "its service is gone") for task in tasks)
 
-    def keep(self, service: ServiceRecord) -> None:
+    def _keep(self, service: ServiceRecord) -> None:
         """Decide which tasks of a service stay, and remove surplus ones."""
         kept = self._kept[service.id] = _Kept()
         constraints = [parse_constraint(text) for text in service.spec.constraints]
@@ -410,20 +467,39 @@ class _Plan:
                 continue
             self._sort_in(kept, service, node, task)
             self._occupy(service, node.id)
-        if service.spec.replicas is not None:
-            self._shed(service, kept, service.spec.replicas)
+        replicas = service.spec.replicas
+        if replicas is None:
+            return
+        part = self._part
+        if part is None or service.id in part.whole:
+            self._shed(service, kept, replicas)
+            return
+        count = len(self._nodes_of(service))
+        kept.elsewhere = count - len(self._tasks.get(service.id, ()))
+        chooses = kept.elsewhere + len(kept.steady) < replicas and service.id not in part.short
+        depends_on_others = service.spec.placement_prefs or service.id in part.competing
+        if count > replicas or (chooses and depends_on_others):
+            self.undecided.add(service.id)
 
-    def add(self, service: ServiceRecord) -> None:
+    def _nodes_of(self, service: ServiceRecord) -> AbstractSet[str]:
+        """Return the nodes of all tasks that a service had before this plan."""
+        if self._part is not None:
+            return self._part.placed.get(service.id, frozenset())
+        return {task.node_id for task in self._tasks.get(service.id, ())}
+
+    def _add(self, service: ServiceRecord) -> None:
         """Place the missing tasks of a service."""
         kept = self._kept[service.id]
         replicas = service.spec.replicas
-        steady = len(kept.steady) + len(kept.unhealthy)
+        steady = kept.elsewhere + len(kept.steady) + len(kept.unhealthy)
         if replicas is not None and steady >= replicas and not (kept.stranded or kept.unhealthy):
             return  # the usual case: checking all nodes for every service would be too slow
-        candidates, occupied = self._candidates(service)
+        if self._pool is None:
+            self._pool = self._pool_of(self._nodes)
+        candidates, occupied = self._candidates(service, self._pool)
         if replicas is None:
-            for node in candidates:
-                self._place(service, node, "global: the node fits")
+            for node in self._records(candidates):
+                self._place(service, node, _GLOBAL)
             if occupied:
                 skipped = Skipped(ServiceId(service.id), left_out(occupied), is_short=False)
                 self._skipped.append(skipped)
@@ -440,8 +516,22 @@ class _Plan:
             reason = shortage(replicas, missing, occupied)
             self._skipped.append(Skipped(ServiceId(service.id), reason))
         elif kept.unhealthy:
-            taken = {node.id for node in chosen}
-            self._relieve(service, kept, [node for node in candidates if node.id not in taken])
+            self._relieve(service, kept, self._records(candidates - {node.id for node in chosen}))
+
+    def _add_on_changed_nodes(self, service: ServiceRecord, part: Part) -> None:
+        """Give the changed nodes that fit to a service that has all others that do."""
+        if self._part_pool is None:
+            self._part_pool = self._pool_of(part.node_ids)
+        candidates, _ = self._candidates(service, self._part_pool)
+        replicas, kept = service.spec.replicas, self._kept[service.id]
+        if replicas and candidates and len(candidates) + len(self._nodes_of(service)) >= replicas:
+            self.undecided.add(service.id)  # it has a choice, or no longer waits
+        elif replicas is None:
+            for node in self._records(candidates):
+                self._place(service, node, _GLOBAL)
+        else:
+            for number, node in enumerate(self._choose(service, kept, candidates, len(candidates))):
+                self._place(service, node, self._why_here(service, kept, number))
 
     def _hindrance(self, service: ServiceRecord, task: TaskRecord) -> str:
         """Return why a task ends although its node is suitable, or ""."""
@@ -469,7 +559,7 @@ class _Plan:
             kept.steady.append(task)
 
     def _choose(
-        self, service: ServiceRecord, kept: _Kept, candidates: list[NodeRecord], number: int
+        self, service: ServiceRecord, kept: _Kept, candidates: set[str], number: int
     ) -> list[NodeRecord]:
         """Return at most `number` nodes for new tasks."""
         avoided = self._avoided.get(service.id, ())
@@ -479,10 +569,29 @@ class _Plan:
         for tried in (False, True):
             if len(chosen) >= number:
                 break
-            pool = [node for node in candidates if (node.id in avoided) is tried]
+            ids = candidates.intersection(avoided) if tried else candidates.difference(avoided)
+            if not service.spec.placement_prefs:
+                ids = self._least_loaded(ids, number - len(chosen))
+            pool = self._records(ids)
             order = best_first(pool, [*held, *chosen], service.spec.placement_prefs, self._rank)
             chosen.extend(islice(order, number - len(chosen)))
         return chosen
+
+    def _least_loaded(self, node_ids: set[str], number: int) -> set[str]:
+        """Return the first `number` nodes by `_rank`, without a call for each of thousands."""
+        if len(node_ids) <= number:
+            return node_ids
+        if self._all_loads is None:
+            self._all_loads = dict(self._part.load) if self._part else dict.fromkeys(self._nodes, 0)
+            for node_id in self._load.keys() & self._nodes.keys():
+                self._all_loads[node_id] += self._load[node_id]
+        self._looks += len(node_ids) // _RANKED_PER_LOOK
+        ranks = zip(map(self._all_loads.__getitem__, node_ids), node_ids, strict=True)
+        return {node_id for _, node_id in nsmallest(number, ranks)}
+
+    def _records(self, node_ids: Collection[str]) -> list[NodeRecord]:
+        self._looks += len(node_ids)
+        return [self._nodes[node_id] for node_id in sorted(node_ids)]
 
     def _relieve(
         self, service: ServiceRecord, kept: _Kept, candidates: Iterable[NodeRecord]
@@ -501,7 +610,12 @@ class _Plan:
         self._place(service, node, f"in place of {self._name(task)}: {ending.reason}")
 
     def _rank(self, node: NodeRecord) -> tuple[int, str]:
-        return self._load[node.id], node.id
+        return self._load[node.id] + (self._part.load[node.id] if self._part else 0), node.id
+
+    def _add_load(self, node_id: str, tasks: int) -> None:
+        self._load[node_id] += tasks
+        if self._all_loads is not None:
+            self._all_loads[node_id] += tasks
 
     def _why_here(self, service: ServiceRecord, kept: _Kept, number: int) -> str:
         """Return the reason for the service's new task of this number."""
@@ -534,20 +648,21 @@ class _Plan:
                 self._drop(service, kept, ending)
             kept.left.clear()
 
-    def _candidates(self, service: ServiceRecord) -> tuple[list[NodeRecord], int]:
+    def _pool_of(self, node_ids: Iterable[str]) -> NodePool:
+        nodes = filter(None, map(self._nodes.get, node_ids))
+        return NodePool(node for node in nodes if self._state(node) is NodeState.READY)
+
+    def _candidates(self, service: ServiceRecord, pool: NodePool) -> tuple[set[str], int]:
         """Return the nodes that may get a new task of a service, and the number of nodes where only
         its uid is in conflict."""
-        if self._pool is None:
-            ready = (node for node in self._nodes.values() if self._state(node) is NodeState.READY)
-            self._pool = NodePool(ready)
-        here = {task.node_id for task in self._tasks.get(service.id, [])}
+        here = self._nodes_of(service)
         confining = {text for one in self._confined.get(service.id, ()) for text in one.confined_to}
-        fitting = self._pool.fitting((*service.spec.constraints, *confining)) - here
-        fitting = self._pool.accepting(fitting, service.spec.labels)
+        fitting = pool.fitting((*service.spec.constraints, *confining)) - here
+        fitting = pool.accepting(fitting, service.spec.labels)
         if service.id in self._signed:
-            fitting = frozenset(filter(self._checks_images.get, fitting))
+            fitting = set(filter(self._checks_images.get, fitting))
         free = fitting.difference(*(self._holders[uid] for uid in self._uids_of(service)))
-        return [self._nodes[node_id] for node_id in sorted(free)], len(fitting) - len(free)
+        return free, len(fitting) - len(free)
 
     def _place(self, service: ServiceRecord, node: NodeRecord, reason: str) -> None:
         service_id, node_id = ServiceId(service.id), NodeId(node.id)
@@ -575,13 +690,13 @@ class _Plan:
     def _drop(self, service: ServiceRecord, kept: _Kept, ending: Ending) -> None:
         task = ending.task
         self._end(kept, ending)
-        self._load[task.node_id] -= 1
+        self._add_load(task.node_id, -1)
         for uid in self._uids_of(service):
             if self._holders[uid].get(task.node_id) == service.id:
                 del self._holders[uid][task.node_id]
 
     def _occupy(self, service: ServiceRecord, node_id: str) -> None:
-        self._load[node_id] += 1
+        self._add_load(node_id, 1)
         if node_id not in self._shared_uids:
             for uid in self._uids_of(service):
                 self._holders[uid].setdefault(node_id, service.id)

@@ -79,13 +79,6 @@ def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
     return [stored.record for stored in found if stored is not None and stored.record.confined_to]
 
 
-def confinements(view: View) -> dict[str, list[SecretRecord]]:
-    """Return the confined secrets of each service that has some, by service id."""
-    services = view.services.values() if view.has_confined_secrets else ()
-    found = {one.record.id: confined_secrets(view, one.record.spec) for one in services}
-    return {service_id: secrets for service_id, secrets in found.items() if secrets}
-
-
 def explain_refusal(
     node: NodeRecord, labels: Mapping[str, str], secrets: Sequence[SecretRecord]
 ) -> str:

@@ -66,13 +66,15 @@ def history_steps(view: View, endings: Iterable[Ending], now_s: float) -> Iterat
             yield Replace(stored, msgspec.structs.replace(stored.record, ended=kept))
 
 
-def nodes_to_avoid(view: View, now_s: float) -> dict[str, frozenset[str]]:
+def nodes_to_avoid(
+    view: View, now_s: float, service_ids: Iterable[str]
+) -> dict[str, frozenset[str]]:
     """Return, by service id, the nodes that its tasks left recently because they were unhealthy."""
     found = {
         stored.record.id: frozenset(
             ended.node_id for ended in stored.record.ended if _is_used(ended, now_s)
         )
-        for stored in view.task_histories.intact()
+        for stored in view.task_histories.intact(frozenset(service_ids))
     }
     return {service_id: nodes for service_id, nodes in found.items() if nodes}
 

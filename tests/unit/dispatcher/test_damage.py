@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.callers import LOCAL_ROOT
-from strongroom.cluster.control.duties.placement import DOWN_AFTER_S
+from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.rules.rollout_steps import rollback_steps
 from strongroom.cluster.dispatcher import unacknowledged

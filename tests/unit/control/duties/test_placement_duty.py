@@ -6,8 +6,8 @@ from datetime import timedelta
 
 import pytest
 
+from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.duties.placement import (
-    DOWN_AFTER_S,
     PAUSE_PER_ROUND,
     RECHECK_S,
     PlacementDuty,
@@ -21,6 +21,7 @@ from strongroom.cluster.store.steps import Write
 from tests.support.clock import ManualClock
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import ControlLab, drafted
+from tests.unit.control.rollout_lab import Fleet
 
 
 async def test_drained_node_gives_its_tasks_away(lab: ControlLab) -> None:
@@ -89,6 +90,20 @@ async def test_more_tasks_than_one_write_takes_are_placed(lab: ControlLab) -> No
     assert len(lab.view.tasks) == 0
 
 
+async def test_a_rollout_advances_between_the_writes_of_many_tasks(lab: ControlLab) -> None:
+    fleet = Fleet(lab)
+    await fleet.set_up()
+    await fleet.rotate()
+    await lab.mounted("app", fleet.changed(), {"db": 2})
+    for number in range(40):
+        await lab.service(f"bulk-{number}", global_=True, uid=30_000 + number)
+    seen = []
+    lab.view.subscribe(lambda _: seen.append((len(lab.view.tasks), fleet.held())))
+    await lab.settle(fleet.duty, rounds=1)
+    released_at = next(tasks for tasks, held in seen if held == [1, 2, 2])
+    assert released_at < len(lab.view.tasks) == 3 * 41
+
+
 async def test_lost_campaign_ends_the_duty(lab: ControlLab, stores: StoreLab) -> None:
     """A holder that was replaced cannot write."""
     first = await stores.engine.campaign("placement", "m1", 5.0)
@@ -118,7 +133,7 @@ async def test_rest_after_a_long_placing_is_no_longer_than_the_next_look(
 
     duty = PlacementDuty(replace(lab.holder(), alive=alive))
     await duty.round()
-    assert duty._rest_s() == rest_s
+    assert duty._place_after_s - lab.clock.monotonic_s() == rest_s
 
 
 class TickingClock(ManualClock):
@@ -138,8 +153,9 @@ async def test_rest_counts_what_judging_rollouts_took(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.service("web", "db")
     await lab.settle(duty)
-    assert duty._rollouts.judging_s > 0.0
-    assert duty._rest_s() == PAUSE_PER_ROUND * (duty._placing_s + duty._rollouts.judging_s)
+    duty.look_again()
+    pause = await duty._reconcile()
+    assert pause.settle_s > PAUSE_PER_ROUND * duty._rollouts.judging_s > 0.0
 
 
 async def test_silence_of_the_cluster_is_recorded_as_an_outage(lab: ControlLab) -> None:

@@ -1,6 +1,6 @@
 """What placement takes each node for."""
 
-from strongroom.cluster.control.duties.placement import DOWN_AFTER_S, NodeStates
+from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S, NodeStates
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.records import NodeState, NodeStatusRecord
 

@@ -165,7 +165,7 @@ async def test_why_a_node_is_avoided_is_forgotten_last(lab: ControlLab) -> None:
         await lab.settle(duty, rounds=1)
     rows = lab.services.ended_tasks(AUDITOR, "web")
     assert (len(rows), rows[-1]["node"]) == (KEPT_TASKS, first)
-    (nodes,) = nodes_to_avoid(lab.view, lab.clock.now_s()).values()
+    (nodes,) = nodes_to_avoid(lab.view, lab.clock.now_s(), lab.view.services).values()
     assert nodes == {left.record.id}
     # In an hour it teaches nothing any more, and goes as the oldest.
     lab.clock.advance(AVOID_S)

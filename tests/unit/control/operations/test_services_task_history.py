@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from strongroom.cluster.control.duties.placement import DOWN_AFTER_S
+from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.rules.task_history import KEPT_TASKS
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records import Availability, NodeState

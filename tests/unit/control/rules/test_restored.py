@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.control.duties.placement import DOWN_AFTER_S
+from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.rules import restored, rotation_report
 from strongroom.cluster.store.records import NodeState, RolloutState, VersionState
 from strongroom.cluster.store.steps import Remove, Write

@@ -1,0 +1,363 @@
+"""Decides what placement must look at, so that a step costs what changed.
+
+`rules.placement` judges a part of the cluster as it would judge it within the whole:
+
+    changed                      is judged
+    a node, its state or tasks   that node: its tasks, and the services that may still want it
+    a service                    that service and those with its uid, on all nodes
+    a policy, a confinement      everything
+
+A lost replica goes to the least loaded node that fits. The other tasks of its service are judged
+only if that choice depends on them, by a preference or a shared uid. Everything is also judged
+every `FULL_PERIOD_S`, and while a record is damaged. A long plan pauses for other work.
+"""
+
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+import structlog
+
+from strongroom.cluster.control.duties.node_states import NodeStates
+from strongroom.cluster.control.duties.unhealthy_tasks import UnhealthyTasks
+from strongroom.cluster.control.rules.constraints import NodePool
+from strongroom.cluster.control.rules.damage import without_services
+from strongroom.cluster.control.rules.placement import Changes, Part, Plan, needs_image_check
+from strongroom.cluster.control.rules.restrictions import confined_secrets
+from strongroom.cluster.control.rules.task_history import nodes_to_avoid
+from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
+from strongroom.cluster.store.records import (
+    Kind,
+    NodeRecord,
+    NodeState,
+    Record,
+    SecretRecord,
+    ServiceRecord,
+    TaskRecord,
+)
+from strongroom.cluster.store.view import View, ViewChange
+from strongroom.cluster.system import Clock
+
+log = structlog.get_logger(__name__)
+
+FULL_PERIOD_S: Final = 15.0
+LOOKS_PER_TURN: Final = 2_000
+"""How many tasks and nodes a plan looks at before other work runs; it ends a service first."""
+
+
+@dataclass(slots=True)
+class _Changed:
+    """What changed since the last plan."""
+
+    everything: bool = False
+    nodes: set[str] = field(default_factory=set)
+    services: set[str] = field(default_factory=set)
+    counts: set[str] = field(default_factory=set)
+    """The services that gained or lost a task."""
+
+
+class Planner:
+    """Has placement's inputs as of the last plan; create a new instance each time the duty is
+    taken. Only `plan` changes them, so they stay as they are while it pauses."""
+
+    def __init__(
+        self, view: View, clock: Clock, alive: Callable[[], Collection[ManagerId]]
+    ) -> None:
+        """`alive`: returns the managers that are running."""
+        self._view, self._clock, self._alive = view, clock, alive
+        self.node_states = NodeStates(clock.monotonic_s())
+        self.unhealthy = UnhealthyTasks()
+        self.computing_s = 0.0
+        """How long the last plan took, without its pauses."""
+        self.down: list[str] = []
+        """The nodes that the last plan judged, and found down."""
+        self._changed = _Changed(everything=True)
+        self._full_at_s = 0.0
+        self._managers: frozenset[ManagerId] = frozenset()
+        self._nodes = _Nodes()
+        self._services = _Services()
+        self._to_move: Mapping[str, str] = {}
+        self._waiting: dict[str, str] = {}
+        """Why services wait, as logged last."""
+        self._short: set[str] = set()
+        """The replicated services that wait for a node."""
+        self._unsettled: Collection[str] = ()
+        """The services that the last plan changes."""
+        self._generations: dict[str, int] = {}
+        """Of the services, when they were judged last."""
+
+    def notice(self, change: ViewChange) -> bool:
+        """Note a change; return whether placement depends on it."""
+        changed, matters = self._changed, self.unhealthy.notice(change)
+        for kind, record_id, before, after in change.changed:
+            if kind is Kind.NODE or kind is Kind.NODE_STATUS:
+                changed.nodes.add(record_id)
+            elif kind is Kind.SERVICE:
+                changed.services.add(record_id)
+            elif isinstance(task := after or before, TaskRecord):
+                changed.nodes.add(task.node_id)
+                changed.counts.add(task.service_id)
+            elif kind is Kind.SIGNING_POLICY or _confinement(before) != _confinement(after):
+                changed.everything = True
+            elif kind is not Kind.MANAGER:
+                continue
+            matters = True
+        return matters
+
+    def is_due(self) -> bool:
+        """Return whether a plan may find something although no record changed."""
+        counts = self.node_states.next_look_s(self._clock.monotonic_s()) is not None
+        return counts or self.unhealthy.is_due(self._clock.now_s())
+
+    def look_again(self) -> None:
+        """Make the next plan judge everything."""
+        self._changed.everything = True
+
+    def settled_at(self, service_id: str) -> int | None:
+        """Return a service's generation if placement has nothing left to do for it."""
+        stored = self._view.services.get(service_id)
+        if stored is None or service_id in self._unsettled or service_id in self._short:
+            return None
+        is_judged = self._generations.get(service_id) == stored.generation
+        return stored.generation if is_judged else None
+
+    def is_current(self, task: TaskRecord) -> bool:
+        """Return whether a planned task's service and node are as the plan saw them; if not, the
+        next plan decides again."""
+        service, node = self._view.services.get(task.service_id), self._view.nodes.get(task.node_id)
+        if (
+            service is not None
+            and node is not None
+            and service.record == self._services.records.get(task.service_id)
+            and node.record == self._nodes.records.get(task.node_id)
+        ):
+            return True
+        self._changed.nodes.add(task.node_id)
+        self._changed.counts.add(task.service_id)
+        return False
+
+    async def plan(self) -> Changes:
+        """Return the changes that are due. Call `look_again` if they are not all written."""
+        self.computing_s = 0.0
+        scope = _Changed()
+        started_s = self._clock.monotonic_s()
+        while True:
+            self._refresh(scope)
+            generations = self._generations_of(scope.services)
+            plan, looks = self._plan_for(scope), 0
+            for more in plan.steps():
+                looks += more
+                if looks >= LOOKS_PER_TURN:
+                    self.computing_s += self._clock.monotonic_s() - started_s
+                    await asyncio.sleep(0)
+                    started_s, looks = self._clock.monotonic_s(), 0
+            if not plan.undecided:
+                break
+            scope.services |= plan.undecided
+        changes = plan.changes()
+        self._note(generations, changes)
+        self.down = sorted(i for i in scope.nodes if self._nodes.states.get(i) is NodeState.DOWN)
+        self.computing_s += self._clock.monotonic_s() - started_s
+        ids = {task.service_id for task in (*changes.create, *changes.remove)}
+        return without_services(changes, self._view.services_with_damage(ids))
+
+    def _refresh(self, scope: _Changed) -> None:
+        """Take in what changed, and add it to `scope`."""
+        view, changed, now_s = self._view, self._changed, self._clock.monotonic_s()
+        self._changed = _Changed()
+        managers = frozenset(self._alive())
+        if changed.everything or view.faults or now_s >= self._full_at_s:
+            self._full_at_s = now_s + FULL_PERIOD_S
+            changed.services.update(view.services, self._services.records)
+            changed.nodes.update(view.nodes, view.node_statuses)
+            changed.nodes.update(self._nodes.records, self._nodes.services)
+            for task in view.tasks.values():
+                changed.services.add(task.record.service_id)
+                changed.nodes.add(task.record.node_id)
+            self.unhealthy.look_again()
+        elif managers != self._managers:
+            changed.nodes.update(view.node_statuses)
+        self._managers = managers
+        scope.services |= self._refresh_nodes(changed.nodes)
+        scope.services |= self._services.refresh(view, changed.services)
+        if self.unhealthy.is_due(self._clock.now_s()):
+            self._to_move = {}
+            with view.suspensions.skip_if_damaged("moving unhealthy tasks"):
+                self._to_move = self.unhealthy.judge(view, self._clock.now_s())
+        moving = (view.tasks.get(task_id) for task_id in self._to_move)
+        scope.services.update(one.record.service_id for one in moving if one is not None)
+        scope.services = self._services.with_same_uids(scope.services)
+        scope.nodes |= changed.nodes
+        scope.counts |= changed.counts
+
+    def _refresh_nodes(self, node_ids: set[str]) -> set[str]:
+        """Take in nodes, and add to them those whose state changed with time. Return the services
+        that may have waited only for one of them to come back."""
+        view, known = self._view, self._nodes.states
+        judged = node_ids | self.node_states.counting()
+        statuses = [one.record for i in judged if (one := view.node_statuses.get(i))]
+        waiting = {i for i in judged if (node := view.nodes.get(i)) and node.record.waits}
+        self.node_states.forget(judged.difference(status.id for status in statuses))
+        states = self.node_states.judge(
+            statuses, self._managers, self._clock.monotonic_s(), waiting
+        )
+        node_ids.update(i for i in judged if states.get(i) is not known.get(i))
+        returned: set[str] = set()
+        for node_id in node_ids:
+            was_down = known.get(node_id) is NodeState.DOWN
+            self._nodes.refresh(view, node_id, states.get(node_id))
+            if was_down and states.get(node_id) is not NodeState.DOWN:
+                returned |= self._short.intersection(self._nodes.services.get(node_id, ()))
+        replicas = {i: self._services.records[i].spec.replicas or 0 for i in returned}
+        return {i for i in returned if len(self._nodes.placed[i]) >= replicas[i]}
+
+    def _plan_for(self, scope: _Changed) -> Plan:
+        view, nodes = self._view, self._nodes
+        found = [view.tasks_of_service(ServiceId(i)) for i in scope.services]
+        found += [view.tasks_of_node(NodeId(i)) for i in scope.nodes]
+        tasks = {one.record.id: one.record for some in found for one in some}
+        ids = scope.services | scope.counts | {task.service_id for task in tasks.values()}
+        if scope.nodes:
+            ids |= self._services.global_ids | self._short
+        services = [one for i in ids if (one := self._services.records.get(i)) is not None]
+        plan = Plan(
+            services, nodes.records, nodes.states, tasks.values(), self._clock.now_s(),
+            nodes.shared_uids, self._services.held_uids,
+        )  # fmt: skip
+        competing = set(filter(self._services.competes, ids))
+        plan.set_part(
+            Part(
+                whole=scope.services, node_ids=scope.nodes, placed=nodes.placed,
+                competing=competing, short=self._short, load=nodes.load, pool=nodes.pool,
+            )
+        )  # fmt: skip
+        plan.set_health(self._to_move, nodes_to_avoid(view, self._clock.now_s(), ids))
+        signed = {one.id for one in services if needs_image_check(view, one)}
+        plan.set_signing(signed, nodes.checks_images)
+        plan.set_confinements({one.id: confined_secrets(view, one.spec) for one in services})
+        return plan
+
+    def _generations_of(self, service_ids: Iterable[str]) -> dict[str, int | None]:
+        found = {i: self._view.services.get(i) for i in service_ids}
+        return {i: None if one is None else one.generation for i, one in found.items()}
+
+    def _note(self, generations: Mapping[str, int | None], changes: Changes) -> None:
+        """Remember the result; `generations`: of the services that were judged on all nodes."""
+        self._unsettled = changes.unsettled()
+        reasons = {str(one.service_id): one.reason for one in changes.skipped}
+        for service_id, reason in reasons.items():
+            if self._waiting.get(service_id) != reason:
+                log.info("placement.waiting", service_id=service_id, reason=reason)
+        for service_id, generation in generations.items():
+            self._waiting.pop(service_id, None)
+            self._short.discard(service_id)
+            if generation is None:
+                self._generations.pop(service_id, None)
+            else:
+                self._generations[service_id] = generation
+        self._waiting |= reasons
+        self._short.update(one.service_id for one in changes.skipped if one.is_short)
+
+
+class _Nodes:
+    """What placement knows of each node, by id."""
+
+    def __init__(self) -> None:
+        self.records: dict[str, NodeRecord] = {}
+        self.states: dict[str, NodeState] = {}
+        self.load: Counter[str] = Counter()
+        self.services: dict[str, list[str]] = {}
+        self.placed: dict[str, set[str]] = {}
+        """Service id -> the nodes of its tasks."""
+        self.shared_uids: set[str] = set()
+        self.checks_images: dict[str, bool | None] = {}
+        self.pool = NodePool(())
+
+    def refresh(self, view: View, node_id: str, state: NodeState | None) -> None:
+        """Take in one node. `state`: None if it has no status."""
+        if (before := self.records.pop(node_id, None)) is not None:
+            self.pool.discard(before)
+        for known in (self.states, self.load, self.checks_images):
+            known.pop(node_id, None)
+        self.shared_uids.discard(node_id)
+        self._refresh_tasks(view, node_id)
+        if state is not None:
+            status = view.node_statuses[node_id].record
+            self.states[node_id], self.checks_images[node_id] = state, status.checks_images
+            if status.mounts == "given":
+                self.shared_uids.add(node_id)
+        if (node := view.nodes.get(node_id)) is not None:
+            self.records[node_id] = node.record
+            self.load[node_id] = len(self.services.get(node_id, ()))
+            if state is NodeState.READY:
+                self.pool.add(node.record)
+
+    def _refresh_tasks(self, view: View, node_id: str) -> None:
+        for service_id in self.services.pop(node_id, ()):
+            self.placed[service_id].discard(node_id)
+            if not self.placed[service_id]:
+                del self.placed[service_id]
+        for task in view.tasks_of_node(NodeId(node_id)):
+            self.services.setdefault(node_id, []).append(task.record.service_id)
+            self.placed.setdefault(task.record.service_id, set()).add(node_id)
+
+
+class _Services:
+    """The services by id and by uid."""
+
+    def __init__(self) -> None:
+        self.records: dict[str, ServiceRecord] = {}
+        self.global_ids: set[str] = set()
+        self.held_uids: Mapping[str, frozenset[int]] = {}
+        self._uids: dict[str, frozenset[int]] = {}
+        self._by_uid = defaultdict[int, set[str]](set)
+
+    def refresh(self, view: View, service_ids: Iterable[str]) -> set[str]:
+        """Take in services, and those whose held uids changed. Return them, and the services that
+        had a uid in common with them."""
+        held = view.holds.held_uids()
+        changed = {*service_ids, *(i for i, _ in held.items() ^ self.held_uids.items())}
+        found = self.with_same_uids(changed)
+        self.held_uids = held
+        for service_id in changed:
+            self._remove(service_id)
+            if (stored := view.services.get(service_id)) is not None:
+                self._add(stored.record)
+        return found
+
+    def competes(self, service_id: str) -> bool:
+        """Return whether a service has a uid in common with another one."""
+        return any(len(self._by_uid[uid]) > 1 for uid in self._uids.get(service_id, ()))
+
+    def with_same_uids(self, service_ids: Iterable[str]) -> set[str]:
+        """Return services with all that compete with them for nodes, also by way of a third."""
+        found, seen = set(service_ids), set[int]()
+        unread = list(found)
+        while unread:
+            for uid in self._uids.get(unread.pop(), frozenset()) - seen:
+                seen.add(uid)
+                unread += self._by_uid[uid] - found
+                found |= self._by_uid[uid]
+        return found
+
+    def _add(self, service: ServiceRecord) -> None:
+        self.records[service.id] = service
+        if service.spec.replicas is None:
+            self.global_ids.add(service.id)
+        self._uids[service.id] = frozenset((service.spec.uid, *self.held_uids.get(service.id, ())))
+        for uid in self._uids[service.id]:
+            self._by_uid[uid].add(service.id)
+
+    def _remove(self, service_id: str) -> None:
+        self.records.pop(service_id, None)
+        self.global_ids.discard(service_id)
+        for uid in self._uids.pop(service_id, ()):
+            self._by_uid[uid].discard(service_id)
+            if not self._by_uid[uid]:
+                del self._by_uid[uid]
+
+
+def _confinement(record: Record | None) -> tuple[str, ...]:
+    return record.confined_to if isinstance(record, SecretRecord) else ()
