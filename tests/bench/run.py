@@ -22,6 +22,7 @@ from tests.bench.envelopes import envelopes
 from tests.bench.fleets import by_agents, fleet
 from tests.bench.floors import as_table as distances_table
 from tests.bench.floors import distances, floors, measured, publish_distances
+from tests.bench.groups import groups
 from tests.bench.growth import by_secrets, by_services
 from tests.bench.imports import imports
 from tests.bench.maximums import maximums
@@ -58,6 +59,7 @@ ALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
     "pages": pages,
     "fleet": fleet,
     "agents": by_agents,
+    "groups": groups,
     "bulk": bulk,
 }
 """Each makes what it needs."""

@@ -61,6 +61,8 @@ RESTORE_ON_ETCD: Final = "restore of 100000 secrets onto etcd"
 RESTORE_ON_ETCD_MEMORY: Final = f"{RESTORE_ON_ETCD}, memory beyond the running manager's"
 DELIVERY: Final = "cost per delivery, 1000 agents"
 DELIVERY_OF_MANY: Final = "cost per delivery, 5000 agents"
+IN_GROUPS: Final = "rotation in groups of 100, 5000 agents, all 3 managers"
+IN_GROUPS_GROWTH: Final = "rotation in groups of 100, 5000 agents over 500, all 3 managers"
 SECRETS_GROWTH: Final = "cost per delivery, 100000 secrets over 100"
 SERVICES_GROWTH: Final = "cost per delivery, 1000 services over 1"
 CREATE_MANY_AHEAD: Final = "create, 64 callers: ahead of OpenBao"
@@ -94,6 +96,8 @@ _TARGETS: Final[dict[str, Target]] = {
     DEV_READY: Target(AT_MOST, 3),
     DELIVERY: Target(AT_MOST, 1.6),
     DELIVERY_OF_MANY: Target(AT_MOST, 1.6),
+    IN_GROUPS: Target(AT_MOST, 2),
+    IN_GROUPS_GROWTH: Target(AT_MOST, 1.3),
     SECRETS_GROWTH: Target(AT_MOST, 1.2),
     SERVICES_GROWTH: Target(AT_MOST, 1.2),
     CREATE_MANY_AHEAD: Target(AT_LEAST, 2),
