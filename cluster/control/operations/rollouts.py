@@ -186,8 +186,8 @@ class RolloutStatus:
         targets = [_target_response(one, view, principal) for one in shown]
         reason = _visible_reason(view, principal, rollout)
         secret = view.secrets.get(rollout.secret_id or "")
-        progress: api.RolloutProgress = {  # type: ignore[typeddict-item]  # `places` is optional
-            **_rollout_response(stored, rollout, now_s, reason),
+        progress: api.RolloutProgress = {
+            **_rollout_response(stored, rollout, now_s, reason),  # type: ignore[typeddict-item]  # `places` is optional
             "before_exposed": secret is not None
             and is_exposed(secret.record, rollout.before_version),
             "targets": targets,
