@@ -2,13 +2,21 @@
 
 import asyncio
 
+import pytest
+
 from strongroom.cluster.dispatcher.assignments import assignments_of
+from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.protocol import wire
 
 NODES, SERVICES = 32, 20
 
 
-async def test_a_rotation_passes_the_receipts_of_new_tasks(lab):
+@pytest.mark.threat("T-178")
+@pytest.mark.control("T-178", without="cluster/dispatcher/receipts.py::Receipts.hurry")
+@pytest.mark.parametrize("hurries", [True, False])
+async def test_a_rotation_passes_the_receipts_of_new_tasks(lab, monkeypatch, hurries):
+    if not hurries:
+        monkeypatch.setattr(Receipts, "hurry", lambda *_: None)
     small = await lab.running("db")
     nodes = [await lab.join(f"n{number}") for number in range(NODES)]
     await lab.secret("bulk")
@@ -34,5 +42,5 @@ async def test_a_rotation_passes_the_receipts_of_new_tasks(lab):
         await asyncio.gather(*bulk, lab.rotate("db", b"new"))
         await talk.link.next(wire.Delta)
         assert talk.link.values() == [b"db", b"new"]
-    assert issued_before[0] < NODES * SERVICES // 2
+    assert (issued_before[0] < NODES * SERVICES // 2) is hurries
     assert issued() == NODES * SERVICES
