@@ -22,6 +22,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from strongroom.cluster.dispatcher.ack_groups import AckGroups
 from strongroom.cluster.dispatcher.assignments import Assignments, versions_of, with_health
 from strongroom.cluster.dispatcher.batcher import Batcher
 from strongroom.cluster.protocol.errors import (
@@ -203,6 +204,7 @@ class Receipts:
     entropy: Entropy
     _wanted: Batcher[_Wanted] = field(init=False)
     _reported: Batcher[Reported] = field(init=False)
+    _groups: AckGroups = field(default_factory=AckGroups)
 
     _urgent: dict[NodeId, float] = field(default_factory=dict)
     """The nodes that go first, and until when in monotonic time; the earliest first."""
@@ -219,6 +221,7 @@ class Receipts:
     def hurry(self, node_id: NodeId) -> None:
         """Let a node's receipts and acks pass those of others, also the ones that wait already:
         its session sends nothing before they are written."""
+        self._groups.end_wait(node_id)
         self._urgent.pop(node_id, None)
         self._urgent[node_id] = self.clock.monotonic_s() + URGENT_S
 
@@ -277,6 +280,7 @@ class Receipts:
             return Write((*required.values(), *map(Create, records)), shares=tuple(shares))
 
         await self.store.update(decide, _attempts(wanted))
+        self._groups.expect([one.node_id for one in wanted])
         return outcomes
 
     def _issue(self, view: View, wanted: _Wanted) -> "_Issue | None":
@@ -355,6 +359,7 @@ class Receipts:
             for result in results.values()
             if result.error and result.service_id in sent and self._is_new_error(node_id, result)
         ]
+        await self._groups.wait(node_id)
         await self._reported.do(reported, node_id, reported.touches)
         for result in failures:
             error = result.error[:ERROR_LENGTH]

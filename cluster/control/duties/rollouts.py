@@ -133,17 +133,20 @@ class RolloutDuty:
         if window is None or not window.is_valid(rollout, changed, self.store.view, monotonic_s):
             return None
         now_s = self._times.now_s(rollout.id, window.newest_s)
-        after = window.step(rollout, changed, facts, now_s)
+        after: RolloutRecord | None = rollout
+        if (due_at := window.postpone(changed, now_s, monotonic_s)) is None:
+            after = window.step(rollout, changed, facts, now_s, monotonic_s)
+            due_at = window.due_s
         if after is not None:
             self._windows[rollout.id] = window
-            self._look_by(window.due_s, now_s)
+            self._look_by(due_at, now_s)
         return after
 
     def _step_all(self, rollout: RolloutRecord, facts: Facts) -> RolloutRecord:
         now_s = self._times.now_s(rollout.id, newest_s(rollout))
         after = step(rollout, facts, now_s)
         if has_journal(after) and after.state is rollout.state:
-            self._windows[rollout.id] = RolloutWindow(after, facts, self.clock.monotonic_s())
+            self._windows[rollout.id] = RolloutWindow(after, facts, now_s, self.clock.monotonic_s())
         self._look_by(due_s(after, now_s), now_s)
         return after
 

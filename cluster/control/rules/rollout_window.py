@@ -21,13 +21,15 @@ from strongroom.cluster.store.records import (
     RolloutRecord,
     RolloutState,
     TargetState,
-    TaskRecord,
     task_id,
 )
 from strongroom.cluster.store.rollout_journal import changed_places
 from strongroom.cluster.store.view import RecordChange, View
 
 RECHECK_S: Final = 60.0
+COLLECT_S: Final = 0.5
+"""How long reports are collected for one step while released tasks have not reported. No group is
+released meanwhile, so this delays only what a rollout shows, and its reaction to a failure."""
 _OF_TASKS: Final = frozenset({Kind.TASK, Kind.TASK_STATUS})
 _OF_NODES: Final = frozenset({Kind.NODE, Kind.NODE_STATUS})
 _OF_OBJECTS: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.CONFIG})
@@ -66,13 +68,19 @@ class Changed:
             elif isinstance(rollout := after or before, RolloutRecord):
                 self.rollouts[record_id] = rollout.secret_id or rollout.service_id or ""
 
+    def merge(self, other: "Changed") -> None:
+        """Add the changes of tasks and nodes that another has noted."""
+        self.tasks |= other.tasks
+        self.nodes |= other.nodes
+
 
 class RolloutWindow:
     """An index of one rollout's targets by task, node and state."""
 
-    def __init__(self, rollout: RolloutRecord, facts: Facts, monotonic_s: float) -> None:
+    def __init__(self, rollout: RolloutRecord, facts: Facts, now_s: float, monotonic_s: float) -> None:
         """`rollout`: the result of a step that has judged all targets."""
-        self._made_s = monotonic_s
+        self._made_s = self._stepped_s = monotonic_s
+        self._postponed = Changed()
         self._followers = facts.followers(rollout)
         self._rollout = rollout
         """The result of the last step."""
@@ -83,8 +91,8 @@ class RolloutWindow:
         """The state of each target, in which the next of a state is found without a loop."""
         self.newest_s: float | None = None
         """As `rollout_steps.newest_s`, of all states of the rollout that were indexed."""
-        self.due_s: float | None = None
-        """As `rollout_steps.due_s`, after `step`."""
+        self.due_s = due_s(rollout, now_s)
+        """As `rollout_steps.due_s`, at the last step."""
         self._index(rollout, range(len(rollout.targets)))
 
     def is_valid(
@@ -99,16 +107,29 @@ class RolloutWindow:
         objects = {*changed.objects, *others}
         return not objects or objects.isdisjoint(self._depends_on(rollout, view))
 
+    def postpone(self, changed: Changed, now_s: float, monotonic_s: float) -> float | None:
+        """Keep the changes for a later step and return when that is due; None: take it now."""
+        left_s = self._stepped_s + COLLECT_S - monotonic_s
+        if left_s <= 0 or (self.due_s is not None and self.due_s <= now_s):
+            return None
+        self._postponed.merge(changed)
+        reported = self._named(self._postponed)
+        if next(self._find(TargetState.RELEASED, False, reported), None) is None:
+            return None
+        return now_s + left_s if self.due_s is None else min(now_s + left_s, self.due_s)
+
     def step(
-        self, rollout: RolloutRecord, changed: Changed, facts: Facts, now_s: float
+        self, rollout: RolloutRecord, new: Changed, facts: Facts, now_s: float, monotonic_s: float
     ) -> RolloutRecord | None:
         """Return the next state of a rollout that `is_valid`; None if all targets are needed."""
+        changed, self._postponed, self._stepped_s = self._postponed, Changed(), monotonic_s
+        changed.merge(new)
         places = self._choose(changed)
         window = msgspec.structs.replace(
             rollout, targets=tuple(rollout.targets[place] for place in places)
         )
-        new = (facts.running.get(one) for one in changed.tasks if one not in self._places)
-        tasks: list[TaskRecord] = [task for task in new if task is not None]
+        placed = (facts.running.get(one) for one in changed.tasks if one not in self._places)
+        tasks = [task for task in placed if task is not None]
         after = step(window, replace(facts, near=lambda _: tasks), now_s)
         added = after.targets[len(places) :]
         if after.state is not rollout.state or any(
@@ -126,11 +147,15 @@ class RolloutWindow:
         self.due_s = due_s(after, now_s)
         return self._rollout
 
+    def _named(self, changed: Changed) -> set[int]:
+        """Return the indexes of the targets whose task or node changed."""
+        places = {self._places[one] for one in changed.tasks if one in self._places}
+        return places.union(*(self._of_node.get(one, ()) for one in changed.nodes))
+
     def _choose(self, changed: Changed) -> list[int]:
         """Return the indexes of the targets that the next step needs, in order."""
         policy = self._rollout.policy
-        chosen = {self._places[one] for one in changed.tasks if one in self._places}
-        chosen.update(place for one in changed.nodes for place in self._of_node.get(one, ()))
+        chosen = self._named(changed)
         if policy is not None:  # their time may be over
             for is_follower in (False, True):
                 chosen.update(self._find(TargetState.RELEASED, is_follower))

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from strongroom.cluster.control.duties.sweep import overdue
+from strongroom.cluster.control.rules.rollout_window import COLLECT_S
 from strongroom.cluster.control.rules.rollouts import PolicyChange
 from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.protocol.errors import IntegrityError, StaleVersion
@@ -124,6 +125,20 @@ async def test_a_group_costs_the_same_in_a_larger_fleet(tmp_path, seed):
     assert large.work <= 1.05 * small.work
 
 
+async def test_the_reports_of_a_group_share_a_step_unless_one_is_late(large):
+    steps, (*early, late) = large.record.steps, large.released()
+    for one in early:
+        await large.answer([one])
+        await large.duty.round()
+    assert large.record.steps == steps
+    assert large.duty._rollouts.next_look_s() <= COLLECT_S
+    large.lab.clock.advance(COLLECT_S)
+    await large.duty.round()
+    assert (large.record.steps, large.released()) == (steps + 1, [late])
+    await large.next_group()
+    assert (large.record.steps, len(large.released())) == (steps + 2, GROUP)
+
+
 async def test_a_new_holder_continues_from_the_steps_and_removes_them_at_the_end(large, stores):
     await large.next_group()
     await large.next_group()
@@ -173,6 +188,7 @@ async def test_no_group_is_released_after_a_pause_and_all_return_in_a_rollback(l
     await large.duty.round()
     assert set(large.held()) == {1}
     await large.answer(large.released()[:GROUP])
+    large.lab.clock.advance(COLLECT_S)
     await large.duty.round()
     assert large.record.state is RolloutState.ROLLING_BACK
     await large.next_group()

@@ -146,7 +146,11 @@ def test_a_step_over_a_window_is_the_step_over_all_targets(seed):
             changed, world.changed = world.changed, Changed()
             expected, found = step(rollout, facts, now_s), None
             if window is not None and window.is_valid(rollout, changed, world.view, 0.0):
-                found = window.step(rollout, changed, facts, now_s)
+                if world.draw.random() < 0.3 and window.postpone(changed, now_s, 0.0) is not None:
+                    ways["postponed"] += 1
+                    world.change()
+                    continue
+                found = window.step(rollout, changed, facts, now_s, 0.0)
             ways["all" if found is None else "window"] += 1
             if found is not None:
                 assert found == expected, f"run {run}"
@@ -155,7 +159,8 @@ def test_a_step_over_a_window_is_the_step_over_all_targets(seed):
                 break
             else:
                 is_same = expected.state is rollout.state
-                window = RolloutWindow(expected, facts, 0.0) if is_same else None
+                window = RolloutWindow(expected, facts, now_s, 0.0) if is_same else None
             world.put(expected)
             world.change()
     assert ways["window"] > 2 * ways["all"]
+    assert ways["postponed"] > RUNS / 3
