@@ -220,7 +220,7 @@ def _computed(service: ServiceRecord, held: HeldSpec | None, sources: Sources) -
         if file.secret_id in inserted
         else file
         for reference, (secret, wanted) in zip(spec.references, sources, strict=True)
-        for file in _files(reference, secret, wanted)
+        for file in files_of(reference, secret, wanted)
     ]
     on_change = spec.on_change
     return ServiceAssignment(
@@ -243,9 +243,10 @@ def _computed(service: ServiceRecord, held: HeldSpec | None, sources: Sources) -
     )
 
 
-def _files(
+def files_of(
     reference: SecretReference, secret: VersionedRecord | None, wanted: VersionNumber | None
 ) -> Iterable[FileSpec]:
+    """Yield the files of a reference; `wanted`: the version it is pinned to or held at."""
     if secret is None:
         return
     version = resolve(secret, wanted)

@@ -13,7 +13,6 @@ lacks.
 """
 
 import asyncio
-from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
@@ -22,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import structlog
 
-from strongroom.cluster.control.rules.restored import DISCARDED
+from strongroom.cluster.dispatcher.affected_nodes import affected_nodes
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.dispatcher.unacknowledged import AckWatch
 from strongroom.cluster.engine.interface import Compare
@@ -31,25 +30,17 @@ from strongroom.cluster.protocol.ids import (
     Incarnation,
     ManagerId,
     NodeId,
-    SecretId,
-    ServiceId,
     is_id,
 )
 from strongroom.cluster.protocol.wire import Hello, Managers
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
-from strongroom.cluster.store.indexes import nodes_moved
 from strongroom.cluster.store.records import (
     EngineState,
     Kind,
     ManagerState,
     NodeState,
     NodeStatusRecord,
-    ReceiptRecord,
     Record,
-    RolloutRecord,
-    SecretRecord,
-    ServiceRecord,
-    TaskRecord,
 )
 from strongroom.cluster.store.sealed_store import Create, Replace, SealedStore, Write
 from strongroom.cluster.store.view import Stored, View, ViewChange
@@ -176,9 +167,7 @@ class Presence:
         if any(kind in _FOR_ALL for kind, *_ in change.changed):
             affected.update(self._sessions)
         urgent: set[NodeId] = set()
-        for kind, _id, before, after in change.changed:
-            nodes = {*_nodes_of(self.store.view, before), *_nodes_of(self.store.view, after)}
-            nodes.update(_nodes_released(self.store.view, before, after))
+        for kind, nodes in affected_nodes(self.store.view, change, self._has_lost_files):
             affected |= nodes
             if kind is not Kind.TASK and len(nodes) <= URGENT_NODES:
                 urgent |= nodes
@@ -190,6 +179,9 @@ class Presence:
                 session.wake()
                 if node_id in urgent:
                     session.parts.receipts.hurry(node_id)
+
+    def _has_lost_files(self, node_id: NodeId) -> bool:
+        return any(session.lost.files for session in self._sessions.get(node_id, ()))
 
     def note_incarnation(self, node_id: NodeId, obeyed: Incarnation) -> None:
         """Remember, for `strongroom status`, that a node says it obeys a later incarnation.
@@ -365,46 +357,3 @@ def _with_image_check(session: "AgentSession", view: View) -> Write | None:
 
 def _write(before: Stored[NodeStatusRecord] | None, status: NodeStatusRecord) -> Write:
     return Write(steps=(Create(status) if before is None else Replace(before, status),))
-
-
-def _nodes_released(view: View, before: Record | None, after: Record | None) -> Iterable[NodeId]:
-    """Return the nodes where a rollout starts or stops to hold back its change."""
-    then = before if isinstance(before, RolloutRecord) else None
-    now = after if isinstance(after, RolloutRecord) else None
-    rollout = now or then
-    if rollout is None:
-        return
-    nodes, others = nodes_moved(then, now)
-    yield from nodes
-    if others:
-        changed = (rollout.secret_id, view.secrets), (rollout.service_id, view.services)
-        for record_id, table in changed:
-            stored = table.get(record_id) if record_id is not None else None
-            yield from _nodes_of(view, stored.record if stored is not None else None)
-
-
-def _nodes_of(view: View, record: Record | None) -> Iterable[NodeId]:
-    """Return the nodes whose assignments may depend on a record."""
-    match record:
-        case TaskRecord(node_id=node_id):
-            yield node_id
-        case ReceiptRecord(node_id=node_id, service_id=service_id):
-            if service_id == DISCARDED:
-                yield node_id
-        case ServiceRecord(id=service_id):
-            yield from (
-                task.record.node_id for task in view.tasks_of_service(ServiceId(service_id))
-            )
-        case SecretRecord(id=secret_id, confined_to=confined_to):
-            if confined_to:  # a failed update may have left it where no spec refers to it
-                receipts = (one.record for one in view.receipts_of_secret(SecretId(secret_id)))
-                yield from (receipt.node_id for receipt in receipts if receipt.dropped_at is None)
-            for service in view.services_referring_to(SecretId(secret_id)):
-                yield from (
-                    task.record.node_id
-                    for task in view.tasks_of_service(ServiceId(service.record.id))
-                )
-        case Record(id=record_id) if record.kind is Kind.NODE:
-            yield NodeId(record_id)
-        case _:
-            return

@@ -77,7 +77,9 @@ class Changed:
 class RolloutWindow:
     """An index of one rollout's targets by task, node and state."""
 
-    def __init__(self, rollout: RolloutRecord, facts: Facts, now_s: float, monotonic_s: float) -> None:
+    def __init__(
+        self, rollout: RolloutRecord, facts: Facts, now_s: float, monotonic_s: float
+    ) -> None:
         """`rollout`: the result of a step that has judged all targets."""
         self._made_s = self._stepped_s = monotonic_s
         self._postponed = Changed()

@@ -147,7 +147,7 @@ async def test_the_first_issue_is_a_receipt_and_each_further_one_a_barrier(
     assert again.opened == 1, "the value, and nothing else"
     assert again.sealed == 0
     assert again.work <= 160
-    assert first.work <= 500
+    assert first.work <= 530, "a write also looks for urgent nodes, groups and steps"
 
 
 async def test_a_rotation_is_three_transactions_and_two_messages(
@@ -164,7 +164,7 @@ async def test_a_rotation_is_three_transactions_and_two_messages(
     assert counts.opened <= 1, "the value, and nothing that was sealed here"
     assert [type(one) for one in sent] == [wire.Values, wire.Delta]
     assert sum(len(wire.encode(one)) for one in sent) <= len(VALUE) + 1_600
-    assert counts.work <= 2_000
+    assert counts.work <= 2_100
 
 
 async def test_a_rotation_to_many_nodes_shares_transactions_and_records(

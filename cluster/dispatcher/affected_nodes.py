@@ -1,0 +1,156 @@
+"""Finds the nodes whose assignments a change of records may affect. Pure.
+
+Naming a node too many costs a decision of its session; leaving one out would withhold a change or a
+withdrawal. So every node that has a task with a changed record is named, with one exception: if a
+secret that is on many nodes changes, the files of each task are compared. The start of a rollout in
+groups, and the end of an overlap, change none of them on most nodes.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from strongroom.cluster.control.rules.restored import DISCARDED
+from strongroom.cluster.dispatcher.assignments import files_of
+from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
+from strongroom.cluster.store.indexes import RolloutHolds, nodes_moved
+from strongroom.cluster.store.records import (
+    Kind,
+    ReceiptRecord,
+    Record,
+    RolloutRecord,
+    SecretRecord,
+    ServiceRecord,
+    ServiceSpec,
+    TaskRecord,
+)
+from strongroom.cluster.store.view import View, ViewChange
+
+FEW_TASKS: Final = 64
+"""With no more tasks, a secret's change affects all their nodes."""
+_ASSIGNING: Final = frozenset(
+    {Kind.TASK, Kind.RECEIPT, Kind.SERVICE, Kind.SECRET, Kind.NODE, Kind.ROLLOUT}
+)
+
+
+def affected_nodes(
+    view: View, change: ViewChange, has_lost_files: Callable[[NodeId], bool]
+) -> Iterator[tuple[Kind, set[NodeId]]]:
+    """Yield the kind of each changed record that affects nodes, with these nodes.
+
+    `has_lost_files`: whether a node keeps files of an earlier incarnation of the store; any change
+    of a secret may release those.
+    """
+    compared: set[str | None] = set()
+    rollouts: list[tuple[Record | None, Record | None]] = []
+    for kind, record_id, before, after in change.changed:
+        if kind not in _ASSIGNING:
+            continue
+        record = after or before
+        if isinstance(record, ReceiptRecord) and record.service_id != DISCARDED:
+            continue
+        if isinstance(record, RolloutRecord):
+            rollouts.append((before, after))
+        elif (found := _compared(view, change, before, after, has_lost_files)) is not None:
+            compared.add(record_id)
+            yield kind, found
+        else:
+            yield kind, {*_nodes_of(view, before), *_nodes_of(view, after)}
+    for before, after in rollouts:
+        if isinstance(one := after or before, RolloutRecord) and one.secret_id not in compared:
+            yield Kind.ROLLOUT, set(_nodes_released(view, before, after))
+
+
+def _compared(
+    view: View,
+    change: ViewChange,
+    before: Record | None,
+    after: Record | None,
+    has_lost_files: Callable[[NodeId], bool],
+) -> set[NodeId] | None:
+    """Return the nodes whose files a change of a secret and of its rollouts alters.
+
+    None: it is no secret, its tasks are few, or more than files may depend on the change.
+    """
+    if not (isinstance(before, SecretRecord) and isinstance(after, SecretRecord)) or view.faults:
+        return None
+    if before.confined_to or after.confined_to or before.labels != after.labels:
+        return None
+    secret_id = SecretId(after.id)
+    tasks = [
+        (task.record, service.record)
+        for service in view.services_referring_to(secret_id)
+        for task in view.tasks_of_service(ServiceId(service.record.id))
+    ]
+    if len(tasks) <= FEW_TASKS:
+        return None
+    then, now = _holds_before(view, change, secret_id), view.holds
+    differs: dict[tuple[str, int | None, int | None, int | None], bool] = {}
+    nodes: set[NodeId] = set()
+    for task, service in tasks:
+        held, old, new = now.spec(task), then.version(task, secret_id), now.version(task, secret_id)
+        key = (service.id, None if held is None else held.number, old, new)
+        if key not in differs:
+            spec = service.spec if held is None else held.spec
+            differs[key] = _files(spec, before, old) != _files(spec, after, new)
+        if differs[key] or has_lost_files(task.node_id):
+            nodes.add(task.node_id)
+    return nodes
+
+
+def _files(spec: ServiceSpec, secret: SecretRecord, held: VersionNumber | None) -> list[object]:
+    references = (one for one in spec.references if one.secret_id == secret.id)
+    return [file for one in references for file in files_of(one, secret, one.version or held)]
+
+
+def _holds_before(view: View, change: ViewChange, secret_id: SecretId) -> RolloutHolds:
+    """Return what the rollouts of a secret held back before a change."""
+    rollouts: dict[str, Record | None] = {s.record.id: s.record for s in view.rollouts.values()}
+    # A rollout may change twice in one listing; its first change has the state before.
+    rollouts |= {one.id: one.before for one in reversed(change.changed) if one.kind is Kind.ROLLOUT}
+    return RolloutHolds(
+        one
+        for one in rollouts.values()
+        if isinstance(one, RolloutRecord) and one.secret_id == secret_id
+    )
+
+
+def _nodes_released(view: View, before: Record | None, after: Record | None) -> Iterable[NodeId]:
+    """Return the nodes where a rollout starts or stops to hold back its change."""
+    then = before if isinstance(before, RolloutRecord) else None
+    now = after if isinstance(after, RolloutRecord) else None
+    rollout = now or then
+    if rollout is None:
+        return
+    nodes, others = nodes_moved(then, now)
+    yield from nodes
+    if others:
+        changed = (rollout.secret_id, view.secrets), (rollout.service_id, view.services)
+        for record_id, table in changed:
+            stored = table.get(record_id) if record_id is not None else None
+            yield from _nodes_of(view, stored.record if stored is not None else None)
+
+
+def _nodes_of(view: View, record: Record | None) -> Iterable[NodeId]:
+    """Return the nodes whose assignments may depend on a record."""
+    match record:
+        case TaskRecord(node_id=node_id):
+            yield node_id
+        case ReceiptRecord(node_id=node_id):
+            yield node_id
+        case ServiceRecord(id=service_id):
+            yield from (
+                task.record.node_id for task in view.tasks_of_service(ServiceId(service_id))
+            )
+        case SecretRecord(id=secret_id, confined_to=confined_to):
+            if confined_to:  # a failed update may have left it where no spec refers to it
+                receipts = (one.record for one in view.receipts_of_secret(SecretId(secret_id)))
+                yield from (receipt.node_id for receipt in receipts if receipt.dropped_at is None)
+            for service in view.services_referring_to(SecretId(secret_id)):
+                yield from (
+                    task.record.node_id
+                    for task in view.tasks_of_service(ServiceId(service.record.id))
+                )
+        case Record(id=record_id) if record.kind is Kind.NODE:
+            yield NodeId(record_id)
+        case _:
+            return

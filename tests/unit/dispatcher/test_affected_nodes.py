@@ -1,0 +1,58 @@
+"""A change of a secret on many nodes wakes exactly the sessions whose assignments it changes."""
+
+import pytest
+
+from strongroom.cluster.control.rules.rollouts import AT_ONCE, PolicyChange
+from strongroom.cluster.dispatcher import affected_nodes as module
+from strongroom.cluster.dispatcher.affected_nodes import affected_nodes
+from strongroom.cluster.dispatcher.assignments import assignments_of
+from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records import Kind
+from tests.unit.control.rollout_lab import Fleet
+
+
+@pytest.mark.parametrize("reference", [{}, {"previous": True}, {"version": 1}])
+async def test_nodes_are_woken_if_their_files_change(lab, monkeypatch, reference):
+    monkeypatch.setattr(module, "FEW_TASKS", 0)
+    fleet = Fleet(lab)
+    await fleet.set_up(UpdateDraft())
+    await lab.service(
+        "other", references=(ReferenceDraft(source="db", **reference),), uid=21_001,
+        constraints=("node.name==n1",),
+    )  # fmt: skip
+    await fleet.settle()
+    assigned = {one: assignments_of(lab.view, one) for one in fleet.nodes}
+    seen = []
+
+    def compare(change):
+        now = {one: assignments_of(lab.view, one) for one in fleet.nodes}
+        changed = {one for one in now if now[one] != assigned[one]}
+        assigned.update(now)
+        woken, with_lost = (
+            set().union(*(nodes for _, nodes in affected_nodes(lab.view, change, has_lost_files)))
+            for has_lost_files in (lambda _: False, lambda _: True)
+        )
+        if any(one.kind is Kind.SECRET for one in change.changed):
+            seen.append((changed, woken, with_lost))
+
+    async def rotate(change):
+        answer = await lab.secrets.rotate(
+            lab.context(), "db", SecretBytes(b"next"), VersionTerms(overlap_s=5.0), change
+        )
+        await fleet.settle()
+        return answer.body["rollout"]
+
+    lab.view.subscribe(compare)
+    await rotate(PolicyChange(parallelism=1))
+    replacing = await rotate(PolicyChange(parallelism=2))
+    await fleet.actions.rollback(lab.context(), replacing)
+    await rotate(PolicyChange(parallelism=1))
+    await rotate(AT_ONCE)
+    await fleet.report()
+    lab.clock.advance(10.0)
+    await fleet.settle()
+    assert [woken for _, woken, _ in seen] == [changed for changed, _, _ in seen]
+    assert all(with_lost == set(fleet.nodes) for _, _, with_lost in seen)
+    assert {0, 3} < {len(changed) for changed, _, _ in seen}
