@@ -162,7 +162,7 @@ class Agent:
                         lambda: self._entropy.uniform(0.0, 1.0),
                     )
                     api = LocalApi(
-                        self._config, self._table, self._may_serve, self._policies.applies
+                        self._config, self._table, self._may_serve, self._policies.is_recorded
                     )
                     self._sockets = ServiceSockets(self._config, api)
                     self._deliveries = Deliveries(

@@ -10,10 +10,12 @@ Source: ADR 0009.
 """
 
 import errno
+import io
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import structlog
@@ -186,6 +188,15 @@ class ServiceMount:
     def files(self) -> Path:
         """The files in this mount, also if another mount has its path now."""
         return Path(f"/proc/self/fd/{self._directory}")
+
+    def read(self, target: str) -> SecretBytes:
+        """Return the content of a published file. Raises OSError."""
+        with io.FileIO(target, opener=partial(os.open, dir_fd=self._directory)) as file:
+            return SecretBytes(file.readall())
+
+    def modified_s(self, target: str) -> int:
+        """Return when a published file was written, in seconds since the epoch. Raises OSError."""
+        return int(os.stat(target, dir_fd=self._directory).st_mtime)
 
     @property
     def published(self) -> str:

@@ -74,7 +74,7 @@ def decode_manifest(manifest: bytes | None) -> ServiceAssignment | None:
 
 
 def _content_in(mount: ServiceMount, file: FileSpec) -> SecretBytes:
-    return SecretBytes((mount.files / file.target).read_bytes())
+    return mount.read(file.target)
 
 
 def _value_in(mount: ServiceMount, file: FileSpec) -> SecretBytes:
@@ -210,6 +210,11 @@ class MountTable:
     def mounted(self) -> Mapping[str, ServiceAssignment]:
         """The mounted services by id, with the files that are in place."""
         return {service_id: entry.service for service_id, entry in self._entries.items()}
+
+    def get_mounted(self, service_id: str) -> ServiceAssignment | None:
+        """Return one service of `mounted`, at a cost that does not grow with their number."""
+        entry = self._entries.get(service_id)
+        return None if entry is None else entry.service
 
     def probe(self) -> Strength:
         """Return how well mounts are protected on this node. Raises MountRefused if the agent

@@ -66,6 +66,10 @@ class SigningPolicies:
         """Return whether the files that a service has on this node are under a policy."""
         return self.find(name) is not None
 
+    def is_recorded(self, name: str) -> bool:
+        """Return whether a policy is recorded for a name, which the mount may not show yet."""
+        return name in self._known
+
     def may_have_policy(self, name: str) -> bool:
         """Return whether a service had a policy when it was last on this node."""
         return self._is_lost or name in self._known or self.applies(name)

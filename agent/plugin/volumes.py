@@ -222,8 +222,8 @@ class Volumes:
         self._file = config.data_dir / "volumes.json"
         self._known: dict[str, Volume] = {}
         self._mounts: dict[str, ServiceMount] = {}
-        self._copied: dict[str, tuple[ServiceMount | None, str]] = {}
-        """By volume name: the service's mount, and its published set that the volume holds."""
+        self._copied: dict[str, tuple[str, ServiceMount | None, str]] = {}
+        """By volume name: the service's id and mount, and its published set in the volume."""
         self.faults: dict[str, str] = {}
         """By volume name: why it has not what its service has."""
 
@@ -342,11 +342,11 @@ class Volumes:
         """Return the id of the service whose present files a volume holds, or None."""
         if name not in self._copied or name in self.faults:
             return None
-        for service_id in self._table.mounted:
-            source = self._table.mount_of(service_id)
-            if source is self._copied[name][0] and source.published == self._copied[name][1]:
-                return service_id
-        return None
+        service_id, copied, published = self._copied[name]
+        if self._table.get_mounted(service_id) is None:
+            return None
+        source = self._table.mount_of(service_id)
+        return service_id if source is copied and source.published == published else None
 
     def explain_foreign(self, volume: Volume) -> str:
         """Return why the service that has a volume's name here is not the demanded one, or ""."""
@@ -405,7 +405,8 @@ class Volumes:
         if (access := self._gate.decide_access(volume)) is not Access.OPEN:
             retained = source.held() if source is not None and access is Access.FROZEN else ()
             return self._reduce(volume, mount, set(retained))
-        published = source, source.published if source is not None else ""
+        service_id = service.service_id if service is not None else ""
+        published = service_id, source, source.published if source is not None else ""
         if self._copied.get(volume.name) == published:
             return False
         if service is not None and not all(map(self._may_serve, service.files)):

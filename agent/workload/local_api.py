@@ -63,7 +63,7 @@ class LocalApi:
 
     def explain_refusal(self, service: str) -> str:
         """Return why a service gets nothing here, or "". `service`: its id."""
-        found = self._table.mounted.get(service)
+        found = self._table.get_mounted(service)
         if found is None or (found.signing is None and not self._has_policy(found.name)):
             return ""
         return (
@@ -75,7 +75,8 @@ class LocalApi:
         """Return a row for each file of the service. `service`: its id."""
         return [
             {"name": file.name, "target": file.target, "version": file.version}
-            for file in self._files(service)
+            for file in self._mounted_files(service)
+            if self._may_serve(file)
         ]
 
     def get(self, service: str, name: str) -> SecretBytes:
@@ -91,20 +92,22 @@ class LocalApi:
 
     def find(self, service: str, name: str) -> FileSpec:
         """Return the file whose value `get` returns. Raises PermissionDenied as `get` does."""
-        files = self._files(service)
-        by_target = [file for file in files if file.target == name]
-        by_name = sorted((file for file in files if file.name == name), key=lambda f: f.config)
-        for file in (*by_target, *by_name):
-            return file
+        files = self._mounted_files(service)
+        for file in files:
+            if file.target == name and self._may_serve(file):
+                return file
+        for file in sorted((file for file in files if file.name == name), key=lambda f: f.config):
+            if self._may_serve(file):
+                return file
         raise PermissionDenied
 
     def written_at(self, service: str, file: FileSpec) -> datetime:
         """Return when a file was written on this node. Raises Unavailable."""
         try:
-            found = (self._table.mount_of(service).files / file.target).stat()
+            modified_s = self._table.mount_of(service).modified_s(file.target)
         except OSError:
             raise Unavailable(_UNREADABLE) from None
-        return datetime.fromtimestamp(int(found.st_mtime), UTC)
+        return datetime.fromtimestamp(modified_s, UTC)
 
     def describe(self, name: str, workload_socket: str) -> ServiceDescription | None:
         """Return the data that `exec` needs about the service with this name, or None.
@@ -135,7 +138,7 @@ class LocalApi:
         if refusal := self.explain_refusal(service):
             raise PermissionDenied(refusal)
 
-    def _files(self, service: str) -> Sequence[FileSpec]:
+    def _mounted_files(self, service: str) -> Sequence[FileSpec]:
         self._require_no_policy(service)
-        found = self._table.mounted.get(service)
-        return [] if found is None else [file for file in found.files if self._may_serve(file)]
+        found = self._table.get_mounted(service)
+        return () if found is None else found.files

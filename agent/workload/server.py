@@ -1,107 +1,44 @@
-"""A server for a unix socket, with one small request per connection.
+"""A server for a unix socket: sets its permissions, and shares time and memory among its callers.
 
-Sets the socket's permissions, identifies the peer and limits time and number of connections, so
-that a service can only exhaust its own socket. The caller supplies the operations as `answer`.
-`agent.workload.call` has the message format.
+A service can only exhaust its own socket:
+
+- Callers beyond MAX_CONNECTIONS wait in the kernel's queue, where they cost the agent nothing.
+- Only MAX_KEPT_ALIVE connections are kept alive, and the others end after one response. So the
+  queue always moves, and no idle connection has to be closed while its client begins a request.
+- The connections of a socket are in an epoll set of their own, which returns them in rotation, one
+  step each. The event loop sees one descriptor, and gives it TURN_S however many callers it has.
+
+The caller supplies the operations as `answer`. `agent.workload.call` has the message format.
 """
 
 import asyncio
-import json
+import math
 import os
-import re
+import resource
 import select
 import socket
 import stat
-import struct
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NoReturn
+from typing import Final
 
-import h11
 import structlog
 
-from strongroom.agent import linux
-from strongroom.agent.local_http import Request, encoded_response, read_request, server_side
-from strongroom.agent.workload.call import MAX_LINE_BYTES, PROTOCOL_VERSION, short_address
-from strongroom.cluster.protocol.checks import Strength
-from strongroom.cluster.protocol.errors import (
-    AlreadyExists,
-    ClusterError,
-    InvalidReference,
-    MalformedMessage,
-    PermissionDenied,
-    TooManyRequests,
-)
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.agent.workload.call import short_address
+from strongroom.agent.workload.connection import Answer, Connection, Endpoint, HttpAnswer
+from strongroom.cluster.protocol.errors import AlreadyExists, InvalidReference, PermissionDenied
 
 log = structlog.get_logger()
 
-_CREDENTIALS = struct.Struct("3i")
-
-
-@dataclass(frozen=True, slots=True)
-class Peer:
-    """A connected process. `strength` is weak if the kernel cannot prove that it still runs."""
-
-    uid: int
-    gid: int
-    pid: int
-    strength: Strength
-
-
-@contextmanager
-def attested(connection: socket.socket, allowed: frozenset[int] | None) -> Iterator[Peer]:
-    """Yield the peer of a connected unix socket if its uid is `allowed` (None: any).
-
-    Raises PermissionDenied for another uid, and for a process that has ended: another process could
-    have inherited its end of the connection. Raises TooManyRequests if the agent has too many files
-    open. The pid of SO_PEERCRED is never looked up, because it may have been reused; a pidfd from
-    SO_PEERPIDFD (Linux 6.5) has no such race. Source: unix(7), pidfd_open(2).
-    """
-    raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-    pid, uid, gid = _CREDENTIALS.unpack(raw)
-    if allowed is not None and uid not in allowed:
-        raise PermissionDenied
-    try:
-        pidfd = linux.peer_pidfd(connection)
-    except ProcessLookupError:
-        raise PermissionDenied from None
-    except OSError:  # the agent has no free descriptor
-        raise TooManyRequests from None
-    if pidfd is None:
-        yield Peer(uid, gid, pid, Strength.WEAK)
-        return
-    try:
-        if _has_ended(pidfd):
-            raise PermissionDenied
-        yield Peer(uid, gid, pid, Strength.SECURE)
-    finally:
-        os.close(pidfd)
-
-
-def _has_ended(pidfd: int) -> bool:
-    poller = select.poll()
-    poller.register(pidfd, select.POLLIN)
-    return bool(poller.poll(0))
-
-
-REQUEST_TIMEOUT_S = 5.0
-MAX_CONNECTIONS = 32
-REFUSAL_TIMEOUT_S = 1.0
-"""For a connection beyond MAX_CONNECTIONS."""
-QUEUE_TIMEOUT_S = 0.5
-"""How long such a connection waits for another one to end: programs read in parallel."""
-MAX_REFUSALS = 128
-"""How many of those may send their request, to be refused in its protocol. Any more are refused
-unheard, in the local protocol. asyncio accepts up to 100 connections at once."""
-_HTTP_START = re.compile(rb"[\w-]+ ")
-
-Answer = Callable[[Mapping[str, object]], SecretBytes]
-"""Takes a decoded request and returns the body. Raises ClusterError to refuse it."""
-HttpAnswer = Callable[[str, str], tuple[int, SecretBytes]]
-"""Takes an HTTP method and target, and returns a status and JSON."""
+MAX_CONNECTIONS = 96
+MAX_KEPT_ALIVE = 64
+MAX_WAITING: Final = 1_024
+MAX_UNSENT_BYTES = 4 * 1024 * 1024
+"""While responses of this size wait for their readers, no further request is answered."""
+TURN_S = 0.001
+_TIMEOUT_CHECK_S: Final = 0.1
+_KEPT_DESCRIPTOR_SHARE: Final = 4
+"""Idle connections of all sockets together stay within a quarter of the agent's open files."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,152 +59,197 @@ class LocalServer:
     ) -> None:
         self._path = path
         self._access = access
-        self._answer = answer
-        self._http = http
-        self._server: asyncio.Server | None = None
-        self._open: set[asyncio.Task[None]] = set()
-        self._refusing: set[asyncio.Task[None]] = set()
+        self._endpoint = Endpoint(str(path), access.peers, answer, http)
+        self._listener: _Listener | None = None
 
     async def start(self) -> None:
         """Listen. Raises AlreadyExists if another process answers on the socket."""
-        listening = _bind(self._path, self._access)
-        self._server = await asyncio.start_unix_server(
-            self._on_connection, sock=listening, limit=MAX_LINE_BYTES
-        )
+        self._listener = _Listener(_bind(self._path, self._access), self._endpoint)
 
     async def close(self) -> None:
         """Stop listening, drop connections, and remove the socket."""
-        if self._server is None:
+        if self._listener is None:
             return
-        self._server.close()
-        connected = self._open | self._refusing
-        for task in connected:
-            task.cancel()
-        if connected:
-            await asyncio.wait(connected, timeout=REQUEST_TIMEOUT_S)
-        self._server = None
+        self._listener.close()
+        self._listener = None
         self._path.unlink(missing_ok=True)
 
-    async def _on_connection(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        busy = len(self._open) >= MAX_CONNECTIONS
-        connected = self._refusing if busy else self._open
-        task = asyncio.current_task()
-        if task is not None:
-            connected.add(task)
-            task.add_done_callback(connected.discard)
-        writer.transport.set_write_buffer_limits(0)  # `drain` returns once everything is sent
-        try:
-            if busy and task is not None and len(self._refusing) <= MAX_REFUSALS:
-                busy = not await self._wait_for_place(task)
-            async with asyncio.timeout(REFUSAL_TIMEOUT_S if busy else REQUEST_TIMEOUT_S):
-                await self._exchange(reader, writer, busy=busy)
-        except (TimeoutError, OSError):
-            log.info("local.connection_dropped", socket=self._path.name)
-        finally:
-            # `close` would wait for a peer that does not read.
-            writer.transport.abort()
 
-    async def _wait_for_place(self, task: asyncio.Task[None]) -> bool:
-        """Count a connection among the open ones once there is room; return whether there was."""
-        try:
-            async with asyncio.timeout(QUEUE_TIMEOUT_S):
-                while len(self._open) >= MAX_CONNECTIONS:
-                    await asyncio.wait(self._open, return_when=asyncio.FIRST_COMPLETED)
-        except TimeoutError:
-            return False
-        self._refusing.discard(task)
-        self._open.add(task)
-        task.add_done_callback(self._open.discard)
-        return True
+class _Listener:
+    """Accepts the connections of one socket, and gives them their turns."""
 
-    async def _exchange(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, busy: bool
-    ) -> None:
-        try:
-            if busy and len(self._refusing) > MAX_REFUSALS:
-                raise TooManyRequests
-            line = await _read_line(reader)
-            if self._http is not None and _HTTP_START.match(line):
-                answer = _refuse if busy else self._http
-                await self._exchange_http(answer, line, reader, writer)
+    def __init__(self, listening: socket.socket, endpoint: Endpoint) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._listening = listening
+        self._endpoint = endpoint
+        self._poller: select.epoll | None = None
+        """Exists only while there are callers, so that a quiet socket needs one descriptor."""
+        self._open: dict[Connection, int] = {}
+        """With the events that the poller watches for; 0: none."""
+        self._by_descriptor: dict[int, Connection] = {}
+        """Also by the pidfd of the peer, for those that are kept alive."""
+        self._kept: set[Connection] = set()
+        self._postponed: dict[Connection, None] = {}
+        """Those that wait until less is unsent, in their order."""
+        self._unsent_bytes = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_accepting = False
+        # The kernel gives out the lowest free descriptor, so its number tells how many are in use.
+        limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        self._highest_kept_descriptor = limit // _KEPT_DESCRIPTOR_SHARE
+        self._set_accepting(accepting=True)
+
+    def close(self) -> None:
+        """Close the socket and its connections."""
+        for connection in list(self._open):
+            self._drop(connection)
+        self._set_accepting(accepting=False)
+        self._close_poller()
+        if self._timer is not None:
+            self._timer.cancel()
+        self._listening.close()
+
+    def _set_accepting(self, *, accepting: bool) -> None:
+        if accepting and not self._is_accepting:
+            self._loop.add_reader(self._listening.fileno(), self._accept)
+        elif self._is_accepting and not accepting:
+            self._loop.remove_reader(self._listening.fileno())
+        self._is_accepting = accepting
+
+    def _accept(self) -> None:
+        self._check_timeouts_soon()
+        end = self._loop.time() + TURN_S
+        while len(self._open) < MAX_CONNECTIONS:
+            try:
+                self._open_poller()
+                accepted, _ = self._listening.accept()
+            except BlockingIOError:
                 return
-            request = _decode(line)
-            with _attested_peer(writer, self._access) as peer:
-                body = _refuse() if busy else self._answer(request)
-        except ClusterError as error:
-            log.info("local.refused", socket=str(self._path), code=error.code)
-            writer.write(_header(ok=False, code=error.code, message=error.message))
-        else:
-            log.debug("local.answered", op=request.get("op"), uid=peer.uid, strength=peer.strength)
-            writer.write(_header(ok=True, size=len(body)))
-            writer.write(body.reveal())
-        await writer.drain()
+            except OSError:  # no free descriptor; the next check of timeouts tries again
+                break
+            connection = Connection(accepted, self._endpoint, self._loop.time)
+            self._open[connection] = 0
+            self._by_descriptor[connection.descriptor] = connection
+            self._advance(connection)
+            if self._loop.time() >= end:
+                return
+        self._set_accepting(accepting=False)
 
-    async def _exchange_http(
-        self,
-        answer: HttpAnswer,
-        line: bytes,
-        reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-    ) -> None:
-        http = server_side()
+    def _take_turn(self, poller: select.epoll) -> None:
+        end = self._loop.time() + TURN_S
+        # One event at a time: epoll moves it to the end of its list of ready descriptors.
+        while ready := poller.poll(0, 1):
+            descriptor = ready[0][0]
+            connection = self._by_descriptor[descriptor]
+            if descriptor == connection.descriptor:
+                self._advance(connection)
+            else:
+                # The peer has ended. A child that inherited the connection now opens its own.
+                self._drop(connection)
+            if self._loop.time() >= end:
+                return
+
+    def _advance(self, connection: Connection) -> None:
+        if self._unsent_bytes >= MAX_UNSENT_BYTES and not connection.response_bytes:
+            self._watch(connection, 0)
+            self._postponed[connection] = None
+            return
+        stays = False
         try:
-            request = await _read_http(reader, http, line)
-            with _attested_peer(writer, self._access) as peer:
-                status, content = answer(request.method, request.target)
-        except ClusterError as error:
-            log.info("local.refused", socket=str(self._path), code=error.code)
-            status = error.status
-            content = SecretBytes(json.dumps({"errors": [error.message]}).encode())
+            self._step(connection)
+            stays = not connection.is_finished
+        except OSError:
+            log.info("local.connection_dropped", socket=self._endpoint.path)
+        finally:
+            if not stays:
+                self._drop(connection)
+        self._resume_postponed()
+
+    def _step(self, connection: Connection) -> None:
+        may_keep = (
+            len(self._kept) < MAX_KEPT_ALIVE
+            and connection.descriptor < self._highest_kept_descriptor
+        )
+        self._unsent_bytes -= connection.response_bytes
+        try:
+            connection.advance(may_keep=may_keep)
+        finally:
+            self._unsent_bytes += connection.response_bytes
+        if connection.is_finished:
+            return
+        self._watch(connection, connection.awaited_events)
+        if connection.deadline != math.inf:
+            self._check_timeouts_soon()
+        if connection.peer is not None and connection not in self._kept:
+            self._kept.add(connection)
+            if (pidfd := connection.peer.pidfd) is not None:
+                self._open_poller().register(pidfd, select.EPOLLIN)
+                self._by_descriptor[pidfd] = connection
+
+    def _resume_postponed(self) -> None:
+        if self._postponed and self._unsent_bytes < MAX_UNSENT_BYTES:
+            postponed, self._postponed = self._postponed, {}
+            for connection in postponed:
+                if not connection.is_idle:
+                    connection.restart_timeout()  # the wait was not its fault
+                self._watch(connection, connection.awaited_events)
+
+    def _watch(self, connection: Connection, events: int) -> None:
+        if (watched := self._open[connection]) == events:
+            return
+        if not events:
+            self._open_poller().unregister(connection.descriptor)
+        elif watched:
+            self._open_poller().modify(connection.descriptor, events)
         else:
-            log.debug("local.answered", op="http", uid=peer.uid, strength=peer.strength)
-        writer.write(encoded_response(http, status, "application/json", content.reveal()))
-        await writer.drain()
+            self._open_poller().register(connection.descriptor, events)
+        self._open[connection] = events
 
+    def _drop(self, connection: Connection) -> None:
+        # Closing alone leaves a descriptor in the epoll set while a forked child has a copy.
+        self._watch(connection, 0)
+        pidfd = None if connection.peer is None else connection.peer.pidfd
+        if pidfd is not None and self._by_descriptor.pop(pidfd, None):
+            self._open_poller().unregister(pidfd)
+        del self._open[connection], self._by_descriptor[connection.descriptor]
+        self._kept.discard(connection)
+        self._postponed.pop(connection, None)
+        self._unsent_bytes -= connection.response_bytes
+        connection.close()
+        self._set_accepting(accepting=True)
+        self._check_timeouts_soon()
 
-@contextmanager
-def _attested_peer(writer: asyncio.StreamWriter, access: Access) -> Iterator[Peer]:
-    # A duplicate, because the transport's socket lacks methods with some event loops.
-    fd = os.dup(writer.get_extra_info("socket").fileno())
-    with socket.socket(fileno=fd) as connection, attested(connection, access.peers) as peer:
-        yield peer
+    def _check_timeouts_soon(self) -> None:
+        if self._timer is None:
+            self._timer = self._loop.call_later(_TIMEOUT_CHECK_S, self._check_timeouts)
 
+    def _check_timeouts(self) -> None:
+        self._timer = None
+        now = self._loop.time()
+        for connection in [one for one in self._open if one.deadline <= now]:
+            if connection in self._postponed or (connection.is_idle and connection.has_input()):
+                continue
+            if not connection.is_idle:
+                log.info("local.connection_dropped", socket=self._endpoint.path)
+            self._drop(connection)
+        self._resume_postponed()
+        self._set_accepting(accepting=len(self._open) < MAX_CONNECTIONS)
+        if not self._open:
+            self._close_poller()
+        elif any(connection.deadline != math.inf for connection in self._open):
+            self._check_timeouts_soon()
 
-def _refuse(*_request: object) -> NoReturn:
-    raise TooManyRequests
+    def _open_poller(self) -> select.epoll:
+        if self._poller is None:
+            self._poller = select.epoll()
+            self._loop.add_reader(self._poller.fileno(), self._take_turn, self._poller)
+        return self._poller
 
-
-async def _read_line(reader: asyncio.StreamReader) -> bytes:
-    """Return the first line, or the start of one that is too long or has no end."""
-    try:
-        return await reader.readuntil(b"\n")
-    except asyncio.IncompleteReadError as error:
-        return error.partial
-    except asyncio.LimitOverrunError:
-        return await reader.read(MAX_LINE_BYTES)
-
-
-async def _read_http(reader: asyncio.StreamReader, http: h11.Connection, line: bytes) -> Request:
-    try:
-        return await read_request(reader, http, line)
-    except h11.ProtocolError:
-        raise MalformedMessage("the request is not valid HTTP") from None
-
-
-def _decode(line: bytes) -> Mapping[str, object]:
-    try:
-        request = json.loads(line) if line.endswith(b"\n") else None
-    except (ValueError, RecursionError):
-        raise MalformedMessage from None
-    if not isinstance(request, dict) or request.get("v") != PROTOCOL_VERSION:
-        raise MalformedMessage(f"this agent speaks version {PROTOCOL_VERSION} of the protocol")
-    return request
-
-
-def _header(**fields: object) -> bytes:
-    return json.dumps({"v": PROTOCOL_VERSION, **fields}).encode() + b"\n"
+    def _close_poller(self) -> None:
+        if self._poller is not None:
+            self._loop.remove_reader(self._poller.fileno())
+            self._poller.close()
+            self._poller = None
 
 
 def _bind(path: Path, access: Access) -> socket.socket:
@@ -279,7 +261,8 @@ def _bind(path: Path, access: Access) -> socket.socket:
         # No client can connect before `listen`, so the permissions are complete in time.
         _give(path, access)
         path.chmod(access.mode)
-        listening.listen(MAX_CONNECTIONS)
+        listening.listen(MAX_WAITING)
+        listening.setblocking(False)
     except BaseException:
         listening.close()
         raise

@@ -9,8 +9,9 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final
+from datetime import datetime
+from functools import lru_cache
+from typing import Final, NamedTuple
 from urllib.parse import parse_qs, unquote, urlsplit
 
 import msgspec
@@ -62,7 +63,10 @@ _AUTH: Final = {
     "metadata": {},
     "lease_duration": 0,
 }
-
+_ENVELOPE: Final = (
+    b'{"data":%b,"request_id": "", "lease_id": "", "lease_duration": 0, "renewable": false, '
+    b'"wrap_info": null, "warnings": null, "auth": %b}'
+)
 
 Response = tuple[int, SecretBytes]
 """A status and the JSON that goes with it."""
@@ -75,7 +79,7 @@ def answer(source: LocalApi, service: str, method: str, target: str) -> Response
     try:
         parts = urlsplit(target)
         path = unquote(parts.path).removeprefix("/v1/").strip("/")
-        query = parse_qs(parts.query)
+        query = parse_qs(parts.query) if parts.query else {}
         if path in _TOKEN_ROUTES or _LOGIN.fullmatch(path):
             return _data(_TOKEN, auth=_AUTH)
         if method not in {"GET", "HEAD", "LIST"}:
@@ -107,9 +111,8 @@ def _read(source: LocalApi, service: str, path: str, version: str) -> Response:
             found = _file(source, service, name)
             if int(version) not in {0, found.version}:
                 raise NotFound
-            metadata = {**found.times, "version": found.version, "custom_metadata": None}
             value = source.get(service, found.target)
-            return _value(b'{"data":', value, b',"metadata":%b}' % json.dumps(metadata).encode())
+            return _value(b'{"data":', value, b',"metadata":%b}' % _version_metadata(found))
         case [str(mount), "metadata", *name] if mount == MOUNT and name:
             return _data(_file(source, service, name).metadata)
         case [str(mount), *name] if mount == MOUNT and name:
@@ -126,11 +129,14 @@ def _list(source: LocalApi, service: str, path: str) -> Response:
     return _data({"keys": names})
 
 
-@dataclass(frozen=True, slots=True)
-class _File:
+class _File(NamedTuple):
     target: str
     version: int
-    written: str
+    written_at: datetime
+
+    @property
+    def written(self) -> str:
+        return self.written_at.isoformat().replace("+00:00", "Z")
 
     @property
     def times(self) -> Mapping[str, object]:
@@ -157,12 +163,16 @@ def _file(source: LocalApi, service: str, path: Sequence[str]) -> _File:
     Neither can have a slash, so `myapp/db` means `myapp.db`.
     """
     spec = source.find(service, ".".join(path))
-    written = source.written_at(service, spec).isoformat().replace("+00:00", "Z")
-    return _File(spec.target, spec.version, written)
+    return _File(spec.target, spec.version, source.written_at(service, spec))
+
+
+@lru_cache(maxsize=1_024)
+def _version_metadata(file: _File) -> bytes:
+    return json.dumps({**file.times, "version": file.version, "custom_metadata": None}).encode()
 
 
 def _value(before: bytes, value: SecretBytes, after: bytes) -> Response:
-    return _envelope(SecretBytes(before + _as_object(value) + after))
+    return _envelope(before + _as_object(value) + after)
 
 
 def _as_object(value: SecretBytes) -> bytes:
@@ -174,27 +184,17 @@ def _as_object(value: SecretBytes) -> bytes:
     except UNDECODABLE:
         pass
     try:
-        return json.dumps({"value": content.decode()}).encode()
+        return b'{"value": %b}' % json.dumps(content.decode()).encode()
     except UnicodeDecodeError:
         return json.dumps({"value": b64encode(content).decode(), "encoding": "base64"}).encode()
 
 
 def _data(data: Mapping[str, object], auth: Mapping[str, object] | None = None) -> Response:
-    return _envelope(SecretBytes(json.dumps(data).encode()), auth)
+    return _envelope(json.dumps(data).encode(), json.dumps(auth).encode())
 
 
-def _envelope(data: SecretBytes, auth: Mapping[str, object] | None = None) -> Response:
-    rest = {
-        "request_id": "",
-        "lease_id": "",
-        "lease_duration": 0,
-        "renewable": False,
-        "wrap_info": None,
-        "warnings": None,
-        "auth": auth,
-    }
-    content = b'{"data":%b,%b' % (data.reveal(), json.dumps(rest).encode()[1:])
-    return 200, SecretBytes(content)
+def _envelope(data: bytes, auth: bytes = b"null") -> Response:
+    return 200, SecretBytes(_ENVELOPE % (data, auth))
 
 
 def _plain(fields: Mapping[str, object]) -> Response:

@@ -71,7 +71,7 @@ async def test_local_socket_does_not_wait_for_a_peer_that_never_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also when little of the answer is left to send."""
-    monkeypatch.setattr("strongroom.agent.workload.server.REQUEST_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("strongroom.agent.workload.connection.REQUEST_TIMEOUT_S", 0.5)
     path = tmp_path / "s"
     with socket.socket(socket.AF_UNIX) as peer:
         buffered = peer.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)

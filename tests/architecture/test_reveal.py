@@ -11,7 +11,7 @@ MAY_REVEAL = {
     "agent/workload/vault.py": "answers Vault's clients of the service that has the file",
     "agent/plugin/server.py": "answers the Swarm that gave the service its secret",
     "agent/mounts/rendering.py": "writes a template's secrets into its text",
-    "agent/workload/server.py": "answers the workload that proved which service it is",
+    "agent/workload/connection.py": "answers the workload that proved which service it is",
     "cluster/backup/keys.py": "hands keys to the cipher; sends the cluster its half of a new key",
     "cluster/client/admin_socket.py": "sends the unlock key to the local manager",
     "cluster/cli/adopt/evidence.py": "compares a backup's values with the files in containers",

@@ -18,7 +18,7 @@ from joserfc.jwk import KeySet
 from strongroom.agent.identity import check_leaf
 from strongroom.agent.local_http import read_request, server_side
 from strongroom.agent.plugin import server as plugin_server
-from strongroom.agent.workload import call, server, vault
+from strongroom.agent.workload import call, requests, vault
 from strongroom.cluster.api.bodies import decode_body
 from strongroom.cluster.api.docker.filters import Filters
 from strongroom.cluster.api.docker.service_specs import changed_spec
@@ -140,6 +140,16 @@ def _local_http(data: bytes) -> None:
         await read_request(reader, server_side())
 
     asyncio.run(read())
+
+
+def _local_connection(data: bytes) -> None:
+    """Read a connection's requests. Whatever httptools accepts, h11 must read in the same way."""
+    reader = requests.RequestReader(allows_http=True)
+    while data:
+        if plain := requests._PlainGet().parse(data):
+            assert plain == requests._AnyRequest().feed(data)
+        request = reader.feed(data) or reader.feed(b"")
+        data = request.rest if isinstance(request, requests.HttpRequest) else b""
 
 
 def _vault_path(data: bytes) -> None:
@@ -264,7 +274,20 @@ TARGETS: Final = (
         (b"http://localhost:80/c4n4ry77", b"http://[::1]/?c4n4ry77"),
         words=(b"@", b"#", b"user@", b"%0d%0a"),
     ),
-    Target("local-request", server._decode, (_JSON,)),
+    Target("local-request", requests.decode_line, (_JSON,)),
+    Target(
+        "local-connection",
+        _local_connection,
+        (
+            b"GET /v1/secret/c4n4ry77 HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n" * 2,
+            b"PUT /v1/auth/a/login HTTP/1.1\r\nHost: x\r\nContent-Length: 8\r\n\r\nc4n4ry77",
+            b"LIST /v1/secret HTTP/1.1\nHost: x\n\nGET / HTTP/1.0\r\n\r\n",
+        ),
+        words=(
+            *(b"\r\n", b"\n", b" ", b"\t", b"HTTP/1.0", b"Content-Length: 0\r\n"),
+            *(b"Transfer-Encoding: chunked\r\n", b"Connection: close\r\n", b"Upgrade: h2c\r\n"),
+        ),
+    ),
     Target("plugin-request", plugin_server._decoded, (b'{"Name":"c4n4ry77","Opts":{}}',)),
     Target(
         "local-http",

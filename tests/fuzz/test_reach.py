@@ -30,7 +30,7 @@ WITHOUT: Final = {
     "agent/plugin/server.py::_engine": "what the kernel says of a peer",
     "agent/plugin/engine.py::_decode": ENGINE,
     "agent/plugin/engine.py::_read_response": ENGINE,
-    "agent/workload/server.py::attested": "what the kernel says of a peer",
+    "agent/workload/peers.py::attested": "what the kernel says of a peer",
     "agent/certificates/certificates.py::_pem": "a chain that `received-leaf` took",
     "agent/cli/exec.py::_asked": FRAMED,
     "agent/cli/ls.py::run": FRAMED,

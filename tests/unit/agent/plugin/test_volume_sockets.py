@@ -17,6 +17,7 @@ from tests.unit.agent.plugin.test_signed_images import (  # noqa: F401  # fixtur
     node,
     team,
 )
+from tests.unit.agent.workload.test_server_keep_alive import Client
 from tests.unit.agent.workload.test_vault import get
 
 pytestmark = pytest.mark.needs_root
@@ -49,6 +50,20 @@ async def test_the_socket_follows_the_files_and_outlasts_the_agent(node):
         assert await read(node) == (200, A_1)
         assert await call(node.config.docker_plugin, "VolumeDriver.Remove", Name="v") == {"Err": ""}
         assert not node.path.exists()
+
+
+@pytest.mark.threat("T-173")
+async def test_open_connection_gets_nothing_after_the_signature_is_withdrawn(node):
+    request = b"GET /v1/secret/a HTTP/1.1\r\nHost: x\r\nConnection: keep-alive\r\n\r\n"
+    node.store(team(GOOD))
+    async with node.agent():
+        assert await node.start("app", GOOD, socket="true") == ""
+        client = Client(node.path / ".workload.sock")
+        with client.socket:
+            assert await client.send(request).response() == (200, A_1.decode(), True)
+            await node.assign(team(withdrawn=(GOOD,)))
+            await until(lambda: not node.values())
+            assert await client.send(request).response() == (503, None, False)
 
 
 async def test_a_volume_has_no_socket_by_default(node):

@@ -14,9 +14,8 @@ from pathlib import Path
 import pytest
 
 import strongroom.agent.workload.call
-from strongroom.agent.workload import server
 from strongroom.agent.workload.call import Refused, call, short_address
-from strongroom.agent.workload.server import MAX_CONNECTIONS, attested
+from strongroom.agent.workload.peers import attested
 from strongroom.agent.workload.socket import ControlServer, WorkloadServer
 from strongroom.cluster.protocol.checks import Strength
 from strongroom.cluster.protocol.errors import AlreadyExists, PermissionDenied, TooManyRequests
@@ -176,47 +175,6 @@ async def test_malformed_requests_are_refused(workload: WorkloadServer, raw: byt
     answer = await send(path, raw)
     assert (answer["ok"], answer["code"]) == (False, "malformed_message")
     assert await ask(path, "get", "db") == b"red\x00\xff\n"
-
-
-@pytest.mark.threat("T-16")
-async def test_a_flood_exhausts_nothing_but_itself(workload: WorkloadServer) -> None:
-    """Beyond the bound of open connections the answer is `too_many_requests`."""
-    path = workload.socket_path("red")
-    held = [await asyncio.open_unix_connection(str(path)) for _ in range(MAX_CONNECTIONS)]
-    answer = await send(path, b'{"v":1,"op":"ls"}\n')
-    assert answer["code"] == "too_many_requests"
-    for _, writer in held:
-        writer.close()
-        await writer.wait_closed()
-    assert await ask(path, "get", "db")
-
-
-@pytest.mark.threat("T-16")
-async def test_silent_connection_beyond_the_bound_is_dropped_early(
-    workload: WorkloadServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(server, "REQUEST_TIMEOUT_S", 60.0)
-    path = workload.socket_path("red")
-    silent = [await asyncio.open_unix_connection(str(path)) for _ in range(MAX_CONNECTIONS + 1)]
-    assert await silent[-1][0].read() == b""
-    assert not any(reader.at_eof() for reader, _ in silent[:-1])
-    for _, writer in silent:
-        writer.close()
-
-
-@pytest.mark.threat("T-16")
-async def test_only_so_many_are_heard_before_they_are_refused(
-    workload: WorkloadServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(server, "REQUEST_TIMEOUT_S", 60.0)
-    monkeypatch.setattr(server, "REFUSAL_TIMEOUT_S", 60.0)
-    path = workload.socket_path("red")
-    count = MAX_CONNECTIONS + server.MAX_REFUSALS
-    silent = [await asyncio.open_unix_connection(str(path)) for _ in range(count)]
-    reader, writer = await asyncio.open_unix_connection(str(path))
-    assert b"too_many_requests" in await reader.read()
-    for _, one in (*silent, (reader, writer)):
-        one.close()
 
 
 async def test_second_agent_on_one_directory_is_refused(workload: WorkloadServer) -> None:

@@ -10,8 +10,7 @@ import socket
 import pytest
 
 from strongroom.agent.workload import vault
-from strongroom.agent.workload.call import Refused, call
-from strongroom.agent.workload.server import MAX_CONNECTIONS
+from strongroom.agent.workload.call import call
 from strongroom.agent.workload.socket import WorkloadServer
 from tests.support.node import Held
 
@@ -121,27 +120,12 @@ def test_a_slash_in_a_path_stands_for_a_dot():
     assert ask("/v1/secret/data/myapp/db")[0] == 404
 
 
-async def test_more_parallel_reads_than_connections_are_all_answered(tmp_path, monkeypatch):
-    monkeypatch.setattr("strongroom.agent.workload.server.QUEUE_TIMEOUT_S", 60.0)
-    server = WorkloadServer(tmp_path / "run", HELD)
-    path = await server.open("red", "red", os.geteuid(), os.getegid())
-    opened = [await asyncio.open_unix_connection(str(path)) for _ in range(2 * MAX_CONNECTIONS)]
-    try:
-        for _, writer in opened:
-            writer.write(b"GET /v1/secret/data/text HTTP/1.1\r\nhost: x\r\n\r\n")
-        assert {(await reader.read())[:12] for reader, _ in opened} == {b"HTTP/1.1 200"}
-    finally:
-        for _, writer in opened:
-            writer.close()
-        await server.close_all()
-
-
 async def test_head_is_answered_without_a_body(tmp_path):
     server = WorkloadServer(tmp_path / "run", HELD)
     path = await server.open("red", "red", os.geteuid(), os.getegid())
     reader, writer = await asyncio.open_unix_connection(str(path))
     try:
-        writer.write(b"HEAD /v1/sys/health HTTP/1.1\r\nhost: x\r\n\r\n")
+        writer.write(b"HEAD /v1/sys/health HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
         head, end, body = (await reader.read()).partition(b"\r\n\r\n")
         assert (head[:12], end, body) == (b"HTTP/1.1 200", b"\r\n\r\n", b"")
     finally:
@@ -170,22 +154,6 @@ async def test_another_uid_is_refused_over_http(tmp_path):
         status, answer = await asyncio.to_thread(get, path, "/v1/secret/data/text")
         assert (status, list(answer)) == (403, ["errors"])
     finally:
-        await server.close_all()
-
-
-async def test_busy_socket_refuses_in_the_callers_protocol(tmp_path):
-    server = WorkloadServer(tmp_path / "run", HELD)
-    path = await server.open("red", "red", os.geteuid(), os.getegid())
-    held = [await asyncio.open_unix_connection(str(path)) for _ in range(MAX_CONNECTIONS)]
-    try:
-        status, answer = await asyncio.to_thread(get, path, "/v1/secret/data/text")
-        assert (status, list(answer)) == (429, ["errors"])
-        with pytest.raises(Refused) as refusal:
-            await asyncio.to_thread(call, path, "get", "text")
-        assert refusal.value.code == "too_many_requests"
-    finally:
-        for _, writer in held:
-            writer.close()
         await server.close_all()
 
 

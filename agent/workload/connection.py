@@ -1,0 +1,195 @@
+"""One connection to a local socket: reads a request, has it answered, and sends the response.
+
+Nothing here blocks or loops: `advance` does one step, and `agent.workload.server` decides whose
+turn it is. No answer is cached, so a withdrawal or a rotation holds for the next request. The next
+request is read only after the last response has been sent.
+
+An idle connection has no timeout, because some clients (Python's `http.client`) fail on a
+connection that the server has closed. The exception is the first pause after a hand-written
+request, whose sender may be reading until the end of the connection.
+"""
+
+import json
+import math
+import select
+import socket
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+
+from strongroom.agent.local_http import REQUEST_LIMIT
+from strongroom.agent.workload.call import PROTOCOL_VERSION
+from strongroom.agent.workload.peers import Peer, attested
+from strongroom.agent.workload.requests import HttpRequest, RequestReader
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+log = structlog.get_logger()
+
+REQUEST_TIMEOUT_S = 5.0
+"""To send a request and take its response."""
+FIRST_IDLE_TIMEOUT_S = 1.0
+"""After the first response, unless the request came from an HTTP library."""
+_READ_SIZE: Final = 4_096
+"""Small, because it limits the parsing that one step does."""
+_HTTP_HEAD: Final = (
+    b"HTTP/1.1 %d \r\ncontent-type: application/json\r\ncontent-length: %d\r\n%b\r\n"
+)
+_BLANK_LINES: Final = b"\r\n"
+"""Ignored between requests (RFC 9112 §2.2)."""
+_NOTHING: Final = memoryview(b"")
+
+Answer = Callable[[Mapping[str, object]], SecretBytes]
+"""Takes a decoded request and returns the body. Raises ClusterError to refuse it."""
+HttpAnswer = Callable[[str, str], tuple[int, SecretBytes]]
+"""Takes an HTTP method and target, and returns a status and JSON."""
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """What the connections of one socket share. `peers`: the allowed uids; None: any."""
+
+    path: str
+    peers: frozenset[int] | None
+    answer: Answer
+    answer_http: HttpAnswer | None
+
+
+class Connection:
+    """An accepted connection. Its owner closes it once it `is_finished` or past its `deadline`."""
+
+    def __init__(
+        self, accepted: socket.socket, endpoint: Endpoint, now: Callable[[], float]
+    ) -> None:
+        accepted.setblocking(False)
+        self._now = now
+        self.descriptor = accepted.fileno()
+        self.deadline = self._now() + REQUEST_TIMEOUT_S
+        self.is_finished = False
+        self.is_idle = False
+        """Between a response and the first byte of the next request."""
+        self.peer: Peer | None = None
+        """Set once the connection is kept alive."""
+        self.response_bytes = 0
+        """The size of the response that is not completely sent yet."""
+        self._socket = accepted
+        self._endpoint = endpoint
+        self._reader = RequestReader(allows_http=endpoint.answer_http is not None)
+        self._held = ExitStack()
+        self._pipelined = b""
+        self._unsent = _NOTHING
+        self._idle_timeout_s: float | None = None
+        """After the present response. None: it is the last."""
+
+    @property
+    def awaited_events(self) -> int:
+        """What the next step needs: input, or room to send if it has a response or a request."""
+        return select.EPOLLOUT if self._unsent or self._pipelined else select.EPOLLIN
+
+    def advance(self, *, may_keep: bool) -> None:
+        """Answer at most one request. `may_keep`: whether there is room to keep one more alive.
+
+        Raises OSError if the connection is broken.
+        """
+        try:
+            if not self._unsent:
+                self._receive(may_keep=may_keep)
+            if self._unsent:
+                self._send()
+        except BlockingIOError:
+            return
+
+    def has_input(self) -> bool:
+        """Return whether bytes wait to be read."""
+        try:
+            return bool(self._socket.recv(1, socket.MSG_PEEK))
+        except OSError:
+            return False
+
+    def restart_timeout(self) -> None:
+        """Give the peer the whole time of a request, from now on."""
+        self.deadline = self._now() + REQUEST_TIMEOUT_S
+
+    def close(self) -> None:
+        """Release the descriptors; what is not sent yet is lost."""
+        self._unsent = _NOTHING
+        self._held.close()
+        self._socket.close()
+
+    def _receive(self, *, may_keep: bool) -> None:
+        received, self._pipelined = self._pipelined or self._socket.recv(_READ_SIZE), b""
+        if self.is_idle:
+            self.is_finished = not received
+            received = received.lstrip(_BLANK_LINES)
+            if not received:
+                return
+            self.is_idle = False
+            self.restart_timeout()
+        request = None
+        try:
+            request = self._reader.feed(received)
+            if request is None:
+                return
+            if isinstance(request, HttpRequest):
+                response = self._answer_http(request, may_keep=may_keep)
+            else:
+                with attested(self._socket, self._endpoint.peers):
+                    body = self._endpoint.answer(request)
+                response = _line(ok=True, size=len(body)) + body.reveal()
+        except ClusterError as error:
+            response = self._refuse(error, request)
+        self._unsent, self.response_bytes = memoryview(response), len(response)
+
+    def _answer_http(self, request: HttpRequest, *, may_keep: bool) -> bytes:
+        answer = self._endpoint.answer_http
+        assert answer is not None  # noqa: S101  # else the reader does not allow HTTP
+        if self.peer is not None:
+            self.peer.require_running()
+            self._idle_timeout_s = math.inf if request.persistent else None
+        elif request.persistent and may_keep:
+            self.peer = self._held.enter_context(attested(self._socket, self._endpoint.peers))
+            self._idle_timeout_s = math.inf if request.from_library else FIRST_IDLE_TIMEOUT_S
+        else:
+            with attested(self._socket, self._endpoint.peers):
+                pass
+        status, content = answer(request.method, request.target)
+        self._pipelined = request.rest.lstrip(_BLANK_LINES)
+        head = self._http_head(status, len(content))
+        return head if request.method == "HEAD" else head + content.reveal()
+
+    def _refuse(self, error: ClusterError, request: object) -> bytes:
+        """Return the response that ends the connection."""
+        log.info("local.refused", socket=self._endpoint.path, code=error.code)
+        self._idle_timeout_s = None
+        with suppress(OSError):  # closing with unread input would reset the connection
+            self._socket.recv(4 * REQUEST_LIMIT)
+        if not self._reader.is_http:
+            return _line(ok=False, code=error.code, message=error.message)
+        content = json.dumps({"errors": [error.message]}).encode()
+        head = self._http_head(error.status, len(content))
+        is_head = isinstance(request, HttpRequest) and request.method == "HEAD"
+        return head if is_head else head + content
+
+    def _http_head(self, status: int, size: int) -> bytes:
+        closing = b"connection: close\r\n" if self._idle_timeout_s is None else b""
+        return _HTTP_HEAD % (status, size, closing)
+
+    def _send(self) -> None:
+        self._unsent = self._unsent[self._socket.send(self._unsent) :]
+        if self._unsent:
+            return
+        self._unsent, self.response_bytes = _NOTHING, 0  # an empty view would retain the value
+        if self._idle_timeout_s is None:
+            self.is_finished = True
+        elif self._pipelined:
+            self.restart_timeout()
+        else:
+            self.is_idle = True
+            self.deadline = self._now() + self._idle_timeout_s
+
+
+def _line(**fields: object) -> bytes:
+    return json.dumps({"v": PROTOCOL_VERSION, **fields}).encode() + b"\n"

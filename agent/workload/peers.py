@@ -1,0 +1,65 @@
+"""Identifies the process at the other end of a unix socket. Source: unix(7), pidfd_open(2)."""
+
+import os
+import select
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Final
+
+from strongroom.agent import linux
+from strongroom.cluster.protocol.checks import Strength
+from strongroom.cluster.protocol.errors import PermissionDenied, TooManyRequests
+
+_CREDENTIALS: Final = struct.Struct("3i")
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """The process that connected. `pidfd` becomes readable when it ends; None before Linux 6.5."""
+
+    uid: int
+    gid: int
+    pid: int
+    pidfd: int | None
+
+    @property
+    def strength(self) -> Strength:
+        """Weak if the kernel cannot prove that the process still runs."""
+        return Strength.WEAK if self.pidfd is None else Strength.SECURE
+
+    def require_running(self) -> None:
+        """Raise PermissionDenied if it has ended: another process has inherited the connection."""
+        if self.pidfd is not None:
+            poller = select.poll()
+            poller.register(self.pidfd, select.POLLIN)
+            if poller.poll(0):
+                raise PermissionDenied
+
+
+@contextmanager
+def attested(connection: socket.socket, allowed: frozenset[int] | None) -> Iterator[Peer]:
+    """Yield the peer of a connected unix socket if its uid is `allowed` (None: any).
+
+    Raises PermissionDenied for another uid, and for a process that has ended. Raises
+    TooManyRequests if the agent has too many files open. The pid of SO_PEERCRED is never looked up,
+    because it may have been reused; a pidfd from SO_PEERPIDFD has no such race.
+    """
+    raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+    pid, uid, gid = _CREDENTIALS.unpack(raw)
+    if allowed is not None and uid not in allowed:
+        raise PermissionDenied
+    try:
+        peer = Peer(uid, gid, pid, linux.peer_pidfd(connection))
+    except ProcessLookupError:
+        raise PermissionDenied from None
+    except OSError:  # the agent has no free descriptor
+        raise TooManyRequests from None
+    try:
+        peer.require_running()
+        yield peer
+    finally:
+        if peer.pidfd is not None:
+            os.close(peer.pidfd)

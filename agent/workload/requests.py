@@ -1,0 +1,155 @@
+"""Splits the bytes of a local connection into requests: one line of JSON, or HTTP. No I/O.
+
+h11 decides what is valid HTTP and where a request ends. It takes longer than all other work of a
+read, so a GET without a body that arrives in one piece is parsed by httptools. httptools cannot do
+all of it: it knows neither Vault's method LIST nor lines that end without CR. A body is read to its
+end and discarded, so it is never taken for the next request. Source: RFC 9112.
+"""
+
+import json
+import re
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+import h11
+import httptools
+
+from strongroom.agent.local_http import REQUEST_LIMIT, server_side
+from strongroom.agent.workload.call import MAX_LINE_BYTES, PROTOCOL_VERSION
+from strongroom.cluster.protocol.errors import MalformedMessage
+
+_HTTP_START: Final = re.compile(rb"[\w-]+ ")
+_HEAD_END: Final = b"\r\n\r\n"
+
+
+class HttpRequest(NamedTuple):
+    """A complete request, without its body."""
+
+    method: str
+    target: str
+    persistent: bool
+    """Whether another request may follow on the connection."""
+    from_library: bool
+    """Whether it has a header that HTTP libraries send and hand-written requests do not."""
+    rest: bytes
+    """What was received after its end."""
+
+
+class RequestReader:
+    """Reads the requests of one connection. The first bytes decide the protocol."""
+
+    def __init__(self, *, allows_http: bool) -> None:
+        self.is_http = False
+        self._allows_http = allows_http
+        self._line = b""
+        self._partial: _AnyRequest | None = None
+
+    def feed(self, received: bytes) -> HttpRequest | Mapping[str, object] | None:
+        """Return the request that these bytes complete, or None. No bytes: the input has ended.
+
+        The caller feeds an HTTP request's `rest` next. Raises MalformedMessage.
+        """
+        if not self.is_http:
+            line = self._line + received
+            if not (self._allows_http and _HTTP_START.match(line)):
+                self._line = line
+                first, newline, _ = line[: MAX_LINE_BYTES + 1].partition(b"\n")
+                is_over = newline or not received or len(line) > MAX_LINE_BYTES
+                return decode_line(first + newline) if is_over else None
+            self.is_http, self._line, received = True, b"", line
+        if self._partial is None:
+            if plain := _PlainGet().parse(received):
+                return plain
+            self._partial = _AnyRequest()
+        try:
+            request = self._partial.feed(received)
+        except h11.ProtocolError:
+            raise MalformedMessage("the request is not valid HTTP") from None
+        if request is not None:
+            self._partial = None
+        return request
+
+
+def decode_line(line: bytes) -> Mapping[str, object]:
+    """Return a request of the local protocol. Raises MalformedMessage."""
+    try:
+        request = json.loads(line) if line.endswith(b"\n") else None
+    except (ValueError, RecursionError):
+        raise MalformedMessage from None
+    if not isinstance(request, dict) or request.get("v") != PROTOCOL_VERSION:
+        raise MalformedMessage(f"this agent speaks version {PROTOCOL_VERSION} of the protocol")
+    return request
+
+
+class _PlainGet:
+    """Parses a GET without a body. httptools calls the methods that begin with `on_`."""
+
+    def __init__(self) -> None:
+        self._target = b""
+        self._headers: list[tuple[bytes, bytes]] = []
+
+    def parse(self, received: bytes) -> HttpRequest | None:
+        """Return the request at the start of `received`; None leaves the decision to h11."""
+        head, end, rest = received.partition(_HEAD_END)
+        if not (end and head.startswith(b"GET /") and head.isascii()):
+            return None
+        try:
+            httptools.HttpRequestParser(self).feed_data(head + end)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+            return None
+        fields = dict(self._headers)
+        if (
+            not head.startswith(b"GET %b HTTP/1.1\r\n" % self._target)
+            or len(fields) != len(self._headers)
+            or b"host" not in fields
+            or b"transfer-encoding" in fields
+            or fields.get(b"content-length", b"0") != b"0"
+        ):
+            return None
+        return _describe(b"GET", self._target, b"1.1", fields, rest)
+
+    def on_url(self, url: bytes) -> None:
+        self._target = url
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._headers.append((name.lower(), value))
+
+
+class _AnyRequest:
+    """Parses one request in any number of pieces."""
+
+    def __init__(self) -> None:
+        self._http = server_side()
+        self._head: HttpRequest | None = None
+        self._body_bytes = 0
+
+    def feed(self, received: bytes) -> HttpRequest | None:
+        """Return the request once it is complete. Raises h11.ProtocolError."""
+        self._http.receive_data(received)
+        while (event := self._http.next_event()) is not h11.NEED_DATA:
+            if isinstance(event, h11.Request):
+                fields: dict[bytes, bytes] = {}
+                for name, value in event.headers:
+                    fields[name] = fields[name] + b"," + value if name in fields else value
+                self._head = _describe(event.method, event.target, event.http_version, fields, b"")
+            elif isinstance(event, h11.Data):
+                self._body_bytes += len(event.data)
+                if self._body_bytes > REQUEST_LIMIT:
+                    raise h11.RemoteProtocolError("the request is too long")
+            elif isinstance(event, h11.EndOfMessage) and self._head is not None:
+                return self._head._replace(rest=self._http.trailing_data[0])
+            else:
+                raise h11.RemoteProtocolError("the connection ended")
+        return None
+
+
+def _describe(
+    method: bytes, target: bytes, version: bytes, fields: Mapping[bytes, bytes], rest: bytes
+) -> HttpRequest:
+    connection = fields.get(b"connection", b"").lower()
+    # A proxy in front of the socket may disagree on where a chunked body ends (RFC 9112 §6.1).
+    persistent = (
+        version == b"1.1" and b"close" not in connection and b"transfer-encoding" not in fields
+    )
+    from_library = b"accept-encoding" in fields or b"keep-alive" in connection
+    return HttpRequest(method.decode(), target.decode(), persistent, from_library, rest)
