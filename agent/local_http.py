@@ -24,16 +24,9 @@ def server_side() -> h11.Connection:
     return h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_LIMIT)
 
 
-async def read_request(
-    reader: asyncio.StreamReader, http: h11.Connection, received: bytes = b""
-) -> Request:
-    """Return the next request. `received`: its first bytes, if they were read already.
-
-    Raises h11.ProtocolError.
-    """
+async def read_request(reader: asyncio.StreamReader, http: h11.Connection) -> Request:
+    """Return the next request. Raises h11.ProtocolError."""
     method, target, body = "", "", b""
-    if received:
-        http.receive_data(received)
     while True:
         event = http.next_event()
         if event is h11.NEED_DATA:

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from strongroom.agent import linux
-from strongroom.cluster.protocol.checks import Strength
 from strongroom.cluster.protocol.errors import PermissionDenied, TooManyRequests
 
 _CREDENTIALS: Final = struct.Struct("3i")
@@ -24,11 +23,6 @@ class Peer:
     gid: int
     pid: int
     pidfd: int | None
-
-    @property
-    def strength(self) -> Strength:
-        """Weak if the kernel cannot prove that the process still runs."""
-        return Strength.WEAK if self.pidfd is None else Strength.SECURE
 
     def require_running(self) -> None:
         """Raise PermissionDenied if it has ended: another process has inherited the connection."""

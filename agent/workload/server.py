@@ -209,7 +209,8 @@ class _Listener:
         # Closing alone leaves a descriptor in the epoll set while a forked child has a copy.
         self._watch(connection, 0)
         pidfd = None if connection.peer is None else connection.peer.pidfd
-        if pidfd is not None and self._by_descriptor.pop(pidfd, None):
+        if pidfd is not None and pidfd in self._by_descriptor:
+            del self._by_descriptor[pidfd]
             self._open_poller().unregister(pidfd)
         del self._open[connection], self._by_descriptor[connection.descriptor]
         self._kept.discard(connection)

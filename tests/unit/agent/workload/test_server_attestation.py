@@ -17,7 +17,6 @@ import strongroom.agent.workload.call
 from strongroom.agent.workload.call import Refused, call, short_address
 from strongroom.agent.workload.peers import attested
 from strongroom.agent.workload.socket import ControlServer, WorkloadServer
-from strongroom.cluster.protocol.checks import Strength
 from strongroom.cluster.protocol.errors import AlreadyExists, PermissionDenied, TooManyRequests
 from tests.support.mounts import reachable_directory
 from tests.support.node import PYTHON, Held
@@ -222,7 +221,7 @@ def test_a_living_peer_is_attested_and_an_ended_one_refused() -> None:
         with connection:
             with attested(connection, frozenset({UID})) as peer:
                 assert (peer.uid, peer.pid) == (UID, child.pid)
-                assert peer.strength is Strength.SECURE
+                assert peer.pidfd is not None
             child.kill()
             os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
             with pytest.raises(PermissionDenied), attested(connection, None):

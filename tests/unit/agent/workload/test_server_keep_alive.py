@@ -126,7 +126,7 @@ async def test_open_connection_follows_rotation_withdrawal_and_removal(sockets):
     [
         get("db", "Connection: close"),
         get("db", "Connection: Keep-Alive, CLOSE"),
-        get("db", "Connection: close", "Connection: te"),
+        get("db", "Connection: close", "Connection: other"),
         get(version="1.0"),
         get("db", "Connection: keep-alive", version="1.0"),
         get("db", "Transfer-Encoding: chunked", "Content-Length: 3") + b"0\r\n\r\n",
