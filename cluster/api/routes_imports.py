@@ -2,12 +2,11 @@
 
 from strongroom.cluster.api.edge import Edge, labels_of
 from strongroom.cluster.api.router import Router
-from strongroom.cluster.control.operations.imports import Imports
+from strongroom.cluster.control.operations.imports import Imports, NewVersion
 from strongroom.cluster.control.operations.secrets import NewSecret
 from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.control.rules.value_marks import checked_mark
 from strongroom.cluster.protocol.api import imports as api
-from strongroom.cluster.protocol.api.secrets import SecretRotated
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
@@ -31,12 +30,15 @@ def routes(edge: Edge, imports: Imports) -> Router:
         ]
         return await imports.create(context, secrets)
 
-    @router.write(api.import_version)
-    async def import_version(
-        context: RequestContext, *, body: api.MarkedVersion
-    ) -> Result[SecretRotated]:
-        value, mark = SecretBytes(body.value), checked_mark(body.mark)
-        return await imports.rotate(context, body.name, value, mark)
+    @router.write(api.import_versions)
+    async def import_versions(
+        context: RequestContext, *, body: api.MarkedValues
+    ) -> Result[api.VersionsImported]:
+        versions = [
+            NewVersion(one.name, SecretBytes(one.value), checked_mark(one.mark))
+            for one in body.secrets
+        ]
+        return await imports.rotate(context, versions)
 
     @router.write(api.compare_marks)
     async def compare_marks(

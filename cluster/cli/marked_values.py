@@ -19,6 +19,7 @@ from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
+    IntegrityError,
     InvalidRequest,
     NotFound,
     PermissionDenied,
@@ -88,7 +89,7 @@ class MarkedValues:
             return
         if self._has_private_marks:
             for batch in _batches(values):
-                yield from self._create(batch) if batch[0].is_new else [self._rotate(batch[0])]
+                yield from self._store_batch(batch)
             return
 
         def mark(one: Value) -> str:
@@ -140,7 +141,22 @@ class MarkedValues:
         # Managers of 0.1.0 do not send the id.
         return next((v.get("request_id", "") for v in versions if v["state"] == "primary"), "")
 
-    def _create(self, batch: Sequence[Value]) -> Iterator[api.PrimarySet | None]:
+    def _store_batch(self, batch: Sequence[Value]) -> Iterator[api.PrimarySet | None]:
+        try:
+            responses = self._create(batch) if batch[0].is_new else self._rotate(batch)
+        except (Conflict, IntegrityError, InvalidRequest, NotFound, PermissionDenied) as error:
+            if len(batch) > 1:
+                # None was stored. One at a time, those before the refused one are.
+                for one in batch:
+                    yield from self._store_batch([one])
+            elif isinstance(error, AlreadyExists) and batch[0].is_new:
+                yield None
+            else:
+                raise
+        else:
+            yield from responses
+
+    def _create(self, batch: Sequence[Value]) -> Sequence[api.PrimarySet]:
         secrets = [
             imports.MarkedSecret(
                 name=one.name,
@@ -151,29 +167,18 @@ class MarkedValues:
             )
             for one in batch
         ]
-        request = imports.import_secrets(
-            body=imports.MarkedSecrets(secrets=secrets, nonce=_nonce())
-        )
-        try:
-            created = self._connection.send(request)["secrets"]
-        except (Conflict, InvalidRequest, PermissionDenied) as error:
-            if len(batch) > 1:
-                # None was stored. One at a time, those before the refused one are.
-                for one in batch:
-                    yield from self._create([one])
-            elif isinstance(error, AlreadyExists):
-                yield None
-            else:
-                raise
-        else:
-            yield from created
+        body = imports.MarkedSecrets(secrets=secrets, nonce=_nonce())
+        return self._connection.send(imports.import_secrets(body=body))["secrets"]
 
-    def _rotate(self, one: Value) -> api.PrimarySet:
-        mark = self._mark(one.name, one.value)
-        body = imports.MarkedVersion(
-            name=one.name, value=one.value.reveal(), mark=mark, nonce=_nonce()
-        )
-        return self._connection.send(imports.import_version(body=body))
+    def _rotate(self, batch: Sequence[Value]) -> Sequence[api.PrimarySet]:
+        values = [
+            imports.MarkedValue(
+                name=one.name, value=one.value.reveal(), mark=self._mark(one.name, one.value)
+            )
+            for one in batch
+        ]
+        body = imports.MarkedValues(secrets=values, nonce=_nonce())
+        return self._connection.send(imports.import_versions(body=body))["secrets"]
 
     def _store_by_request_id(self, one: Value, request_id: str) -> api.PrimarySet | None:
         if not one.is_new:
@@ -193,13 +198,13 @@ def _nonce() -> bytes:
 
 
 def _batches(values: Iterable[Value]) -> Iterator[list[Value]]:
-    """Yield the values of each request, in order: several new secrets, or one rotation."""
+    """Yield the values of each request, in order: new secrets, or rotations."""
     batch: list[Value] = []
     size = 0
     for one in values:
         size += len(one.value)
-        is_full = len(batch) == imports.CREATED_AT_ONCE or size > _BATCH_BYTES
-        if batch and (is_full or not (one.is_new and batch[0].is_new)):
+        limit = imports.CREATED_AT_ONCE if one.is_new else imports.ROTATED_AT_ONCE
+        if batch and (one.is_new != batch[0].is_new or len(batch) == limit or size > _BATCH_BYTES):
             yield batch
             batch, size = [], len(one.value)
         batch.append(one)

@@ -62,6 +62,8 @@ class Connection:
 
     _must_renew = False
     """Whether the last response asked for an early renewal."""
+    _tls_of: tuple[Context, ssl.SSLContext] | None = None
+    """The last TLS context, and what it was made from: loading a key takes milliseconds."""
 
     def __init__(
         self, files: ContextFiles, context: Context, clock: Clock, entropy: Entropy
@@ -258,11 +260,15 @@ class Connection:
         return parse(response.body)
 
     def _tls(self) -> ssl.SSLContext:
-        return client_context(
-            [b64decode(der) for der in self.context.control],
-            self.context.chain_pem.encode("ascii"),
-            self.context.key_pem.reveal(),
-        )
+        context, cached = self.context, self._tls_of
+        if cached is None or cached[0] is not context:
+            tls = client_context(
+                [b64decode(der) for der in context.control],
+                context.chain_pem.encode("ascii"),
+                context.key_pem.reveal(),
+            )
+            self._tls_of = cached = context, tls
+        return cached[1]
 
     def _note_revision(self, response: Response) -> None:
         revision = response.headers.get(REVISION_HEADER, "")

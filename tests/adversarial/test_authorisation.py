@@ -151,7 +151,7 @@ TABLE = (
         "POST", "/v1/imports/secrets", OPERATORS,
         body={"secrets": [{**MARKED, "name": "imported-{caller}", "labels": ["team=red"]}]},
     ),
-    Row("POST", "/v1/imports/versions", OPERATORS, body={**MARKED, "name": "idle"}),
+    Row("POST", "/v1/imports/versions", OPERATORS, body={"secrets": [{**MARKED, "name": "idle"}]}),
     Row(
         "POST", "/v1/imports/comparisons", ALL.replace("auditor ", ""),
         body={"secrets": [{"name": "idle", "mark": MARKED["mark"]}]},

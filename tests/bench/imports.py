@@ -20,12 +20,12 @@ FORMAT_2: Final = f"secret import, {BY_SCRYPT} new values, store format 2"
 
 
 def imports(stage: Stage) -> Iterator[Row]:
-    """Measure a first import, and two further ones of the same names."""
+    """Measure a first import, and further ones of the same names."""
     shell = CommandLine(stage.cluster.base / "importer")
     added = stage.cluster.ok("POST", "/v1/operators", {"name": "importer", "role": "admin"})
     join = stage.cluster.managers[0].join
     shell.ok("operator", "enrol", "--manager", join, stdin=str(added["token"]).encode())
-    new, unchanged, changed, used = [], [], [], []
+    new, unchanged, changed, all_changed, used = [], [], [], [], []
     for turn in range(stage.size.rounds):
         values = _values(turn, VALUES)
         before_s = stage.used_s()
@@ -35,10 +35,12 @@ def imports(stage: Stage) -> Iterator[Row]:
         values |= _values(turn, CHANGED)
         expected = {"unchanged": VALUES - CHANGED, "rotated": CHANGED}
         changed.append(_timed(shell, values, expected, "--rotate"))
+        all_changed.append(_timed(shell, _values(turn, VALUES), {"rotated": VALUES}, "--rotate"))
     note = f"{sum(used) / len(used):.2g} s of processor time in managers and engines"
     yield Row.of(targets.IMPORT, "s", new, note=note)
     yield Row.of(f"secret import, {VALUES} unchanged values", "s", unchanged)
     yield Row.of(f"secret import, {VALUES} values, {CHANGED} changed", "s", changed)
+    yield Row.of(f"secret import, {VALUES} changed values", "s", all_changed)
     yield _before_the_upgrade_is_finished()
 
 

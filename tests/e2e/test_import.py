@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from tests.support.command_line import CommandLine
-from tests.support.running import running_cluster
+from tests.support.running import running_cluster, wait_until
 
 VALUES = 100
 
@@ -64,11 +64,13 @@ def test_runs_take_few_requests_and_know_what_changed(admin, red):
     )
     assert imported(red, content, "--rotate") == (
         {"unchanged": VALUES - 2, "rotated": 2},
-        {**second, "/v1/imports/versions": 2},
+        {**second, "/v1/imports/versions": 1},
     )
     assert imported(red, content) == ({"unchanged": VALUES}, second)
     by_another = imported(admin, content, "--rotate", "--dry-run")
     assert by_another == ({"changed": VALUES}, {"/v1/secrets": 1})
+    rotations = {"/v1/secrets": 1, "/v1/imports/comparisons": 1, "/v1/imports/versions": 7}
+    assert imported(admin, content, "--rotate") == ({"rotated": VALUES}, rotations)
 
 
 def test_a_refusal_inside_a_batch_stops_at_its_line(cluster, admin, red):
@@ -103,7 +105,7 @@ def test_the_largest_values_are_created_and_rotated(cluster, admin):
     [
         ("secrets", {"secrets": []}),
         ("secrets", {"secrets": [{"name": "d", "value": "", "mark": "A" * 43 + "="}]}),
-        ("versions", {"name": "d", "value": "c4n4", "mark": "c4n4"}),
+        ("versions", {"secrets": [{"name": "d", "value": "c4n4", "mark": "c4n4"}]}),
         ("comparisons", {"secrets": [{"name": "d", "mark": "A" * 43 + "="}] * 2}),
         ("comparisons", {"secrets": [{"name": "d", "mark": "c4n4!"}]}),
     ],
@@ -139,3 +141,19 @@ def test_a_run_after_a_restore_stores_every_value_again():
         shell.ok("operator", "enrol", "--manager", manager.join, stdin=token.encode())
         assert imported(shell, content, "--rotate")[0] == {"rotated": 3, "created": 1}
         assert imported(shell, content)[0] == {"unchanged": 4}
+
+
+@pytest.mark.extended
+@pytest.mark.needs_root
+def test_the_values_of_a_batch_reach_their_files():
+    with running_cluster(agents=1) as cluster:
+        shell, (agent,) = enrolled(cluster, "ada", role="admin"), cluster.agents
+        imported(shell, env_file("F", 3))
+        names = ("f-0", "f-1", "f-2")
+        cluster.create_service("web", 23_001, *names)
+        assert [agent.read("web", name) for name in names] == [b"value-0", b"value-1", b"value-2"]
+        imported(shell, env_file("F", 3, F_0="first", F_2="last"), "--rotate")
+        expected = [b"first", b"value-1", b"last"]
+        wait_until(lambda: [agent.read("web", name) for name in names] == expected, "new files")
+        for rollout in cluster.ok("GET", "/v1/rollouts")["rollouts"]:
+            cluster.wait_rollout(rollout["id"])

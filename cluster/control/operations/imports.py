@@ -1,26 +1,40 @@
 """What `secret import` and `compose adopt` ask of a manager. Source: ADR 0028."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
 
+from strongroom.cluster.control.operations.contents import check_size
 from strongroom.cluster.control.operations.secrets import SECRETS, NewSecret, Secrets
 from strongroom.cluster.control.policy import Action, Resource, in_reach
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.value_marks import Outcome, compare, may_compare, with_mark
 from strongroom.cluster.protocol.api import imports as api
-from strongroom.cluster.protocol.api.secrets import SecretRotated
+from strongroom.cluster.protocol.api.secrets import PrimarySet
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records import Kind, RolloutRecord
 from strongroom.cluster.store.records.secrets import ValueMark
-from strongroom.cluster.store.steps import Remove, Replace, Step
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import View
 
 _ALL_SECRETS: Final = Resource(Kind.SECRET.value)
+MAX_TARGETS: Final = 500
+"""Tasks in the rollouts of a request with several secrets; others wait while it is decided."""
+
+R = TypeVar("R", bound=PrimarySet)
+Merged = TypeVar("Merged", bound=Mapping[str, object])
+
+
+class NewVersion(NamedTuple):
+    """A new value for a secret."""
+
+    name: str
+    value: SecretBytes
+    mark: ValueMark
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,37 +51,42 @@ class Imports:
 
         Raises the errors of `Secrets.create`.
         """
-        if not secrets:
-            raise InvalidRequest("name at least one secret")
         _check_names([one.name for one in secrets], api.CREATED_AT_ONCE)
-        for one in secrets:
-            # Otherwise the audit would name the first secret, whichever was refused.
-            self.requests.check(context.principal, Action.SECRET_CREATE, one.resource)
-        self._require_marks()
+        resources = [one.resource for one in secrets]
+        self._check_each(context, Action.SECRET_CREATE, resources)
 
         def decide(view: View) -> Decision[api.SecretsImported]:
-            each = [self.secrets.decide_creation(view, context, one) for one in secrets]
-            steps = [step for one in each for step in one.steps]
-            # Two of them could remove the same record of an exposed value.
-            if len(each) > 1 and any(isinstance(step, Remove) for step in steps):
-                raise Conflict("an evicted node had one of the values; send each secret by itself")
-            response: api.SecretsImported = {"secrets": [one.response for one in each]}
-            details = [one.detail for one in each]
-            return Decision(steps, response, 201, detail=details[0], further_details=details[1:])
+            each = _together(self.secrets.decide_creation(view, context, one) for one in secrets)
+            return _merged(each, {"secrets": [one.response for one in each]})
 
-        resources = [one.resource for one in secrets]
         return await self.requests.run_once(
             context, Action.SECRET_CREATE, lambda _view: resources, decide
         )
 
     async def rotate(
-        self, context: RequestContext, name: str, value: SecretBytes, mark: ValueMark
-    ) -> Result[SecretRotated]:
-        """Do as `Secrets.rotate` does, and store the mark with the new version."""
-        resource = SECRETS.resource(self.requests.store.view, name)
-        self.requests.check(context.principal, Action.SECRET_ROTATE, resource)
-        self._require_marks()
-        return await self.secrets.rotate(context, name, value, mark=mark)
+        self, context: RequestContext, versions: Sequence[NewVersion]
+    ) -> Result[api.VersionsImported]:
+        """Rotate all secrets in one transaction, each with its own audit entry, or none.
+
+        Raises the errors of `Secrets.rotate`.
+        """
+        _check_names([one.name for one in versions], api.ROTATED_AT_ONCE)
+        for one in versions:
+            check_size(one.value)
+
+        def resources(view: View) -> list[Resource]:
+            return [SECRETS.resource(view, one.name) for one in versions]
+
+        self._check_each(context, Action.SECRET_ROTATE, resources(self.requests.store.view))
+
+        def decide(view: View) -> Decision[api.VersionsImported]:
+            each = _together(
+                self.secrets.decide_rotation(view, context, one.name, one.value, mark=one.mark)
+                for one in versions
+            )
+            return _merged(each, {"secrets": [one.response for one in each]})
+
+        return await self.requests.run_once(context, Action.SECRET_ROTATE, resources, decide)
 
     async def compare(
         self, context: RequestContext, marks: Sequence[tuple[str, ValueMark]]
@@ -105,8 +124,43 @@ class Imports:
 
         return await self.requests.run_once(context, Action.SECRET_COMPARE, _ALL_SECRETS, decide)
 
+    def _check_each(
+        self, context: RequestContext, action: Action, resources: Sequence[Resource]
+    ) -> None:
+        if not resources:
+            raise InvalidRequest("name at least one secret")
+        for resource in resources:
+            # In `run_once`, the audit would name the first secret, whichever was refused.
+            self.requests.check(context.principal, action, resource)
+        self._require_marks()
+
     def _require_marks(self) -> None:
         require_format(self.requests.store.view, FORMAT_3, "a value with a mark")
+
+
+def _together(decisions: Iterable[Decision[R]]) -> list[Decision[R]]:
+    """Return the decisions, or raise Conflict if they cannot share a transaction."""
+    taken: list[Decision[R]] = []
+    changed: set[tuple[Kind, str]] = set()
+    targets = 0
+    for decision in decisions:
+        steps = decision.steps
+        # Two equal values that an evicted node had would remove the same record.
+        stored = (step.stored.record for step in steps if isinstance(step, Replace | Remove))
+        own = {(record.kind, record.id) for record in stored}
+        if targets > MAX_TARGETS or own & changed:
+            raise Conflict("these secrets do not fit into one transaction; send each by itself")
+        created = (step.record for step in steps if isinstance(step, Create))
+        targets += sum(len(one.targets) for one in created if isinstance(one, RolloutRecord))
+        changed |= own
+        taken.append(decision)
+    return taken
+
+
+def _merged(each: Sequence[Decision[PrimarySet]], response: Merged) -> Decision[Merged]:
+    steps = [step for one in each for step in one.steps]
+    first, *further = (one.detail for one in each)
+    return Decision(steps, response, each[0].status, detail=first, further_details=further)
 
 
 def _check_names(names: Sequence[str], limit: int) -> None:

@@ -371,60 +371,71 @@ class Secrets(Contents[SecretRecord, api.Secret]):
         value: SecretBytes,
         terms: VersionTerms = NO_TERMS,
         policy: PolicyChange = UNCHANGED,
-        *,
-        mark: ValueMark | None = None,
     ) -> Result[api.SecretRotated]:
         """Make `value` the primary version and start its rollout. Raises SecretNotFound.
 
         `terms`: overlap and expiry for this rotation only, and an overlap of 0 ends the running
-        ones too; `policy`: changes of the rollout policy for it; `mark`: of an import.
+        ones too; `policy`: changes of the rollout policy for it.
         The secret's hook is not called, and the response names it. A value that an evicted
         node had keeps its mark, and the response says so.
         """
         check_size(value)
         check_terms(terms)
-
-        def decide(view: View) -> Decision[api.SecretRotated]:
-            stored = SECRETS.get(view, name)
-            check_hook_right(context.principal, stored.record, self._requests.clock.now())
-            by = context.principal.name
-            now_s = self._requests.clock.now_s()
-            expires_at = expiry_of(terms, now_s)
-            overlap_s = overlap_of(terms, stored.record.primary, expires_at, now_s)
-            secret = with_overlaps_ended(stored.record, now_s) if overlap_s == 0 else stored.record
-            room = retire_if_crowded(view, secret, now_s)
-            after = rotated(
-                room.record,
-                len(value),
-                now_s,
-                by,
-                overlap_s=overlap_s,
-                expires_at=expires_at,
-                request_id=context.request_id,
-                first_version=self._requests.store.cluster.first_version,
-            )
-            if mark is not None:
-                after = with_mark(after, mark)
-            after, digests = self._exposed.inherit_mark(context.principal, after, value)
-            change = new_primary(view, stored, after, self._entropy.id(), by, policy)
-            number = after.primary.number
-            secret_id = SecretId(after.id)
-            values: list[Step] = [
-                Create(value_record(secret_id, number, value)),
-                *value_removals(view, secret_id, room.destroyed),
-            ]
-            response: api.SecretRotated = {
-                "name": name,
-                "version": number,
-                "rollout": change.rollout.id,
-                "hook_not_called": hook_of(stored.record),
-            }
-            add_exposure_warning(response, after)
-            return Decision([*change.steps, *values, *digests], response)
-
         return await self._requests.run_once(
-            context, Action.SECRET_ROTATE, lambda view: [SECRETS.resource(view, name)], decide
+            context,
+            Action.SECRET_ROTATE,
+            lambda view: [SECRETS.resource(view, name)],
+            lambda view: self.decide_rotation(view, context, name, value, terms, policy),
         )
+
+    def decide_rotation(
+        self,
+        view: View,
+        context: RequestContext,
+        name: str,
+        value: SecretBytes,
+        terms: VersionTerms = NO_TERMS,
+        policy: PolicyChange = UNCHANGED,
+        *,
+        mark: ValueMark | None = None,
+    ) -> Decision[api.SecretRotated]:
+        """Return the steps of `rotate`; the caller has checked the arguments and the right."""
+        stored = SECRETS.get(view, name)
+        check_hook_right(context.principal, stored.record, self._requests.clock.now())
+        by = context.principal.name
+        now_s = self._requests.clock.now_s()
+        expires_at = expiry_of(terms, now_s)
+        overlap_s = overlap_of(terms, stored.record.primary, expires_at, now_s)
+        secret = with_overlaps_ended(stored.record, now_s) if overlap_s == 0 else stored.record
+        room = retire_if_crowded(view, secret, now_s)
+        after = rotated(
+            room.record,
+            len(value),
+            now_s,
+            by,
+            overlap_s=overlap_s,
+            expires_at=expires_at,
+            request_id=context.request_id,
+            first_version=self._requests.store.cluster.first_version,
+        )
+        if mark is not None:
+            after = with_mark(after, mark)
+        after, digests = self._exposed.inherit_mark(context.principal, after, value)
+        change = new_primary(view, stored, after, self._entropy.id(), by, policy)
+        number = after.primary.number
+        secret_id = SecretId(after.id)
+        values: list[Step] = [
+            Create(value_record(secret_id, number, value)),
+            *value_removals(view, secret_id, room.destroyed),
+        ]
+        response: api.SecretRotated = {
+            "name": name,
+            "version": number,
+            "rollout": change.rollout.id,
+            "hook_not_called": hook_of(stored.record),
+        }
+        add_exposure_warning(response, after)
+        return Decision([*change.steps, *values, *digests], response)
 
     async def remove(self, context: RequestContext, name: str) -> Result[api.SecretRemoved]:
         """Remove a secret and its values.

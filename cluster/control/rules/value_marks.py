@@ -29,11 +29,11 @@ class Outcome(StrEnum):
     EXHAUSTED = "not compared after too many mismatches"
 
 
-def checked_mark(digest: bytes) -> ValueMark:
+def checked_mark(sent: bytes) -> ValueMark:
     """Return a mark that a client sent. Raises InvalidRequest."""
-    if len(digest) != MARK_BYTES:
+    if len(sent) != MARK_BYTES:
         raise InvalidRequest(f"a mark takes {MARK_BYTES} bytes, in base64")
-    return ValueMark(digest)
+    return ValueMark(sent)
 
 
 def with_mark(secret: SecretRecord, mark: ValueMark | None) -> SecretRecord:

@@ -12,6 +12,7 @@ from strongroom.cluster.protocol.api.secrets import SecretCreated, SecretRotated
 MARK_BYTES: Final = 32
 CREATED_AT_ONCE: Final = 32
 """Each is three of the 128 operations of a transaction."""
+ROTATED_AT_ONCE: Final = 16
 COMPARED_AT_ONCE: Final = 50
 
 
@@ -31,16 +32,15 @@ class MarkedName(Body):
     """32 bytes that nobody can compute without the sender's key, such as an HMAC of the value."""
 
 
-class MarkedVersion(MarkedName, WithNonce):
-    """A new value of a secret."""
+class MarkedValue(MarkedName):
+    """A value for a secret."""
 
     value: bytes
 
 
-class MarkedSecret(MarkedName):
+class MarkedSecret(MarkedValue):
     """A new secret."""
 
-    value: bytes
     labels: Sequence[str] = ()
     """Each as `KEY=VALUE`."""
     confine: Sequence[str] = ()
@@ -53,6 +53,12 @@ class MarkedSecrets(WithNonce):
     secrets: Sequence[MarkedSecret]
 
 
+class MarkedValues(WithNonce):
+    """New values for 1 to 16 secrets."""
+
+    secrets: Sequence[MarkedValue]
+
+
 class MarkedNames(WithNonce):
     """Up to 50 marks to compare, each for another secret."""
 
@@ -63,6 +69,12 @@ class SecretsImported(Written):
     """The new secrets, in the order of the request."""
 
     secrets: list[SecretCreated]
+
+
+class VersionsImported(Written):
+    """The new primary versions, in the order of the request."""
+
+    secrets: list[SecretRotated]
 
 
 class MarksCompared(Written):
@@ -81,8 +93,9 @@ def import_secrets(*, body: MarkedSecrets) -> SecretsImported:
 
 
 @operation("POST", "/v1/imports/versions")
-def import_version(*, body: MarkedVersion) -> SecretRotated:
-    """Rotate a secret to a value with a mark."""
+def import_versions(*, body: MarkedValues) -> VersionsImported:
+    """Rotate secrets to values with marks: all of them, or none. After a refusal, send each by
+    itself."""
 
 
 @operation("POST", "/v1/imports/comparisons")

@@ -9,8 +9,9 @@ import pytest
 from strongroom.cluster.control.operations import imports
 from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.control.operations.events import EventFilter, Events
-from strongroom.cluster.control.operations.imports import Imports
+from strongroom.cluster.control.operations.imports import Imports, NewVersion
 from strongroom.cluster.control.operations.secrets import NewSecret
+from strongroom.cluster.control.requests import Decision
 from strongroom.cluster.control.rules import value_marks
 from strongroom.cluster.control.rules.value_marks import MAX_MISMATCHES, checked_mark
 from strongroom.cluster.pki.value_mark import private_mark
@@ -24,6 +25,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import ProjectRecord
+from strongroom.cluster.store.steps import Remove
 from tests.support.stores import sqlite_lab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab
 
@@ -46,6 +48,11 @@ def new(name, value=b"hunter2", labels=RED, confine=()):
 
 async def create(lab, *secrets, by=DEPLOYER):
     return await of(lab).create(lab.context(by), secrets)
+
+
+async def rotate(lab, *names, by=DEPLOYER):
+    versions = [NewVersion(name, SecretBytes(b"new"), mark(name, b"new")) for name in names]
+    return await of(lab).rotate(lab.context(by), versions)
 
 
 async def is_same(lab, value, by=DEPLOYER):
@@ -90,9 +97,46 @@ async def test_one_refused_secret_keeps_all_of_its_request_out(lab, others, erro
     assert [one.record.name for one in lab.view.secrets.values()] == ["taken"]
 
 
+async def test_rotations_share_a_transaction_unless_their_rollouts_are_large(lab, monkeypatch):
+    await create(lab, new("db"), new("web"))
+    await lab.service("app", "db", "web")
+    await lab.join("n1")
+    await lab.settle(lab.duty())
+    rotated = (await rotate(lab, "db", "web")).body["secrets"]
+    rollouts = [lab.view.rollouts.get(one["rollout"]) for one in rotated]
+    assert [(one.record.name, len(one.record.targets)) for one in rollouts] == [
+        ("db", 1),
+        ("web", 1),
+    ]
+    assert len({one.mod_revision for one in rollouts}) == 1
+    assert sorted(await audited(lab, "secret.rotate")) == [("secret/db", ""), ("secret/web", "")]
+    monkeypatch.setattr(imports, "MAX_TARGETS", 0)
+    with pytest.raises(Conflict, match="each by itself"):
+        await rotate(lab, "db", "web")
+    assert (await rotate(lab, "db")).body["secrets"][0]["version"] == 3
+
+
+async def test_a_secret_of_another_team_keeps_all_rotations_out(lab):
+    await create(lab, new("db"))
+    await lab.secret("web", team="blue")
+    with pytest.raises(PermissionDenied):
+        await rotate(lab, "db", "web")
+    assert [one.resource for one in lab.refusals.take()] == ["secret/web"]
+    assert await is_same(lab, b"hunter2")
+
+
+async def test_two_decisions_that_remove_one_record_are_refused(lab):
+    """The store would take them for a broken invariant."""
+    await create(lab, new("db"))
+    removal = Decision([Remove(lab.view.secret_by_name("db"))], {})
+    assert imports._together([removal]) == [removal]
+    with pytest.raises(Conflict):
+        imports._together([removal, removal])
+
+
 async def test_a_mark_ends_when_its_version_is_no_longer_primary(lab):
     await create(lab, new("db"))
-    await of(lab).rotate(lab.context(DEPLOYER), "db", SecretBytes(b"new"), mark("db", b"new"))
+    await rotate(lab, "db")
     assert (await is_same(lab, b"new"), await is_same(lab, b"hunter2")) == (True, False)
     await lab.versions.rollback(lab.context(DEPLOYER), "db")
     assert not await is_same(lab, b"new")
@@ -124,7 +168,7 @@ async def test_a_store_of_format_2_takes_no_mark(tmp_path, seed):
         await lab.secret("db")
         for refused in (
             create(lab, new("web")),
-            of(lab).rotate(lab.context(), "db", SecretBytes(b"x"), mark("db", b"x")),
+            rotate(lab, "db", by=ADMIN),
             of(lab).compare(lab.context(), []),
         ):
             with pytest.raises(Conflict, match="upgrade finish"):
