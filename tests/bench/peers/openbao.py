@@ -10,7 +10,6 @@ import contextlib
 import itertools
 import json
 import os
-import random
 import shutil
 import ssl
 import subprocess
@@ -39,6 +38,7 @@ PROGRAM: Final = next(
     None,
 )
 RENDER_S: Final = 1
+GOLDEN_RATIO: Final = 1.618
 PATIENCE_S: Final = 90.0
 SECRET: Final = "credential"
 PRODUCTION_TIMING: Final = "  performance_multiplier = 1\n"
@@ -237,6 +237,7 @@ class OpenBaoSide:
         self._bao = bao
         self._rendered = rendered
         self._number = itertools.count()
+        self._rotations = itertools.count()
         self._rate(self._create("listed"), self._all(), 64, 999)
 
     def sample(self, work: Work, amount: Amount) -> float | None:
@@ -285,8 +286,9 @@ class OpenBaoSide:
     def _rotate(self) -> float:
         value = base64.b64encode(os.urandom(VALUE_BYTES * 3 // 4)).decode()
         leader = self._bao.leader()
-        # The agent looks at moments of its own: rounds of one length would all meet the same.
-        time.sleep(random.uniform(0, RENDER_S))
+        # The last rotation ended when the agent looked. These pauses cover its interval evenly;
+        # random ones would move the median of a run by a fifth.
+        time.sleep(next(self._rotations) * GOLDEN_RATIO % 1 * RENDER_S)
         started = time.perf_counter()
         self._bao.call(leader, "POST", f"secret/data/{SECRET}", {"data": {"value": value}})
         while not (self._rendered.exists() and self._rendered.read_text() == value):

@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from typing import Final
 
+from tests.bench.peers import local_reads
 from tests.bench.peers.openbao import openbao, openbao_by_default
 from tests.bench.peers.sides import AHEAD_OF, Amount, CannotRun, Side, Work
 from tests.bench.peers.strongroom import strongroom
@@ -32,6 +33,9 @@ PEERS: Final[dict[str, Callable[[], AbstractContextManager[Side]]]] = {
 REPEATED: Final = tuple(work for work in Work if work not in {Work.LIST, Work.LOSE_LEADER})
 ROTATIONS: Final = 5
 """A sample of rotations is the median of so many."""
+SLOW_FAILOVERS_S: Final = 25.0
+LEAST_FAILOVERS: Final = 3
+"""A side loses no further leader after so many failovers, if they took `SLOW_FAILOVERS_S`."""
 Samples = dict[tuple[Work, str], list[float]]
 
 
@@ -47,13 +51,15 @@ def main(arguments: list[str]) -> int:
     if asked.publish and set(asked.only) != set(PEERS):
         parser.error("--publish replaces the rows of all peers; leave out --only")
     amount, rounds, losses = (
-        (Amount(1_000, 3_000), 5, 5) if asked.full else (Amount(300, 600), 1, 1)
+        (Amount(1_000, 3_000), 5, 7) if asked.full else (Amount(300, 600), 2, 1)
     )
     with ExitStack() as stack:
         sides, missing = _started(stack, asked.only)
         memory = _memory(sides)
         samples = compare(sides, amount, rounds, losses)
         rows = [*rows_of(sides, samples), *memory, *missing]
+    if "openbao" in asked.only:
+        rows += _local_reads(full=asked.full)
     save(rows, LATEST)
     if asked.publish:
         publish("peers", rows)
@@ -75,6 +81,14 @@ def _started(stack: ExitStack, names: Sequence[str]) -> tuple[list[Side], list[R
     return sides, missing
 
 
+def _local_reads(*, full: bool) -> list[Row]:
+    """Return the rows of reads on a local socket, for which both sides run a single server."""
+    try:
+        return local_reads.rows(full=full)
+    except CannotRun as error:
+        return [Row.missing("read on the local socket", str(error))]
+
+
 def compare(sides: Sequence[Side], amount: Amount, rounds: int, losses: int) -> Samples:
     """Let the sides take turns; who begins changes from round to round."""
     samples: Samples = defaultdict(list)
@@ -85,13 +99,20 @@ def compare(sides: Sequence[Side], amount: Amount, rounds: int, losses: int) -> 
     for work, turn in turns:
         for at in range(len(sides)):
             side = sides[(at + turn) % len(sides)]
+            before = samples[work, side.name]
+            if work is Work.LOSE_LEADER and _enough_failovers(before):
+                continue
             started = time.monotonic()
             found = _sample(side, work, amount)
             if found is not None:
-                samples[work, side.name].append(found)
+                before.append(found)
                 taken = time.monotonic() - started
                 sys.stderr.write(f"{work}: {side.name} {found:.4g}, after {taken:.1f} s\n")
     return samples
+
+
+def _enough_failovers(seconds: Sequence[float]) -> bool:
+    return len(seconds) >= LEAST_FAILOVERS and sum(seconds) >= SLOW_FAILOVERS_S
 
 
 def _sample(side: Side, work: Work, amount: Amount) -> float | None:
@@ -115,7 +136,7 @@ def rows_of(sides: Sequence[Side], samples: Samples) -> list[Row]:
             if theirs := samples[work, peer.name]:
                 ahead = [
                     mine / other if work.is_rate else other / mine
-                    for mine, other in zip(own, theirs, strict=True)
+                    for mine, other in zip(own, theirs, strict=False)
                 ]
                 rows.append(Row.of(f"{work}{AHEAD_OF}{peer.name}", "times", ahead))
     return rows

@@ -9,7 +9,7 @@ from tests.bench import targets
 from tests.bench.commands import LISTED
 from tests.bench.generator import complete
 from tests.bench.memory import SECRETS
-from tests.bench.peers.run import compare
+from tests.bench.peers.run import compare, rows_of
 from tests.bench.peers.sides import Amount, Work
 from tests.bench.published import PAGE, replaced
 from tests.bench.rows import MEDIAN, Row, as_report, as_table, build_of, percentile
@@ -43,7 +43,7 @@ class Counting:
     def __init__(self) -> None:
         self.created = 0
 
-    def sample(self, work: Work, amount: Amount) -> float:
+    def sample(self, work: Work, amount: Amount) -> float | None:
         self.created += amount.creates * (work in {Work.CREATE_ALONE, Work.CREATE_TOGETHER})
         return float(self.created)
 
@@ -55,6 +55,22 @@ def test_every_side_lists_a_thousand_secrets_and_no_more() -> None:
     samples = compare([Counting(), Counting()], Amount(5, 5), 3, 1)
     assert samples[Work.LIST, "counting"] == [0.0] * 6
     assert samples[Work.CREATE_TOGETHER, "counting"] == [10.0, 10.0, 20.0, 20.0, 30.0, 30.0]
+
+
+class Failing(Counting):
+    """A side whose failover takes a given time, and that does nothing else."""
+
+    def __init__(self, name: str, seconds: float) -> None:
+        self.name, self._seconds = name, seconds
+
+    def sample(self, work: Work, amount: Amount) -> float | None:
+        return self._seconds if work is Work.LOSE_LEADER else None
+
+
+def test_a_side_with_slow_failovers_has_fewer_of_them_and_keeps_its_ratio() -> None:
+    sides = [Failing("ours", 0.5), Failing("quick", 3), Failing("slow", 30)]
+    rows = rows_of(sides, compare(sides, Amount(5, 5), 1, 7))
+    assert [(row.value, row.n) for row in rows] == [(0.5, 7), (3, 7), (30, 3), (6, 7), (60, 3)]
 
 
 def test_what_could_not_run_has_a_row_that_says_why() -> None:
