@@ -7,12 +7,16 @@ For each request FastAPI validates the path and the query. Then the caller is au
 body is decoded, the handler runs, and its result is encoded.
 """
 
+import copy
+import dataclasses
+import functools
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from typing import (
     Annotated,
     Any,
     Concatenate,
+    Final,
     Generic,
     ParamSpec,
     TypeAlias,
@@ -48,6 +52,10 @@ Returned = TypeVar("Returned")
 
 Register: TypeAlias = Callable[[Callable[Concatenate[Caller, P], Awaitable[Returned]]], None]
 """A decorator for a handler that takes `Caller` and the parameters `P`."""
+RequestHandler: TypeAlias = Callable[[Request], Coroutine[Any, Any, Response]]
+
+QUERY_FORMS: Final = 16
+"""Combinations of optional query parameters for which a route caches its handler."""
 
 
 class Route(APIRoute):
@@ -71,6 +79,29 @@ class Route(APIRoute):
             raise AttributeError(name)
         super().__init__(self.path, self.endpoint, **options)
         return getattr(self, name)
+
+    def get_route_handler(self) -> RequestHandler:
+        """Return a handler that validates only the optional query parameters that were sent.
+
+        FastAPI inspects the type of every declared one at each request, even if it is absent. An
+        operation's handler has the declared defaults itself (`_check_parameters`).
+        """
+        operation = operation_of(self)
+        if operation is None or not operation.defaults:
+            return super().get_route_handler()
+        optional = frozenset(operation.defaults)
+
+        @functools.lru_cache(QUERY_FORMS)
+        def handler_without(absent: frozenset[str]) -> RequestHandler:
+            sent = [field for field in self.dependant.query_params if field.alias not in absent]
+            narrowed = copy.copy(self)
+            narrowed.dependant = dataclasses.replace(self.dependant, query_params=sent)
+            return APIRoute.get_route_handler(narrowed)
+
+        async def handle(request: Request) -> Response:
+            return await handler_without(optional.difference(request.query_params))(request)
+
+        return handle
 
 
 class Stream(StreamingResponse):

@@ -1,5 +1,8 @@
 """A handler is tied to its declaration: at start where mypy cannot tell, and for each request."""
 
+import cProfile
+import pstats
+
 import pytest
 
 from strongroom.cluster.api.router import Router
@@ -35,3 +38,23 @@ async def test_caller_is_authenticated_before_the_body_is_decoded(lab: ApiLab) -
 def test_validation_in_tests_finds_a_difference(status: int, content: bytes, error: str) -> None:
     with pytest.raises(AssertionError, match=error):
         validate_response("DELETE", "/v1/teams/a", status, content)
+
+
+async def test_optional_query_parameters_count_whatever_earlier_requests_sent(lab: ApiLab) -> None:
+    queries = ["", "&label=a=1&label=b=2", "&keep=x", "", "&l%61bel=c=3", "&label=d=4&keep=x"]
+    found = []
+    for number, query in enumerate(queries):
+        response = await lab.ask("POST", f"/v1/secrets?name=s{number}{query}", b"value")
+        stored = await lab.ask("GET", f"/v1/secrets/s{number}")
+        found.append((response.status, stored.body.get("labels")))
+    plain, refused = (201, {}), (400, None)
+    assert found == [plain, (201, {"a": "1", "b": "2"}), refused, plain, (201, {"c": "3"}), refused]
+    assert (await lab.ask("POST", "/v1/secrets?keep=2", b"value")).status == 400
+
+
+async def test_absent_query_parameters_cost_no_calls(lab: ApiLab) -> None:
+    await lab.ask("POST", "/v1/secrets?name=first", b"value")
+    with cProfile.Profile() as profile:
+        await lab.ask("POST", "/v1/secrets?name=second", b"value")
+    calls = pstats.Stats(profile).get_stats_profile().func_profiles
+    assert calls["_validate_value_with_model_field"].ncalls == "1", "the name, of 8 parameters"
