@@ -9,10 +9,7 @@ from tests.bench.peers.sides import AHEAD_OF, OPENBAO, OPENBAO_BY_DEFAULT, OURS,
 from tests.bench.rows import Row
 
 NOT_MEASURED: Final = "not measured"
-SOCKET: Final = "read 1 KB on the local socket, 16 callers"
-IMPORT: Final = "secret import, 1000 new values"
-GROUPS: Final = "rotation in groups of 100, 5000 agents, all 3 managers"
-BULK: Final = "rotate to new bytes in the file while tasks are placed, p99"
+SOCKET: Final = targets.SOCKET_READS_AHEAD.partition(AHEAD_OF)[0]
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,10 +25,12 @@ class Headline:
 HEADLINES: Final = (
     Headline("rotation, until the service's file has the new value", Work.ROTATE, in_readme=True),
     Headline("a program's reads of 1 KB on its socket, 16 callers", SOCKET, in_readme=True),
-    Headline("`secret import` of 1,000 new values", IMPORT, in_readme=True),
+    Headline("`secret import` of 1,000 new values", targets.IMPORT, in_readme=True),
     Headline("rotation, until the last of 1,000 agents has the file, p99", targets.FLEET_LAST),
-    Headline("rotation to 5,000 agents in groups of 100, per agent", GROUPS),
-    Headline("a small rotation while thousands of tasks are placed, p99", BULK),
+    Headline(
+        "rotation to 5,000 agents in groups of 100, managers' time per agent", targets.IN_GROUPS
+    ),
+    Headline("a small rotation while thousands of tasks are placed, p99", targets.BESIDE_BULK_P99),
     Headline(
         "failover: kill -9 of the leader, until the next write", Work.LOSE_LEADER, in_readme=True
     ),
