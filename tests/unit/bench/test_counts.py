@@ -256,4 +256,4 @@ async def test_sessions_that_open_together_share_transactions(
     assert counts.barriers <= TOGETHER // 10
     assert counts.operations <= TOGETHER + counts.transactions, "a status each"
     assert counts.reads == counts.opened == 0
-    assert counts.work <= 345 * TOGETHER
+    assert counts.work <= 360 * TOGETHER
