@@ -2,7 +2,7 @@
 
 Counted is the time of the three manager processes, without their etcd members, from the start of
 `strongroom secret rotate` until it has seen the end of the rollout. What they take at rest, for the
-sessions' heartbeats and leases, is measured before and subtracted. The command waits as it does by
+sessions' leases, is measured between the rotations and subtracted. The command waits as it does by
 default, so the reads with which it follows the rollout are included.
 """
 
@@ -11,15 +11,14 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from tests.bench.fleets import fleet_stage, settled
+from tests.bench.fleets import PAUSE_S, fleet_stage, settled
 from tests.bench.rows import MEDIAN, Row, percentile
 from tests.bench.stage import SECRET, VALUE_BYTES, Size, Stage, processor_s
 from tests.scale.fleet import PATIENCE_S
-from tests.scale.spread import SpreadFleet
 from tests.support.command_line import CommandLine
 
 GROUP: Final = 100
-REST_S: Final = 3.0
+REST_S: Final = 8.0
 ROUNDS: Final = 3
 
 
@@ -43,8 +42,7 @@ def groups(size: Size) -> Iterator[Row]:
         for count in (small, large):
             agents.start(count, PATIENCE_S + count / 10)
             settled(agents, count)
-            costs = [_cost(own, shell, agents, count) for _ in range(ROUNDS)]
-            busiest, together, took = zip(*costs, strict=True)
+            busiest, together, took = zip(*_costs(own, shell, count), strict=True)
             medians.append(percentile(together, MEDIAN))
             name = f"rotation in groups of {GROUP}, {count} agents"
             yield Row.of(f"{name}, all 3 managers", "CPU ms", together, note="for each agent")
@@ -62,7 +60,7 @@ def _admin(own: Stage) -> CommandLine:
     return shell
 
 
-def _cost(own: Stage, shell: CommandLine, agents: SpreadFleet, count: int) -> Cost:
+def _costs(own: Stage, shell: CommandLine, count: int) -> Iterator[Cost]:
     def rotate() -> None:
         command = shell.start("secret", "rotate", SECRET, str(value), "--parallelism", str(GROUP))
         try:
@@ -70,15 +68,20 @@ def _cost(own: Stage, shell: CommandLine, agents: SpreadFleet, count: int) -> Co
         finally:
             command.kill()
         assert f"on {count} of {count} nodes" in command.text().splitlines()[-1]
+        time.sleep(PAUSE_S)  # the version before is retired
 
     value = shell.home / "value"
-    value.write_bytes(os.urandom(VALUE_BYTES))
-    rest, rest_s = _used_by(own, lambda: time.sleep(REST_S))
-    used, took_s = _used_by(own, rotate)
-    each = [
-        (one - idle * took_s / rest_s) / count * 1_000 for one, idle in zip(used, rest, strict=True)
-    ]
-    return Cost(max(each), sum(each), took_s)
+    rests, rotations = [], []
+    for _ in range(ROUNDS):
+        value.write_bytes(os.urandom(VALUE_BYTES))
+        rests.append(_used_by(own, lambda: time.sleep(REST_S)))
+        rotations.append(_used_by(own, rotate))
+    # Leases are renewed in waves, so all rests count for each rotation.
+    rested_s = sum(took_s for _, took_s in rests)
+    idle = [sum(one) / rested_s for one in zip(*(used for used, _ in rests), strict=True)]
+    for used, took_s in rotations:
+        each = [(one - rate * took_s) / count * 1_000 for one, rate in zip(used, idle, strict=True)]
+        yield Cost(max(each), sum(each), took_s - PAUSE_S)
 
 
 def _used_by(own: Stage, work: Callable[[], None]) -> tuple[list[float], float]:
