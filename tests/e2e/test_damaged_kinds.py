@@ -68,6 +68,7 @@ REFUSED = {
     "service": {"secret ls", "inspect", "rotate", "service ls"},
     "task": {"rotate", "service ls", "node ls"},
     "rollout": {"secret ls", "inspect", "rotate"},
+    "rollout-step": {"secret ls", "inspect", "rotate"},
     "rotation": {"secret ls", "inspect", "rotate"},
     "team": {"operator rm"},
     "audit-stream": {"verify"},
