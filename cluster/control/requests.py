@@ -562,11 +562,11 @@ def _require_operator_unchanged(principal: Principal, view: View) -> list[Requir
 def _target(step: Step) -> tuple[str, str]:
     match step:
         case Create(record):
-            return record.kind.value, record.id
+            return record.kind, record.id
         case RequireAbsent(kind, record_id):
-            return kind.value, record_id
+            return kind, record_id
         case Replace(stored) | Remove(stored) | Require(stored):
-            return stored.record.kind.value, stored.record.id
+            return stored.record.kind, stored.record.id
 
 
 def _always(resource: Resource) -> Resources:

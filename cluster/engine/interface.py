@@ -39,23 +39,20 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     mod_revision: int
 
 
-@dataclass(frozen=True, slots=True)
-class Absent:
+class Absent(msgspec.Struct, frozen=True, gc=False):
     """Holds when the key does not exist."""
 
     key: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Unchanged:
+class Unchanged(msgspec.Struct, frozen=True, gc=False):
     """Holds when the key exists and was last modified at `mod_revision`."""
 
     key: bytes
     mod_revision: int
 
 
-@dataclass(frozen=True, slots=True)
-class Held(Unchanged):
+class Held(Unchanged, frozen=True):
     """Holds while the campaign named by `key` is held as it was at `mod_revision`.
 
     Made only by `Leadership.guard`. Campaigns have a separate keyspace: `key` is not a key of the
@@ -73,16 +70,14 @@ def holds(compare: Compare, entry: Entry | None) -> bool:
     return entry is not None and entry.mod_revision == compare.mod_revision
 
 
-@dataclass(frozen=True, slots=True)
-class Put:
+class Put(msgspec.Struct, frozen=True, gc=False):
     """Writes a value."""
 
     key: bytes
     value: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Delete:
+class Delete(msgspec.Struct, frozen=True, gc=False):
     """Removes a key; removing an absent key is not an error."""
 
     key: bytes

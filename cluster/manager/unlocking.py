@@ -120,11 +120,12 @@ class UnlockKeyFollower:
     async def run(self) -> None:
         """Follow the list until cancelled."""
         changed = asyncio.Event()
+        followed = {Kind.CLUSTER, Kind.MANAGER}
 
         def on_change(change: ViewChange) -> None:
             # Finishing an upgrade starts the list, and changes no record.
             if not self._store.cluster.unlock_keys or any(
-                kind in {Kind.CLUSTER, Kind.MANAGER} for kind, *_ in change.changed
+                one.kind in followed for one in change.changed
             ):
                 changed.set()
 

@@ -48,7 +48,7 @@ class SpiffeId(_Parts):
         return super().__new__(cls, trust_domain, kind, subject)
 
     def __str__(self) -> str:
-        return f"spiffe://{self.trust_domain}/{self.kind.value}/{self.subject}"
+        return f"spiffe://{self.trust_domain}/{self.kind}/{self.subject}"
 
     @classmethod
     def parse(cls, uri: str) -> "SpiffeId":

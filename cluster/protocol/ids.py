@@ -3,7 +3,6 @@
 Every command loads this module, so it uses named tuples: `dataclasses` is slow to import.
 """
 
-import base64
 import re
 from typing import NamedTuple, NewType
 
@@ -28,6 +27,7 @@ ID_SIZE = 16
 FORMER_MANAGER = "former manager"
 """Stands in place of a node's name for values from before `backup restore --new-authorities`."""
 
+_BASE32 = "abcdefghijklmnopqrstuvwxyz234567"
 _ID = re.compile(r"[a-z2-7]{26}")
 _COUNT = re.compile(r"[0-9]{1,20}")
 _UNIQUE = re.compile(r"[a-z2-7]{1,64}")
@@ -40,7 +40,9 @@ def format_id(random_bytes: bytes) -> str:
     """Return 16 random bytes as a 26-character lower-case base32 id."""
     if len(random_bytes) != ID_SIZE:
         raise InvalidRequest(f"an id has {ID_SIZE} bytes")
-    return base64.b32encode(random_bytes).decode().rstrip("=").lower()
+    # `base64.b32encode` gives the same, several times more slowly; every request draws an id.
+    bits = int.from_bytes(random_bytes) << 2  # 130 bits, 5 for each character
+    return "".join([_BASE32[bits >> shift & 31] for shift in range(125, -1, -5)])
 
 
 def is_id(text: str) -> bool:

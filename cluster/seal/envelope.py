@@ -15,7 +15,6 @@ kind (`RecordKeys`), with a different nonce for each.
 
 import struct
 from functools import cache
-from typing import NamedTuple
 
 import msgspec
 
@@ -32,7 +31,7 @@ _FRAMED_STATE = struct.Struct(">IIIQ")
 """Epoch and generation, each after its length, as `aead.frame` encodes them."""
 
 
-class Header(NamedTuple):
+class Header(msgspec.Struct, frozen=True, gc=False):
     """The unencrypted header of a sealed record, not authenticated until the record is opened."""
 
     format: int
@@ -126,7 +125,7 @@ def _seal(
 def _open(keyring: Keyring, kind: str, engine_key: bytes, sealed: bytes) -> tuple[Header, bytes]:
     """Return a record's header, which is then authentic, and its padded content."""
     header = peek(sealed)
-    _, epoch, generation = header
+    epoch, generation = header.epoch, header.generation
     info, framed_kind = _info(kind)
     padded = keyring.record_keys.open(
         keyring.epoch_key(epoch),

@@ -9,8 +9,9 @@ compacted, lists again and applies the differences.
 import asyncio
 import gc
 from collections.abc import AsyncIterator
-from typing import Final, NamedTuple
+from typing import Final
 
+import msgspec
 import structlog
 
 from strongroom.cluster.engine.interface import Change, Engine, Entry, Page, WatchBatch
@@ -45,7 +46,7 @@ FREEZE_RECORDS: Final = 10_000
 cycles, and each full collection would stop the process to scan them all."""
 
 
-class _Staged(NamedTuple):
+class _Staged(msgspec.Struct, frozen=True):
     """An opened entry that is not in the view yet."""
 
     kind: Kind

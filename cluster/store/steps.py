@@ -7,42 +7,39 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain
 
+import msgspec
+
 from strongroom.cluster.engine.interface import Compare
 from strongroom.cluster.store.records import AuditEntry, Kind, Record
 from strongroom.cluster.store.tables import Stored
 
 
-@dataclass(frozen=True, slots=True)
-class Create:
+class Create(msgspec.Struct, frozen=True):
     """Writes a record that must not exist yet."""
 
     record: Record
 
 
-@dataclass(frozen=True, slots=True)
-class Replace:
+class Replace(msgspec.Struct, frozen=True):
     """Writes a new state of a record that is unchanged since it was read."""
 
     stored: Stored[Record]
     record: Record
 
 
-@dataclass(frozen=True, slots=True)
-class Remove:
+class Remove(msgspec.Struct, frozen=True):
     """Removes a record that is unchanged since it was read."""
 
     stored: Stored[Record]
 
 
-@dataclass(frozen=True, slots=True)
-class Require:
+class Require(msgspec.Struct, frozen=True):
     """Requires that a record used in the decision is unchanged since it was read."""
 
     stored: Stored[Record]
 
 
-@dataclass(frozen=True, slots=True)
-class RequireAbsent:
+class RequireAbsent(msgspec.Struct, frozen=True):
     """Requires that a record does not exist."""
 
     kind: Kind

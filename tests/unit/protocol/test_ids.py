@@ -1,5 +1,7 @@
 """Ids, names, targets and revisions: what is taken, what is refused."""
 
+import base64
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,6 +21,7 @@ from strongroom.cluster.protocol.ids import (
 @given(raw=st.binary(min_size=16, max_size=16))
 def test_id_has_its_shape(raw: bytes) -> None:
     assert is_id(format_id(raw))
+    assert format_id(raw) == base64.b32encode(raw).decode().rstrip("=").lower()
 
 
 @pytest.mark.parametrize(
