@@ -1,34 +1,35 @@
-"""A small service's rotations while thousands of tasks are placed.
+"""Rotations of small services while thousands of tasks are placed.
 
-A real agent holds the small service. Global services are created for it and for a fleet, and the
-small service's secret is rotated until the last of their tasks has its file. Rotations begin by a
-timetable, and count from there: otherwise a long stall would be one sample among many quick ones.
+A real agent holds the small services. Global services are created for it and for a fleet, and the
+small ones are rotated until the last new task has its file. Rotations begin by a timetable, and
+count from there: otherwise a long stall would be one sample among many quick ones.
 """
 
 import os
 import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from itertools import count
+from functools import partial
 from typing import Final
 
 from tests.bench import targets
 from tests.bench.deliveries import Operator
 from tests.bench.rows import Row
-from tests.bench.stage import SECRET, UID, VALUE_BYTES, Size, Stage, stage
+from tests.bench.stage import UID, VALUE_BYTES, Size, Stage, stage
 from tests.scale.spread import SpreadFleet
 from tests.support.running import wait_until
 
 SERVICES: Final = 5
 """Global services of a round."""
+SMALL: Final = 10
+"""Small services, which take turns."""
 ROUNDS: Final = 3
-PERIOD_S: Final = 0.1
+PERIOD_S: Final = 1.0
+"""Between two rotations of one small service."""
 POLL_S: Final = 0.002
 LOOK_S: Final = 0.25
 REST_S: Final = 2.0
 PATIENCE_S: Final = 300.0
-_STAMP: Final = 8
-"""A value begins with the number of its rotation, in so many bytes."""
 
 
 def bulk(size: Size) -> Iterator[Row]:
@@ -36,19 +37,22 @@ def bulk(size: Size) -> Iterator[Row]:
     taken_ms: list[float] = []
     placing_s: list[float] = []
     with stage(size) as own, SpreadFleet(own.cluster) as fleet:
+        for small in range(SMALL):
+            own.cluster.create_secret(f"small-{small}", os.urandom(VALUE_BYTES))
+            own.cluster.create_service(f"small-{small}", UID + 100 + small, f"small-{small}")
         fleet.start(size.agents)
         for number in range(ROUNDS):
             names = [f"bulk-{number}-{one}" for one in range(SERVICES)]
             for name in names:
                 own.cluster.create_secret(name, os.urandom(VALUE_BYTES))
             time.sleep(REST_S)
-            with ThreadPoolExecutor(2) as threads:
+            with ThreadPoolExecutor(1 + SMALL) as threads:
                 placed = threads.submit(_place, own, fleet, names, UID + 1 + number * SERVICES)
-                taken_ms += _rotations(own, threads, placed, len(taken_ms))
+                taken_ms += _rotations(own, threads, placed)
                 placing_s.append(placed.result())
             _remove(own, fleet, names)
     tasks = f"{SERVICES * size.agents} tasks on {size.agents} agents"
-    note = f"{tasks}; a rotation every {PERIOD_S:g} s"
+    note = f"{tasks}; {SMALL / PERIOD_S:g} rotations a second"
     yield Row.of(targets.BESIDE_BULK, "ms", taken_ms, note=note)
     yield Row.of(targets.BESIDE_BULK_P99, "ms", taken_ms, 0.99, note)
     yield Row.of(f"place {tasks}", "s", placing_s, note="to the last file, beside these rotations")
@@ -74,43 +78,26 @@ def _remove(own: Stage, fleet: SpreadFleet, names: list[str]) -> None:
     wait_until(lambda: fleet.in_place() == 0, "the tasks are removed", PATIENCE_S)
 
 
-def _rotations(
-    own: Stage, threads: ThreadPoolExecutor, placed: Future[float], before: int
-) -> list[float]:
-    """Rotate until `placed` is done; return the milliseconds that each took to reach the file.
-
-    `before`: the number of earlier rotations. A later value in the file counts for those before it.
-    """
-    due_s: list[float] = []
-    seen_s: list[float] = []
-    sending = threads.submit(_send, own, placed, before, due_s)
-    while not sending.done() or len(seen_s) < len(due_s):
-        if sending.done():
-            sending.result()
-            assert time.monotonic() - due_s[-1] < PATIENCE_S, "the rotated value did not arrive"
-        value = own.in_file() or b""
-        if len(value) == VALUE_BYTES + _STAMP:
-            arrived = int.from_bytes(value[:_STAMP]) - before
-            seen_s += [time.monotonic()] * (arrived - len(seen_s))
-        time.sleep(POLL_S)
-    sending.result()
-    return [(seen - due) * 1_000 for seen, due in zip(seen_s, due_s, strict=True)]
+def _rotations(own: Stage, threads: ThreadPoolExecutor, placed: Future[float]) -> list[float]:
+    """Rotate until `placed` is done; return the milliseconds that each took to reach the file."""
+    each = threads.map(partial(_rotate, own, placed, time.monotonic()), range(SMALL))
+    return [taken_ms for some in each for taken_ms in some]
 
 
-def _send(own: Stage, placed: Future[float], before: int, due_s: list[float]) -> None:
-    """Rotate by way of every manager in turn, and note in `due_s` when each rotation was due."""
-    operators = [Operator(own, endpoint) for endpoint in own.endpoints]
-    started_s = time.monotonic()
-    for number in count():
-        at_s = started_s + number * PERIOD_S
-        time.sleep(max(at_s - time.monotonic(), 0.0))
-        if placed.done() and at_s > started_s + placed.result():
-            break
-        due_s.append(at_s)
-        value = (before + number + 1).to_bytes(_STAMP) + os.urandom(VALUE_BYTES)
-        operator = operators[number % len(operators)]
+def _rotate(own: Stage, placed: Future[float], started_s: float, small: int) -> list[float]:
+    name, taken_ms = f"small-{small}", list[float]()
+    operator = Operator(own, own.endpoints[small % len(own.endpoints)])
+    while True:
+        due_s = started_s + (len(taken_ms) + small / SMALL) * PERIOD_S
+        time.sleep(max(due_s - time.monotonic(), 0.0))
+        if placed.done() and due_s > started_s + placed.result():
+            operator.close()
+            return taken_ms
+        value = os.urandom(VALUE_BYTES)
         operator.ready()
-        operator.send("POST", f"/v1/secrets/{SECRET}/versions", value)
+        operator.send("POST", f"/v1/secrets/{name}/versions", value)
+        while own.agent.read(name, name) != value:
+            assert time.monotonic() - due_s < PATIENCE_S, operator.answer()
+            time.sleep(POLL_S)
+        taken_ms.append((time.monotonic() - due_s) * 1_000)
         operator.answer()
-    for operator in operators:
-        operator.close()
