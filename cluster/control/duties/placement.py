@@ -69,6 +69,11 @@ MIN_OUTAGE: Final = timedelta(minutes=15)
 OUTAGES_KEPT: Final = 32
 SWEEP_PERIOD: Final = timedelta(seconds=30)
 TASKS_PER_WRITE: Final = 30
+PAUSE_PER_WRITE: Final = 3.0
+"""Pause between two writes of tasks, as a multiple of the last one's duration. Delivering tasks
+takes far longer than writing them. As managers get busy with that, writes take longer and placement
+slows down, so no backlog builds up in front of rotations."""
+LONGEST_PAUSE_S: Final = 0.5
 
 
 class PlacementDuty:
@@ -170,14 +175,22 @@ class PlacementDuty:
             changes = await self._planner.plan()
             self._place_after_s = self._clock.monotonic_s() + _rest_s(self._planner.computing_s)
             self._rollouts.is_due = True  # a rollout may wait until its service is settled
-            for number, (steps, word) in enumerate(self._writes(changes)):
-                await self._commit_tasks(steps, word)
-                if number:
-                    await self._advance_between_writes()
+            await self._write(changes)
             await self._mark_overdue_nodes(self._planner.down)
         except BaseException:
             self._planner.look_again()
             raise
+
+    async def _write(self, changes: Changes) -> None:
+        """Write the changes, with a pause between two writes in which rollouts advance."""
+        for number, (steps, word) in enumerate(self._writes(changes)):
+            started_s = self._clock.monotonic_s()
+            await self._commit_tasks(steps, word)
+            if number:  # most changes take one write, or two
+                written_s = self._clock.monotonic_s()
+                pause_s = min((written_s - started_s) * PAUSE_PER_WRITE, LONGEST_PAUSE_S)
+                await self._advance_between_writes()
+                await asyncio.sleep(written_s + pause_s - self._clock.monotonic_s())
 
     def _writes(self, changes: Changes) -> Iterator[tuple[Iterable[Step], str]]:
         """Yield the steps of each write, from the view at that time, and a word for the audit."""
