@@ -6,9 +6,11 @@ count from there: otherwise a long stall would be one sample among many quick on
 """
 
 import os
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import partial
 from typing import Final
 
@@ -24,7 +26,7 @@ SERVICES: Final = 5
 SMALL: Final = 10
 """Small services, which take turns."""
 ROUNDS: Final = 3
-PERIOD_S: Final = 1.0
+PERIOD_S: Final = 2.0
 """Between two rotations of one small service."""
 POLL_S: Final = 0.002
 LOOK_S: Final = 0.25
@@ -46,9 +48,13 @@ def bulk(size: Size) -> Iterator[Row]:
             for name in names:
                 own.cluster.create_secret(name, os.urandom(VALUE_BYTES))
             time.sleep(REST_S)
-            with ThreadPoolExecutor(1 + SMALL) as threads:
-                placed = threads.submit(_place, own, fleet, names, UID + 1 + number * SERVICES)
-                taken_ms += _rotations(own, threads, placed)
+            with ThreadPoolExecutor(1 + SMALL) as threads, ExitStack() as last:
+                # After an error or a signal the threads must not wait for files any longer.
+                ended = threading.Event()
+                last.callback(ended.set)
+                first_uid = UID + 1 + number * SERVICES
+                placed = threads.submit(_place, own, fleet, names, first_uid, ended)
+                taken_ms += _rotations(own, threads, placed, ended)
                 placing_s.append(placed.result())
             _remove(own, fleet, names)
     tasks = f"{SERVICES * size.agents} tasks on {size.agents} agents"
@@ -58,7 +64,9 @@ def bulk(size: Size) -> Iterator[Row]:
     yield Row.of(f"place {tasks}", "s", placing_s, note="to the last file, beside these rotations")
 
 
-def _place(own: Stage, fleet: SpreadFleet, names: list[str], first_uid: int) -> float:
+def _place(
+    own: Stage, fleet: SpreadFleet, names: list[str], first_uid: int, ended: threading.Event
+) -> float:
     """Create global services; return the seconds until every agent has all their files."""
     started_s = time.monotonic()
     for uid, name in enumerate(names, first_uid):
@@ -68,7 +76,7 @@ def _place(own: Stage, fleet: SpreadFleet, names: list[str], first_uid: int) -> 
         own.cluster.ok("POST", "/v1/services", draft)
     while fleet.in_place() < len(names) * own.size.agents:
         assert time.monotonic() - started_s < PATIENCE_S, "the tasks were not placed"
-        time.sleep(LOOK_S)
+        assert not ended.wait(LOOK_S)
     return time.monotonic() - started_s
 
 
@@ -78,13 +86,17 @@ def _remove(own: Stage, fleet: SpreadFleet, names: list[str]) -> None:
     wait_until(lambda: fleet.in_place() == 0, "the tasks are removed", PATIENCE_S)
 
 
-def _rotations(own: Stage, threads: ThreadPoolExecutor, placed: Future[float]) -> list[float]:
+def _rotations(
+    own: Stage, threads: ThreadPoolExecutor, placed: Future[float], ended: threading.Event
+) -> list[float]:
     """Rotate until `placed` is done; return the milliseconds that each took to reach the file."""
-    each = threads.map(partial(_rotate, own, placed, time.monotonic()), range(SMALL))
+    each = threads.map(partial(_rotate, own, placed, ended, time.monotonic()), range(SMALL))
     return [taken_ms for some in each for taken_ms in some]
 
 
-def _rotate(own: Stage, placed: Future[float], started_s: float, small: int) -> list[float]:
+def _rotate(
+    own: Stage, placed: Future[float], ended: threading.Event, started_s: float, small: int
+) -> list[float]:
     name, taken_ms = f"small-{small}", list[float]()
     operator = Operator(own, own.endpoints[small % len(own.endpoints)])
     while True:
@@ -97,7 +109,7 @@ def _rotate(own: Stage, placed: Future[float], started_s: float, small: int) -> 
         operator.ready()
         operator.send("POST", f"/v1/secrets/{name}/versions", value)
         while own.agent.read(name, name) != value:
-            assert time.monotonic() - due_s < PATIENCE_S, operator.answer()
-            time.sleep(POLL_S)
+            assert time.monotonic() - due_s < PATIENCE_S, "the rotated value did not arrive"
+            assert not ended.wait(POLL_S)
         taken_ms.append((time.monotonic() - due_s) * 1_000)
         operator.answer()
