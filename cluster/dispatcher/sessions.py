@@ -503,6 +503,8 @@ class AgentSession:
         whole = self._desired()
         desired, size_bytes = self._plan_round(whole)
         plan = difference(self._sent, desired)
+        if len(plan.changed) > 1 and not self._snapshot_due:
+            desired, plan = self._postpone_unissued(desired, plan)
         assignments = tuple(desired.values()) if self._snapshot_due else plan.changed
         if self.parts.receipts.missing(self.node_id, assignments):
             return False
@@ -528,6 +530,25 @@ class AgentSession:
             self._require_admitted()  # an eviction stops a delivery between two messages
         await self.link.send(last)
         return True
+
+    def _postpone_unissued(
+        self, desired: dict[str, wire.ServiceAssignment], plan: Difference
+    ) -> tuple[dict[str, wire.ServiceAssignment], Difference]:
+        """Leave the services that lack a receipt to the next Delta, unless all do.
+
+        They changed while the others' receipts were written. A node whose services keep changing
+        would else receive nothing.
+        """
+        missing = self.parts.receipts.missing
+        late = {one.service_id for one in plan.changed if missing(self.node_id, (one,))}
+        if len(late) in {0, len(plan.changed)}:
+            return desired, plan
+        self.wake()
+        now = {i: one for i, one in desired.items() if i not in late}
+        now |= {i: self._sent[i] for i in late & self._sent.keys()}
+        # The agent drops a version that only a postponed service refers to.
+        self._held &= {key for one in now.values() for key in versions_of(one)}
+        return now, difference(self._sent, now)
 
     def _needs_revision(self, plan: Difference, number: int) -> bool:
         """Return whether a Delta would have the revision of the last manifest, as a later round

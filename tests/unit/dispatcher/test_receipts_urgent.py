@@ -44,3 +44,21 @@ async def test_a_rotation_passes_the_receipts_of_new_tasks(lab, monkeypatch, hur
         assert talk.link.values() == [b"db", b"new"]
     assert (issued_before[0] < NODES * SERVICES // 2) is hurries
     assert issued() == NODES * SERVICES
+
+
+async def test_a_rotation_is_sent_although_another_service_of_the_node_changed_meanwhile(lab):
+    node_id = await lab.running("db")
+    await lab.secret("other", b"other")
+    await lab.service("blue", "other", uid=30_000)
+    await lab.settle(lab.duty())
+    async with lab.talk(node_id) as talk:
+        await talk.carry_out(await talk.link.next(wire.Snapshot))
+        async with talk.session._settling:  # as while an ack is written
+            await lab.rotate("db", b"db 2")
+            while lab.receipt(node_id, "db", 2) is None:
+                await lab.view.wait_for(lab.view.revision + 1, 20)
+            await lab.rotate("other", b"other 2")
+        first, second = [await talk.link.next(wire.Delta) for _ in range(2)]
+        assert [[one.name for one in d.changed] for d in (first, second)] == [["red"], ["blue"]]
+        assert first.removed == ()
+        assert talk.link.values()[2:] == [b"db 2", b"other 2"]
