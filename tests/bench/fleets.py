@@ -60,9 +60,11 @@ def by_agents(size: Size) -> Iterator[Row]:
 
 
 @contextlib.contextmanager
-def fleet_stage(size: Size) -> Iterator[tuple[Stage, SpreadFleet]]:
+def fleet_stage(
+    size: Size, managers: int = 3, engine: str = "etcd"
+) -> Iterator[tuple[Stage, SpreadFleet]]:
     with (
-        running_cluster(managers=3, engine="etcd") as cluster,
+        running_cluster(managers=managers, engine=engine) as cluster,
         SpreadFleet(cluster) as agents,
     ):
         cluster.create_secret(SECRET, os.urandom(VALUE_BYTES))

@@ -1,6 +1,6 @@
 """A rotation in groups to a small and a large fleet: the managers' processor time for each agent.
 
-Counted is the time of the three manager processes, without their etcd members, from the start of
+Counted is the time of the manager processes, without their etcd members, from the start of
 `strongroom secret rotate` until it has seen the end of the rollout. What they take at rest, for the
 sessions' leases, is measured between the rotations and subtracted. The command waits as it does by
 default, so the reads with which it follows the rollout are included.
@@ -8,7 +8,7 @@ default, so the reads with which it follows the rollout are included.
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from tests.bench.fleets import PAUSE_S, fleet_stage, settled
@@ -29,27 +29,43 @@ class Cost(NamedTuple):
     """Processor time for each agent, of the manager that took most."""
     all_ms: float
     """The same of all managers together."""
+    gross_ms: float
+    """`all_ms` before the time at rest is subtracted."""
     took_s: float
 
 
 def groups(size: Size) -> Iterator[Row]:
+    """Measure one manager on SQLite, as `make scale` has it, and three on etcd."""
+    yield from _by_fleet(size, 1, "sqlite", "one manager")
+    yield from _by_fleet(size, 3, "etcd", "all 3 managers")
+
+
+def _by_fleet(size: Size, managers: int, engine: str, whose: str) -> Iterator[Row]:
     """Measure with a tenth of the largest fleet, but two groups at least, and with the largest."""
     large = max(size.growth_agents[-1], 4 * GROUP)
     small = max(large // 10, 2 * GROUP)
     medians = []
-    with fleet_stage(size) as (own, agents):
+    with fleet_stage(size, managers, engine) as (own, agents):
         shell = _admin(own)
         for count in (small, large):
             agents.start(count, PATIENCE_S + count / 10)
             settled(agents, count)
-            busiest, together, took = zip(*_costs(own, shell, count), strict=True)
+            costs = list(_costs(own, shell, count))
+            together = [cost.all_ms for cost in costs]
             medians.append(percentile(together, MEDIAN))
-            name = f"rotation in groups of {GROUP}, {count} agents"
-            yield Row.of(f"{name}, all 3 managers", "CPU ms", together, note="for each agent")
-            yield Row.of(f"{name}, busiest manager", "CPU ms", busiest, note="for each agent")
-            yield Row.of(f"{name}, until the command ends", "s", took)
-    name = f"rotation in groups of {GROUP}, {large} agents over {small}"
-    yield Row.of(f"{name}, all 3 managers", "ratio", [medians[1] / medians[0]])
+            name = f"rotation in groups of {GROUP}, {count} agents, {whose}"
+            yield Row.of(name, "CPU ms", together, note=_describe(costs, managers))
+    name = f"rotation in groups of {GROUP}, {large} agents over {small}, {whose}"
+    yield Row.of(name, "ratio", [medians[1] / medians[0]])
+
+
+def _describe(costs: Sequence[Cost], managers: int) -> str:
+    typical = Cost(*(percentile(samples, MEDIAN) for samples in zip(*costs, strict=True)))
+    busiest = f"; the busiest {typical.busiest_ms:.2f}" if managers > 1 else ""
+    return (
+        f"for each agent{busiest}; {typical.gross_ms:.2f} with the time at rest; "
+        f"the command ends after {typical.took_s:.1f} s"
+    )
 
 
 def _admin(own: Stage) -> CommandLine:
@@ -81,7 +97,7 @@ def _costs(own: Stage, shell: CommandLine, count: int) -> Iterator[Cost]:
     idle = [sum(one) / rested_s for one in zip(*(used for used, _ in rests), strict=True)]
     for used, took_s in rotations:
         each = [(one - rate * took_s) / count * 1_000 for one, rate in zip(used, idle, strict=True)]
-        yield Cost(max(each), sum(each), took_s - PAUSE_S)
+        yield Cost(max(each), sum(each), sum(used) / count * 1_000, took_s - PAUSE_S)
 
 
 def _used_by(own: Stage, work: Callable[[], None]) -> tuple[list[float], float]:

@@ -98,6 +98,8 @@ _TARGETS: Final[dict[str, Target]] = {
     DELIVERY_OF_MANY: Target(AT_MOST, 1.6),
     IN_GROUPS: Target(AT_MOST, 2),
     IN_GROUPS_GROWTH: Target(AT_MOST, 1.3),
+    "rotation in groups of 100, 5000 agents, one manager": Target(AT_MOST, 2),
+    "rotation in groups of 100, 5000 agents over 500, one manager": Target(AT_MOST, 1.3),
     SECRETS_GROWTH: Target(AT_MOST, 1.2),
     SERVICES_GROWTH: Target(AT_MOST, 1.2),
     CREATE_MANY_AHEAD: Target(AT_LEAST, 2),
