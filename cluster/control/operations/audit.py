@@ -30,6 +30,7 @@ from strongroom.cluster.control.operations.former_authorities import (
 )
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.control.rules.value_marks import compared_names
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, verify_statement
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.api.audit import MAX_ENTRIES
@@ -104,7 +105,7 @@ class AuditFilter:
     """An action, or its noun: `secret`. Deliveries of configs also match `config`."""
     resource: str = ""
     """A resource, or its kind: `secret/db`, `secret`. A delivery matches its service, and each
-    secret and config in it."""
+    secret and config in it. A comparison matches each secret in it."""
     request_id: str = ""
     refused: bool = False
 
@@ -121,6 +122,8 @@ class AuditFilter:
             callers.append(f"node/{delivery.node}")
             actions += (f"{one.partition('/')[0]}.issue" for one in delivery.resources)
             resources += delivery.resources
+        elif entry.action == Action.SECRET_COMPARE and entry.allowed:
+            resources += (f"secret/{name}" for name in compared_names(entry.detail))
         return (
             (self.since is None or entry.at >= self.since)
             and (self.until is None or entry.at < self.until)

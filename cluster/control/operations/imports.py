@@ -9,7 +9,13 @@ from strongroom.cluster.control.operations.secrets import SECRETS, NewSecret, Se
 from strongroom.cluster.control.policy import Action, Resource, in_reach
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
-from strongroom.cluster.control.rules.value_marks import Outcome, compare, may_compare, with_mark
+from strongroom.cluster.control.rules.value_marks import (
+    Outcome,
+    compare,
+    describe_outcomes,
+    may_compare,
+    with_mark,
+)
 from strongroom.cluster.protocol.api import imports as api
 from strongroom.cluster.protocol.api.secrets import PrimarySet
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
@@ -120,7 +126,7 @@ class Imports:
                     # other guesses, and so get ahead of those that wait to be counted.
                     steps.append(Replace(stored, with_mark(secret, after)))
             response: api.MarksCompared = {"same": names[Outcome.SAME], "request_ids": request_ids}
-            return Decision(steps, response, detail=_describe(names))
+            return Decision(steps, response, detail=describe_outcomes(names))
 
         return await self.requests.run_once(context, Action.SECRET_COMPARE, _ALL_SECRETS, decide)
 
@@ -166,7 +172,3 @@ def _merged(each: Sequence[Decision[PrimarySet]], response: Merged) -> Decision[
 def _check_names(names: Sequence[str], limit: int) -> None:
     if len(names) > limit or len({check_name(name).lower() for name in names}) < len(names):
         raise InvalidRequest(f"name at most {limit} secrets in a request, and each only once")
-
-
-def _describe(names: Mapping[Outcome, Sequence[str]]) -> str:
-    return "; ".join(f"{outcome}: {' '.join(found)}" for outcome, found in names.items() if found)

@@ -5,6 +5,7 @@ against it. Therefore it never leaves the store, and only a few comparisons may 
 """
 
 import hmac
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Final
 
@@ -54,3 +55,13 @@ def compare(stored: ValueMark, sent: ValueMark) -> tuple[Outcome, ValueMark]:
     if hmac.compare_digest(stored.digest, sent.digest):
         return Outcome.SAME, stored
     return Outcome.DIFFERENT, ValueMark(stored.digest, stored.mismatches + 1)
+
+
+def describe_outcomes(names: Mapping[Outcome, Sequence[str]]) -> str:
+    """Return the detail of a comparison's audit entry."""
+    return "; ".join(f"{outcome}: {' '.join(found)}" for outcome, found in names.items() if found)
+
+
+def compared_names(detail: str) -> list[str]:
+    """Return the names of the secrets in a detail that `describe_outcomes` wrote."""
+    return [name for part in detail.split("; ") for name in part.partition(": ")[2].split()]

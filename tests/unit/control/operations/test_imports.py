@@ -161,6 +161,16 @@ async def test_a_comparison_is_in_the_audit_and_is_no_event(lab):
     assert [line["action"] async for line in lines if "action" in line] == ["create", "create"]
 
 
+async def test_the_audit_of_a_secret_has_its_comparisons(lab):
+    await create(lab, new("db"), new("web"), new("db-2"), new("different"))
+    marks = [("db", mark("db", b"guess")), ("web", mark("web", b"hunter2"))]
+    await of(lab).compare(lab.context(DEPLOYER), marks)
+    for name, count in (("db", 1), ("web", 1), ("db-2", 0), ("different", 0)):
+        wanted = AuditFilter(action="secret.compare", resource=f"secret/{name}")
+        found = await AuditQuery(lab.requests).read(AUDITOR, wanted)
+        assert len(found["entries"]) == count, name
+
+
 async def test_a_store_of_format_2_takes_no_mark(tmp_path, seed):
     async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
