@@ -33,6 +33,7 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
+from strongroom.cluster.client.rollout_report import describe_reach
 from strongroom.cluster.protocol.api import rollouts as api
 from strongroom.cluster.protocol.api.secrets import SecretRotated
 from strongroom.cluster.protocol.api.services import ServiceChanged, list_tasks
@@ -51,7 +52,7 @@ _COLUMNS: Columns[api.Rollout] = (
     ("NAME", lambda rollout: rollout.get("name")),
     ("TO", _what),
     ("STATE", lambda rollout: rollout.get("state")),
-    ("NODES", lambda rollout: f"{rollout.get('reached')}/{rollout.get('total')}"),
+    ("TASKS", lambda rollout: f"{rollout.get('reached')}/{rollout.get('total')}"),
     ("STARTED", lambda rollout: rollout.get("started_at")),
     ("REASON", lambda rollout: rollout.get("reason")),
 )
@@ -283,7 +284,7 @@ class _Watch:
                 return progress
             if progress is not None and self._draws:
                 screen = shutil.get_terminal_size()
-                heading = f"{self._what}: {_reached(progress)}"
+                heading = f"{self._what}: {describe_reach(progress)}"
                 show_progress(*bars(progress, heading, screen.columns, screen.lines))
 
     def shortage(self) -> str:
@@ -356,7 +357,7 @@ def _report(
 def _done_line(progress: api.RolloutProgress, what: str) -> str:
     if progress.get("total", 0) == 0:
         return f"{what} is stored; no running task uses it yet"
-    return f"{what} on {_reached(progress)} in {_elapsed(progress)}"
+    return f"{what} on {describe_reach(progress)} in {_elapsed(progress)}"
 
 
 def _stopped(
@@ -373,7 +374,7 @@ def _stopped(
     match progress.get("state"):
         case "paused":
             return complain(
-                f"{what} is paused on {_reached(progress)}: {reason}; continue it with "
+                f"{what} is paused on {describe_reach(progress)}: {reason}; continue it with "
                 f"`strongroom rollout resume {rollout}`"
                 f"{back if is_back_safe else ''}",
                 ExitCode.STOPPED,
@@ -386,12 +387,12 @@ def _stopped(
             )
         case "finished":
             return complain(
-                f"{what} on {_reached(progress)}; {reason}; these get it when they reconnect",
+                f"{what} on {describe_reach(progress)}; {reason}; these get it when they reconnect",
                 ExitCode.STILL_WAITING,
             )
         case state:
             return complain(
-                f"{what} ended as {state} on {_reached(progress)}: {reason}; "
+                f"{what} ended as {state} on {describe_reach(progress)}: {reason}; "
                 f"see `strongroom rollout inspect {rollout}`",
                 ExitCode.STOPPED,
             )
@@ -413,8 +414,8 @@ def _still_waiting(
         names += f"; {shortage or 'no node fits yet'}"
     nodes = "" if shortage else " and `strongroom node ls`"  # the shortage names the next command
     return complain(
-        f"{what} on {_reached(progress)} after {args.timeout:g} s{names}; {_continues(change)}"
-        f"{nodes}",
+        f"{what} on {describe_reach(progress)} after {args.timeout:g} s{names}; "
+        f"{_continues(change)}{nodes}",
         ExitCode.STILL_WAITING,
     )
 
@@ -434,13 +435,6 @@ def _missing(progress: api.RolloutProgress) -> list[str]:
     listed = list(named.values())
     more = len(listed) - _NAMED
     return [*listed[:_NAMED], f"and {more} more"] if more > 0 else listed
-
-
-def _reached(progress: api.RolloutProgress) -> str:
-    # Managers of 0.1.0 count tasks only, of which a node may have several.
-    total = progress.get("nodes", progress.get("total", 0))
-    reached = progress.get("nodes_reached", progress.get("reached", 0))
-    return f"{reached} of {total} {'node' if total == 1 else 'nodes'}"
 
 
 def _elapsed(progress: api.RolloutProgress) -> str:

@@ -3,6 +3,7 @@
 from typing import Final, NamedTuple
 
 from strongroom.cluster.client import cautions, rotation_report
+from strongroom.cluster.client.rollout_report import describe_reach
 from strongroom.cluster.protocol.api import rotations
 from strongroom.cluster.protocol.api.exposure import show_node_exposure
 from strongroom.cluster.protocol.api.rollouts import RolloutProgress, inspect_rollout
@@ -50,9 +51,7 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
 
 def describe_rollout(rollout: RolloutProgress) -> Line:
     """Return how far a change has come, and the next step if it has stopped."""
-    total = rollout.get("nodes", rollout["total"])
-    reached = rollout.get("nodes_reached", rollout["reached"])
-    nodes = f"{reached} of {total} {'node' if total == 1 else 'nodes'}"
+    total, nodes = rollout["total"], describe_reach(rollout)
     state, reason = rollout.get("state", "finished"), rollout.get("reason")
     if not rollout["done"]:
         so_far = f"delivering: on {nodes} so far"

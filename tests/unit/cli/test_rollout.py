@@ -97,6 +97,14 @@ def test_a_response_with_only_the_changed_tasks_is_completed_from_the_one_before
             ),
         ),
         (
+            shown("failed", "done", "failed", reason="api on n1", nodes=1, nodes_reached=0),
+            6,
+            (
+                "version 3 ended as failed on 0 of 1 node (1 of 2 tasks): api on n1; "
+                "see `strongroom rollout inspect r1`"
+            ),
+        ),
+        (
             shown("rolled_back", "back", "back", reason="web on n1: unhealthy"),
             6,
             (
@@ -134,6 +142,7 @@ def test_ls_names_what_goes_where(run: Run, manager: Canned, context: Context) -
     del listed["targets"]
     manager.on("GET /v1/rollouts", (200, {"rollouts": [listed]}))
     done = run("rollout", "ls")
+    assert done.out.split()[5] == "TASKS"
     assert done.out.splitlines()[1].split() == [
         "r1", "rotate", "db", "version", "3", "running", "1/2", "-", "-",
     ]  # fmt: skip

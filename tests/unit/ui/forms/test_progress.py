@@ -15,6 +15,7 @@ OWN = {"operation": "o1", "step": "retire", "settled": True, "version": 2}
         ({}, "good", "arrived on 2 of 2 nodes"),
         ({"reached": 0, "total": 0}, "good", "no running task uses it yet"),
         ({"done": False, "reached": 1}, "warn", "on 1 of 2 nodes so far"),
+        ({"done": False, "reached": 1, "nodes": 1, "nodes_reached": 0}, "warn", "(1 of 2 tasks)"),
         ({"done": False, "reached": 0, "total": 0}, "warn", "stored, but no node has it yet"),
         ({"reason": "n2 is down", "reached": 1}, "warn", "n2 is down"),
         ({"superseded_by": "r2"}, "bad", "superseded"),
