@@ -102,6 +102,9 @@ _TARGETS: Final[dict[str, Target]] = {
     "rotation in groups of 100, 5000 agents over 500, one manager": Target(AT_MOST, 1.3),
     SECRETS_GROWTH: Target(AT_MOST, 1.2),
     SERVICES_GROWTH: Target(AT_MOST, 1.2),
+    # The leads of release 0.2.0 are to be kept.
+    "rotate to new bytes in the service's file: ahead of OpenBao": Target(AT_LEAST, 27),
+    "rotate to new bytes in the service's file: ahead of Docker Swarm": Target(AT_LEAST, 20),
     CREATE_MANY_AHEAD: Target(AT_LEAST, 2),
     SOCKET_READS_AHEAD: Target(AT_LEAST, 1.5),
     SOCKET_READS_FAILED: Target(AT_MOST, 0),
