@@ -27,6 +27,7 @@ RESOURCES = st.builds(
 LISTS = frozenset(
     {
         Action.SECRET_LIST,
+        Action.SECRET_COMPARE,  # as a list does, it leaves out the secrets of others
         Action.CONFIG_LIST,
         Action.SERVICE_LIST,
         Action.ROLLOUT_LIST,
