@@ -66,13 +66,14 @@ async def test_schedule_writes_one_at_once(lab: BackupLab, monkeypatch: pytest.M
     running = asyncio.create_task(backups.run())
     key = await rotate_unlock_key(lab)
     async with asyncio.timeout(60):
-        while due.list_changed_keys(lab.founded.store):  # noqa: ASYNC110  # no event
+        # The store has the record of the backup before the schedule learns that it was written.
+        while backups.is_due(daily):  # noqa: ASYNC110  # no event
             await asyncio.sleep(0.01)
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
     before, after = files(daily)
     assert verified(before, lab.founded.unlock_key).links < verified(after, key).links
-    assert not backups.is_due(daily)
+    assert not due.list_changed_keys(lab.founded.store)
 
 
 async def test_restarted_schedule_finds_the_change_in_its_last_file(lab: BackupLab) -> None:
