@@ -43,7 +43,7 @@ def fill(stage: Stage, count: int) -> None:
 
 def enrolled(stage: Stage) -> CommandLine:
     """Return the shell of an operator who may look."""
-    shell = CommandLine(stage.cluster.base / "operator")
+    shell = CommandLine(stage.cluster.base / "operator", scripts=stage.cluster.scripts)
     added = stage.cluster.ok("POST", "/v1/operators", {"name": "bench", "role": "auditor"})
     join = stage.cluster.managers[0].join
     shell.ok("operator", "enrol", "--manager", join, stdin=str(added["token"]).encode())

@@ -35,28 +35,32 @@ class Cost(NamedTuple):
 
 
 def groups(size: Size) -> Iterator[Row]:
-    """Measure one manager on SQLite, as `make scale` has it, and three on etcd."""
-    yield from _by_fleet(size, 1, "sqlite", "one manager")
-    yield from _by_fleet(size, 3, "etcd", "all 3 managers")
+    """Measure one manager on SQLite, as `make scale` has it, and three on etcd.
 
-
-def _by_fleet(size: Size, managers: int, engine: str, whose: str) -> Iterator[Row]:
-    """Measure with a tenth of the largest fleet, but two groups at least, and with the largest."""
+    Three managers get no large fleet. With it and their engines, two cores are full before anything
+    is rotated, and the time at rest that is subtracted is several times the result.
+    """
     large = max(size.growth_agents[-1], 4 * GROUP)
     small = max(large // 10, 2 * GROUP)
-    medians = []
+    few, many = _by_fleet(size, (small, large), 1, "sqlite", "one manager")
+    yield from (few, many)
+    name = f"rotation in groups of {GROUP}, {large} agents over {small}, one manager"
+    yield Row.of(name, "ratio", [many.value / few.value])
+    yield from _by_fleet(size, (small,), 3, "etcd", "all 3 managers")
+
+
+def _by_fleet(
+    size: Size, counts: Sequence[int], managers: int, engine: str, whose: str
+) -> Iterator[Row]:
     with fleet_stage(size, managers, engine) as (own, agents):
         shell = _admin(own)
-        for count in (small, large):
+        for count in counts:
             agents.start(count, PATIENCE_S + count / 10)
             settled(agents, count)
             costs = list(_costs(own, shell, count))
             together = [cost.all_ms for cost in costs]
-            medians.append(percentile(together, MEDIAN))
             name = f"rotation in groups of {GROUP}, {count} agents, {whose}"
             yield Row.of(name, "CPU ms", together, note=_describe(costs, managers))
-    name = f"rotation in groups of {GROUP}, {large} agents over {small}, {whose}"
-    yield Row.of(name, "ratio", [medians[1] / medians[0]])
 
 
 def _describe(costs: Sequence[Cost], managers: int) -> str:

@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import platform
+import re
 import statistics
 import sysconfig
 from collections.abc import Mapping, Sequence
@@ -104,7 +105,14 @@ def from_table(text: str) -> list[Row]:
 def as_report(rows: Sequence[Row]) -> str:
     """Return the table and what it was measured with."""
     python = f"{platform.python_implementation()} {platform.python_version()}"
-    return f"{python}, {build_of(sysconfig.get_config_vars())}.\n\n{as_table(rows)}"
+    processor = processor_of(Path("/proc/cpuinfo").read_text())
+    return f"{processor}; {python}, {build_of(sysconfig.get_config_vars())}.\n\n{as_table(rows)}"
+
+
+def processor_of(cpuinfo: str) -> str:
+    """Return the processor's model; on Arm the kernel names none, and it is the architecture."""
+    model = re.search(r"^model name\s*: (.+)", cpuinfo, re.MULTILINE)
+    return " ".join(re.sub(r"\((R|TM)\)", "", model[1]).split()) if model else platform.machine()
 
 
 def build_of(variables: Mapping[str, object]) -> str:

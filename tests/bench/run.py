@@ -29,6 +29,7 @@ from tests.bench.maximums import maximums
 from tests.bench.memory import memory
 from tests.bench.pages import pages
 from tests.bench.published import publish
+from tests.bench.release import beside_release
 from tests.bench.requests import requests
 from tests.bench.rows import Row, as_report, save
 from tests.bench.stage import FULL, QUICK, Size, Stage, end_in_order, stage
@@ -61,6 +62,7 @@ ALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
     "agents": by_agents,
     "groups": groups,
     "bulk": bulk,
+    "release": beside_release,
 }
 """Each makes what it needs."""
 NAMES: Final = (*TOGETHER, *APART, *ALONE)

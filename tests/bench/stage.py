@@ -11,7 +11,7 @@ from typing import Final
 
 from tests.bench.load import Asked, Target, numbered
 from tests.support.processes import children_of
-from tests.support.running import AgentProcess, Credential, RunningCluster, running_cluster
+from tests.support.running import SCRIPTS, AgentProcess, Credential, RunningCluster, running_cluster
 
 UID: Final = 20_001
 SERVICE: Final = "bench"
@@ -87,9 +87,11 @@ class Stage:
 
 
 @contextlib.contextmanager
-def stage(size: Size, managers: int = 3, engine: str = "etcd") -> Iterator[Stage]:
-    """Give a cluster whose service is in place."""
-    with running_cluster(managers=managers, engine=engine, agents=1) as cluster:
+def stage(
+    size: Size, managers: int = 3, engine: str = "etcd", scripts: Path = SCRIPTS
+) -> Iterator[Stage]:
+    """Give a cluster whose service is in place; `scripts`: where its programs are."""
+    with running_cluster(managers=managers, engine=engine, agents=1, scripts=scripts) as cluster:
         cluster.create_secret(SECRET, os.urandom(VALUE_BYTES))
         cluster.create_service(SERVICE, UID, SECRET)
         yield Stage(cluster, size)

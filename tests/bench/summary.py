@@ -28,7 +28,7 @@ HEADLINES: Final = (
     Headline("`secret import` of 1,000 new values", targets.IMPORT, in_readme=True),
     Headline("rotation, until the last of 1,000 agents has the file, p99", targets.FLEET_LAST),
     Headline(
-        "rotation to 5,000 agents in groups of 100, managers' time per agent", targets.IN_GROUPS
+        "rotation to 5,000 agents in groups of 100, a manager's time per agent", targets.IN_GROUPS
     ),
     Headline("a small rotation while thousands of tasks are placed, p99", targets.BESIDE_BULK_P99),
     Headline(

@@ -61,14 +61,18 @@ RESTORE_ON_ETCD: Final = "restore of 100000 secrets onto etcd"
 RESTORE_ON_ETCD_MEMORY: Final = f"{RESTORE_ON_ETCD}, memory beyond the running manager's"
 DELIVERY: Final = "cost per delivery, 1000 agents"
 DELIVERY_OF_MANY: Final = "cost per delivery, 5000 agents"
-IN_GROUPS: Final = "rotation in groups of 100, 5000 agents, all 3 managers"
-IN_GROUPS_GROWTH: Final = "rotation in groups of 100, 5000 agents over 500, all 3 managers"
+IN_GROUPS: Final = "rotation in groups of 100, 5000 agents, one manager"
+IN_GROUPS_GROWTH: Final = "rotation in groups of 100, 5000 agents over 500, one manager"
 SECRETS_GROWTH: Final = "cost per delivery, 100000 secrets over 100"
 SERVICES_GROWTH: Final = "cost per delivery, 1000 services over 1"
 CREATE_MANY_AHEAD: Final = "create, 64 callers: ahead of OpenBao"
 SOCKET_READS_AHEAD: Final = "read 1 KB on the local socket, 16 callers: ahead of OpenBao"
 SOCKET_READS_FAILED: Final = "read 1 KB on the local socket, 64 callers: failed, Strongroom"
 LIST_AHEAD: Final = "list 1000 secrets by command: ahead of OpenBao"
+LIST_SPEED: Final = "list 1000 secrets by command, speed over 0.2.0"
+ROTATE_SPEED: Final = "rotate to new bytes in the file, speed over 0.2.0"
+CREATE_SPEED: Final = "create, 1 caller, speed over 0.2.0"
+CREATE_MANY_SPEED: Final = "create, 64 callers, speed over 0.2.0"
 
 _TARGETS: Final[dict[str, Target]] = {
     CREATE: Target(AT_LEAST, 200),  # a program creates 1,000 in 5 s, one after the other
@@ -98,11 +102,11 @@ _TARGETS: Final[dict[str, Target]] = {
     DELIVERY_OF_MANY: Target(AT_MOST, 1.6),
     IN_GROUPS: Target(AT_MOST, 2),
     IN_GROUPS_GROWTH: Target(AT_MOST, 1.3),
-    "rotation in groups of 100, 5000 agents, one manager": Target(AT_MOST, 2),
-    "rotation in groups of 100, 5000 agents over 500, one manager": Target(AT_MOST, 1.3),
     SECRETS_GROWTH: Target(AT_MOST, 1.2),
     SERVICES_GROWTH: Target(AT_MOST, 1.2),
-    # The leads of release 0.2.0 are to be kept.
+    # The speed and the leads of release 0.2.0 are to be kept.
+    ROTATE_SPEED: Target(AT_LEAST, 1),
+    CREATE_MANY_SPEED: Target(AT_LEAST, 1),
     "rotate to new bytes in the service's file: ahead of OpenBao": Target(AT_LEAST, 27),
     "rotate to new bytes in the service's file: ahead of Docker Swarm": Target(AT_LEAST, 20),
     CREATE_MANY_AHEAD: Target(AT_LEAST, 2),

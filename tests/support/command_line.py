@@ -26,15 +26,18 @@ class Done:
 class CommandLine:
     """An operator's shell: a home of its own, and what was typed in it."""
 
-    def __init__(self, home: Path, env: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, home: Path, env: Mapping[str, str] | None = None, scripts: Path = SCRIPTS
+    ) -> None:
         home.mkdir(parents=True, exist_ok=True)
         self.home = home
+        self._scripts = scripts
         self.env = {**(env or os.environ), "HOME": str(home), "XDG_CONFIG_HOME": str(home)}
         self.env.pop("STRONGROOM_CONTEXT", None)
 
     def run(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> Done:
         """Run a command to its end."""
-        argv = [str(SCRIPTS / program), *words]
+        argv = [str(self._scripts / program), *words]
         if not can_run(argv, self.env):
             return self.run_program(*argv, stdin=stdin)
         code, said, errors = run_preloaded(argv, self.env, self.home, stdin, RUN_TIMEOUT_S)
@@ -68,8 +71,7 @@ class CommandLine:
 
     def start(self, *words: str, program: str = "strongroom") -> Process:
         """Start a command and return it running; its log holds all it prints."""
-        process = Process(
-            words[0], [str(SCRIPTS / program), *words], self.home / f"{words[0]}.log", self.env
-        )
+        argv = [str(self._scripts / program), *words]
+        process = Process(words[0], argv, self.home / f"{words[0]}.log", self.env)
         process.start()
         return process

@@ -200,11 +200,18 @@ class Process:
 class ManagerProcess(Process):
     """A manager, `strongroom manager run`."""
 
-    def __init__(self, name: str, base: Path, env: Mapping[str, str], etcd: Path | None) -> None:
+    def __init__(
+        self,
+        name: str,
+        base: Path,
+        env: Mapping[str, str],
+        etcd: Path | None,
+        scripts: Path = SCRIPTS,
+    ) -> None:
         self.base = base
         self.api_port, self.join_port, self.peer_port = free_ports(3)
         argv = [
-            str(SCRIPTS / "strongroom"), "manager", "run",
+            str(scripts / "strongroom"), "manager", "run",
             "--name", name, "--advertise", "127.0.0.1",
             "--data-dir", str(base / "data"), "--run-dir", str(base / "run"),
             "--api-listen", f"127.0.0.1:{self.api_port}",
@@ -270,12 +277,15 @@ class ManagerProcess(Process):
 class AgentProcess(Process):
     """An agent with kernel mounts, `strongroom-agent run`."""
 
-    def __init__(self, name: str, base: Path, env: Mapping[str, str]) -> None:
+    def __init__(
+        self, name: str, base: Path, env: Mapping[str, str], scripts: Path = SCRIPTS
+    ) -> None:
         self.base = base
+        self._program = str(scripts / "strongroom-agent")
         self.data_dir = base / "data"
         self.run_dir = base / "run"
         argv = [
-            str(SCRIPTS / "strongroom-agent"), "run",
+            self._program, "run",
             "--data-dir", str(self.data_dir), "--run-dir", str(self.run_dir),
         ]  # fmt: skip
         base.mkdir(parents=True, exist_ok=True)
@@ -283,10 +293,7 @@ class AgentProcess(Process):
 
     def join(self, token: str, managers: Sequence[str]) -> None:
         """Join the cluster, as the command does it."""
-        argv = [
-            str(SCRIPTS / "strongroom-agent"), "join", "--name", self.name,
-            "--data-dir", str(self.data_dir),
-        ]  # fmt: skip
+        argv = [self._program, "join", "--name", self.name, "--data-dir", str(self.data_dir)]
         argv += [word for address in managers for word in ("--manager", address)]
         if can_start(argv, self.env):
             code, _, said = run_preloaded(argv, self.env, ".", token.encode(), PATIENCE_S)
@@ -331,6 +338,8 @@ class RunningCluster:
     revision: str = ""
     manager_flags: tuple[str, ...] = ()
     """Further flags of every manager that is added."""
+    scripts: Path = SCRIPTS
+    """Where the programs of the managers and agents are that are added."""
 
     # --- building ---
 
@@ -358,7 +367,7 @@ class RunningCluster:
         """Start one more manager process, empty."""
         name = f"m{len(self.managers) + 1}"
         etcd = need_etcd() if self.engine == "etcd" else None
-        manager = ManagerProcess(name, self.base / name, self.env, etcd)
+        manager = ManagerProcess(name, self.base / name, self.env, etcd, self.scripts)
         manager.argv += self.manager_flags
         self.managers.append(manager)
         manager.start()
@@ -375,7 +384,7 @@ class RunningCluster:
     def add_agent(self, labels: Mapping[str, str] | None = None, name: str = "") -> AgentProcess:
         """Join and start an agent, and wait until the managers call it ready."""
         name = name or f"n{len(self.agents) + 1}"
-        agent = AgentProcess(name, self.base / name, self.env)
+        agent = AgentProcess(name, self.base / name, self.env, self.scripts)
         self.agents.append(agent)
         token = self.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
         agent.join(token, [manager.join for manager in self.managers])
@@ -527,10 +536,15 @@ def credential_of(reply: Mapping[str, Any], key_pem: bytes) -> Credential:
 
 @contextlib.contextmanager
 def running_cluster(
-    managers: int = 1, agents: int = 0, engine: str = "sqlite", env: Mapping[str, str] | None = None
+    managers: int = 1,
+    agents: int = 0,
+    engine: str = "sqlite",
+    env: Mapping[str, str] | None = None,
+    scripts: Path = SCRIPTS,
 ) -> Iterator[RunningCluster]:
     """Give a cluster that serves; print every log if the test fails."""
     with empty_cluster(engine, env) as cluster:
+        cluster.scripts = scripts
         cluster.found(managers)
         for _ in range(agents):
             cluster.add_agent()

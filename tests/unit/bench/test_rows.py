@@ -2,6 +2,7 @@
 
 import platform
 from collections.abc import Mapping
+from pathlib import Path
 
 import pytest
 
@@ -12,7 +13,7 @@ from tests.bench.memory import SECRETS
 from tests.bench.peers.run import compare, rows_of
 from tests.bench.peers.sides import Amount, Work
 from tests.bench.published import PAGE, replaced
-from tests.bench.rows import MEDIAN, Row, as_report, as_table, build_of, percentile
+from tests.bench.rows import MEDIAN, Row, as_report, as_table, build_of, percentile, processor_of
 from tests.bench.run import NAMES
 from tests.bench.stage import FULL
 
@@ -88,6 +89,13 @@ def test_a_report_says_whether_its_interpreter_was_built_with_optimisation() -> 
     assert build_of(debian) == build_of(asked) == "built with optimisation"
 
 
+def test_a_report_names_its_processor() -> None:
+    cpuinfo = "model\t\t: 85\nmodel name\t: Intel(R) Xeon(R)  Processor @ 2.00GHz\nstepping\t: 7\n"
+    assert processor_of(cpuinfo) == "Intel Xeon Processor @ 2.00GHz"
+    assert processor_of("CPU part\t: 0xd0c\n") == platform.machine()
+    assert as_report([]).startswith(processor_of(Path("/proc/cpuinfo").read_text()))
+
+
 def test_a_percentile_is_a_sample_and_the_half_is_the_median() -> None:
     samples = [float(number) for number in range(100, 0, -1)]
     assert percentile(samples, 0.99) == 100.0
@@ -110,6 +118,7 @@ def test_targets_are_for_what_a_full_run_measures() -> None:
         targets.SERVICES_GROWTH: FULL.growth_services[-1],
         targets.DELIVERY: FULL.agents,
         targets.DELIVERY_OF_MANY: FULL.growth_agents[-1],
+        targets.IN_GROUPS: FULL.growth_agents[-1],
     }
     assert [name for name, size in sizes.items() if str(size) not in name] == []
 
