@@ -1,10 +1,11 @@
 """The batcher: merges concurrent writes into one transaction after the other.
 
-Theory of operation. Writes wait in one queue, and the next transaction takes what is there, so a
-single write is never delayed. Two transactions in flight would each have half of the writes, and
-every transaction costs all managers and engines. There are two lanes, each with its own audit
-chain, because the next link needs the digest of the last: while one lane resolves an unknown
-outcome, the other sends.
+Theory of operation. Writes wait in one queue, and the next transaction takes what is there. Two
+transactions in flight would each have half of the writes, and every transaction costs all managers
+and engines. For the same reason, the next one waits briefly after a transaction of many callers:
+else they and those who wait in the queue would take turns as two halves. There are two lanes, each
+with its own audit chain, because the next link needs the digest of the last: while one lane
+resolves an unknown outcome, the other sends.
 
     result of the engine     the batch's writes                         the lane's chain
     Committed                succeed                                    advances
@@ -47,7 +48,7 @@ from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead
 from strongroom.cluster.store.barrier import OwnCommits
-from strongroom.cluster.store.batch import Pending, distinct, take
+from strongroom.cluster.store.batch import MAX_WRITES, Pending, distinct, take
 from strongroom.cluster.store.key_epochs import KeyringCell
 from strongroom.cluster.store.records import AuditRecord, encode
 from strongroom.cluster.system import Clock, Entropy
@@ -61,6 +62,13 @@ SETTLE_RETRY_S: Final = 0.5
 COMMIT_S: Final = 30.0
 """Total timeout of a write."""
 KEYRING_S: Final = 10.0
+MANY_CALLERS: Final = 6
+"""After a transaction of fewer writes, the next one is not delayed. Deliveries and duties together
+have fewer under way."""
+ENOUGH_WRITES: Final = MAX_WRITES // 2
+"""So many are sent without waiting for more."""
+COLLECT_S: Final = 0.03
+"""The longest wait for more writes."""
 
 
 class Batcher:
@@ -130,6 +138,20 @@ class Batcher:
             self._filled.clear()
             await self._filled.wait()  # no timeout: the lane ends with the store
 
+    async def collect(self, answered: int, took_s: float) -> None:
+        """Wait for the next writes of callers that were answered, at most as long as theirs took.
+
+        So waiting in vain at most doubles the time of a write.
+        """
+        if answered < MANY_CALLERS:
+            return
+        expected = min(len(self._queue) + answered, ENOUGH_WRITES)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(min(took_s, COLLECT_S)):
+                while len(self._queue) < expected:
+                    self._filled.clear()
+                    await self._filled.wait()
+
     def merge_again(self, writes: list[Pending]) -> None:
         """Return writes that were certainly not applied to the front of the queue."""
         self._queue.extendleft(reversed(writes))
@@ -152,7 +174,7 @@ class Batcher:
 
     @property
     def clock(self) -> Clock:
-        """The clock of audit streams."""
+        """The clock of audit streams, and of the time that a transaction takes."""
         return self._clock
 
     @property
@@ -176,8 +198,12 @@ class _Lane:
                 unknown = None
                 while unknown is None:
                     batch = await self._batcher.next_batch()
+                    began_s = self._batcher.clock.monotonic_s()
                     with _answering(batch):
                         unknown = await self._send(batch)
+                    answered = sum(write.done.done() for write in batch)
+                    took_s = self._batcher.clock.monotonic_s() - began_s
+                    await self._batcher.collect(answered if unknown is None else 0, took_s)
             with _answering(batch):
                 await self._settle(batch, *unknown)
 

@@ -141,6 +141,48 @@ async def test_one_transaction_is_under_way_at_a_time(lab: StoreLab) -> None:
     assert engine.most == 1
 
 
+async def queued_behind(lab: StoreLab, callers: int) -> tuple[SealedStore, asyncio.Task[int]]:
+    """Return a write that was queued during a transaction of `callers`, which took a minute."""
+    engine, store = await flaky(lab)
+    transact, queued = engine.transact, []
+
+    async def slow(*arguments):
+        if not queued:
+            queued.append(asyncio.create_task(store.commit(writing("queued"))))
+            await asyncio.sleep(0)
+            lab.clock.advance(60.0)
+        return await transact(*arguments)
+
+    engine.transact = slow
+    revisions = await asyncio.gather(*(store.commit(writing(f"a{n}")) for n in range(callers)))
+    assert len(set(revisions)) == 1
+    return store, queued[0]
+
+
+async def test_many_callers_who_write_again_share_a_transaction_with_those_who_waited(
+    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(batcher, "COLLECT_S", 60.0)
+    store, queued = await queued_behind(lab, batcher.MANY_CALLERS)
+    again = [store.commit(writing(f"b{n}")) for n in range(batcher.MANY_CALLERS)]
+    assert len(set(await asyncio.gather(queued, *again))) == 1
+
+
+async def test_a_write_is_sent_although_the_callers_before_it_do_not_return(lab: StoreLab) -> None:
+    store, queued = await queued_behind(lab, batcher.MANY_CALLERS)
+    await queued
+    assert store.view.nodes.get("queued") is not None
+
+
+async def test_a_write_does_not_wait_for_a_few_callers(
+    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(batcher, "COLLECT_S", 60.0)
+    store, queued = await queued_behind(lab, batcher.MANY_CALLERS - 1)
+    await queued
+    assert store.view.nodes.get("queued") is not None
+
+
 async def test_a_write_that_was_never_sent_says_so(
     lab: StoreLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
