@@ -45,6 +45,8 @@ OPTIONS: tuple[tuple[str, int], ...] = (
     ("grpc.min_reconnect_backoff_ms", 500),
     ("grpc.max_reconnect_backoff_ms", 250),
 )
+LATE_S: Final = 0.2
+"""When polling for the term begins. A busy member answers sooner, and an election takes longer."""
 POLL_S: Final = 0.025
 STATUS_S: Final = 0.5
 
@@ -203,7 +205,7 @@ class _Outstanding:
 class TermWatch:
     """Polls the local member for its term, once for all outstanding requests.
 
-    A request that is answered within `POLL_S` costs only a timer.
+    A request that is answered within `LATE_S` costs only a timer.
     """
 
     def __init__(self, channel: EtcdChannel) -> None:
@@ -217,7 +219,7 @@ class TermWatch:
         """Return the reply. Raises AioRpcError, NewTerm."""
         call = self._channel.begin(method, request)
         outstanding = _Outstanding(call, self.term)
-        timer = asyncio.get_running_loop().call_later(POLL_S, self._is_late, outstanding)
+        timer = asyncio.get_running_loop().call_later(LATE_S, self._is_late, outstanding)
         try:
             return await self._channel.reply(call)
         except asyncio.CancelledError:
