@@ -27,7 +27,9 @@ def give_back_key(lab: ContainerLab, manager: str) -> None:
     lab.shell.run(*unlocking.unlock_words(lab, manager), "--key-file", str(lab.layout.unlock_key))
 
 
-@pytest.mark.parametrize("manager", ["m1", "m2", "m3"])
+@pytest.mark.parametrize(
+    "manager", ["m1", *(pytest.param(name, marks=pytest.mark.extended) for name in ("m2", "m3"))]
+)
 def test_killed_manager_is_not_missed_and_comes_back_locked(
     lab: ContainerLab, manager: str
 ) -> None:
@@ -79,6 +81,7 @@ def test_killed_operator_is_operator_again(lab: ContainerLab) -> None:
     assert len(lab.managers_in_state("ready")) == 3
 
 
+@pytest.mark.extended
 def test_third_party_that_died_has_forgotten_its_credentials(lab: ContainerLab) -> None:
     """Its ledger is in memory, so it refuses what it issued until a new one is rotated in."""
     lab.processes.kill("third-party")

@@ -27,6 +27,7 @@ def anchors(agent: AgentProcess) -> set[bytes]:
 
 @pytest.mark.slow
 @pytest.mark.threat("T-93")
+@pytest.mark.extended
 def test_services_talk_on_while_their_authority_is_replaced() -> None:
     """No request fails; afterwards nobody trusts the old authority, nor the node that was away."""
     with empty_cluster("etcd") as cluster:

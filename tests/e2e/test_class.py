@@ -177,8 +177,8 @@ def test_student_solves_a_task_on_its_page_and_the_trainer_follows(room: Room, t
 @pytest.mark.parametrize(
     ("name", "down"),
     [
-        ("power-loss", "down or locked"),
-        pytest.param("restore", "The picture appears when", marks=pytest.mark.extended),
+        ("restore", "The picture appears when"),
+        pytest.param("power-loss", "down or locked", marks=pytest.mark.extended),
         pytest.param("locked-quorum", "m3", marks=pytest.mark.extended),
     ],
 )

@@ -183,6 +183,7 @@ def create_secret_and_service(cluster: RunningCluster, server: PostgreSQL) -> No
 
 
 @pytest.mark.slow
+@pytest.mark.extended
 def test_template_login_is_never_refused_over_scheduled_rotations() -> None:
     """Only the manager's calendar is moved; the schedule starts each rotation and each retire."""
     need_faketime()

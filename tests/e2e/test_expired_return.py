@@ -70,6 +70,7 @@ def test_agents_come_back_after_three_weeks_off(cluster: RunningCluster) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.extended
 def test_agents_come_back_once_a_clock_that_was_ahead_is_right(cluster: RunningCluster) -> None:
     """Certificates from the wrong time begin in the future, and are replaced at once."""
     back, ahead = cluster.agents[:2], (*cluster.agents[:2], *cluster.managers)

@@ -90,6 +90,7 @@ def not_shown(output: str) -> set[str]:
     return set(re.findall(r"^  NOT SHOWN (.*?): ", output, re.MULTILINE))
 
 
+@pytest.mark.extended
 def test_tour_runs_for_an_ordinary_account_whose_etcd_is_refused(account: Account) -> None:
     etcd = account.home / "bin" / "etcd"
     etcd.write_text("#!/bin/sh\necho 'etcd Version: 3.3.25'\n")
