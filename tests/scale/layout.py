@@ -3,8 +3,8 @@
     python -m tests.scale.layout [--nodes 10000] [--secrets 10000] [--publish]
 
 Pure but for `--publish`, which writes the table into docs/reference/limits.md. The costs are the
-highest of the runs in docs/development/reliability.md: `make scale` measures them, and here they
-change.
+highest of the runs in docs/development/reliability.md, unless one names another source: `make scale`
+measures them, and here they change.
 """
 
 import argparse
@@ -43,8 +43,9 @@ class UnitCosts:
     """A session, in a run with 5,000 agents and churn: all processor time, divided by them."""
     join_ms: float = 8.0
     first_session_ms: float = 8.5
-    delivery_ms: float = 5.8
-    """One agent's part of a rotation: receipt, value, report."""
+    delivery_ms: float = 3.8
+    """One agent's part of a rotation: receipt, value, report. From `make bench ARGS=groups`: the
+    time of three managers, times the growth from 500 to 5,000 agents."""
 
 
 MEASURED: Final = UnitCosts()
