@@ -138,13 +138,12 @@ class Batcher:
             self._filled.clear()
             await self._filled.wait()  # no timeout: the lane ends with the store
 
-    async def collect(self, answered: int, took_s: float) -> None:
-        """Wait for the next writes of callers that were answered, at most as long as theirs took.
+    async def collect(self, batch: list[Pending], took_s: float) -> None:
+        """Wait for the next writes of a batch's callers, at most as long as the batch took.
 
         So waiting in vain at most doubles the time of a write.
         """
-        if answered < MANY_CALLERS:
-            return
+        answered = sum(write.done.done() for write in batch)  # the others are queued again
         expected = min(len(self._queue) + answered, ENOUGH_WRITES)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(min(took_s, COLLECT_S)):
@@ -193,17 +192,17 @@ class _Lane:
 
     async def run(self) -> None:
         """Send one batch after the other until cancelled, in turn with the other lane."""
+        clock = self._batcher.clock
         while True:
             async with self._batcher.turn:
                 unknown = None
                 while unknown is None:
                     batch = await self._batcher.next_batch()
-                    began_s = self._batcher.clock.monotonic_s()
+                    began_s = clock.monotonic_s()
                     with _answering(batch):
                         unknown = await self._send(batch)
-                    answered = sum(write.done.done() for write in batch)
-                    took_s = self._batcher.clock.monotonic_s() - began_s
-                    await self._batcher.collect(answered if unknown is None else 0, took_s)
+                    if unknown is None and len(batch) >= MANY_CALLERS:
+                        await self._batcher.collect(batch, clock.monotonic_s() - began_s)
             with _answering(batch):
                 await self._settle(batch, *unknown)
 
