@@ -143,6 +143,10 @@ class Timeline:
     """By revision; empty files from when a task has none."""
     first: dict[tuple[str, str, str, int], int] = field(default_factory=dict)
     """Service, node, secret, version -> the first revision at which the task was to have it."""
+    receipts: dict[tuple[str, str, str, int], list[tuple[int, str, bool]]] = field(
+        default_factory=dict
+    )
+    """By the same key, each change of a receipt: its revision, its record, whether it is open."""
     service_names: dict[str, str] = field(default_factory=dict)
     node_names: dict[str, str] = field(default_factory=dict)
     secret_names: dict[str, str] = field(default_factory=dict)
@@ -154,6 +158,10 @@ class Timeline:
         now: dict[Place, Files] = {}
         for revision, _, changes in events:
             for kind, record_id, body in changes:
+                if kind == "receipt":
+                    timeline._receipt(
+                        revision, record_id, records.tables[kind].get(record_id), body
+                    )
                 records.take(kind, record_id, body)
                 timeline._name(kind, record_id, body)
             if any(kind in _DECIDING for kind, _, _ in changes):
@@ -170,6 +178,12 @@ class Timeline:
         }.get(kind)
         if names is not None and body is not None:
             names[record_id] = body["name"]
+
+    def _receipt(self, revision: int, record_id: str, was: Body | None, body: Body | None) -> None:
+        if (one := body or was) is not None:
+            key = one["service_id"], one["node_id"], one["secret_id"], one["version"]
+            is_open = body is not None and body["dropped_at"] is None
+            self.receipts.setdefault(key, []).append((revision, record_id, is_open))
 
     def _changed(
         self, revision: int, before: Mapping[Place, Files], after: Mapping[Place, Files]
@@ -192,6 +206,12 @@ class Timeline:
             files = changes[index - 1][1] if index else {}
             found |= {(service_id, *file) for file in files.values()}
         return found
+
+    def has_receipt(self, node_id: str, file: tuple[str, str, int], revision: int) -> bool:
+        """Return whether a file of `of_node` had an open receipt at a revision."""
+        service_id, secret_id, version = file
+        changes = self.receipts.get((service_id, node_id, secret_id, version), ())
+        return any({record: is_open for at, record, is_open in changes if at <= revision}.values())
 
     def versions(self, node: str, service: str, target: str) -> list[tuple[str, int]]:
         """Return what a file was to hold, one after the other, by names: secret and version."""

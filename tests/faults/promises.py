@@ -174,13 +174,23 @@ def manifest_faults(
 ) -> Iterator[str]:
     """Yield where a node was not sent exactly what the records of the message's revision say.
 
-    `last`: the revision up to which the timeline reaches.
+    A Delta may leave a service exactly as it was, but only while one of its new files has no
+    receipt (docs/explanation/sessions.md#order-of-deliveries). `last`: the revision up to which the
+    timeline reaches.
     """
+    before: set[tuple[str, str, int]] = set()
     for message in messages:
         if message["kind"] not in {"snapshot", "delta"} or message["revision"] > last:
             continue
         sent = {(service, secret, version) for service, secret, version in message["files"]}
         wanted = timeline.of_node(node_id, message["revision"])
+        if message["kind"] == "delta":
+            unissued = (
+                f for f in wanted if not timeline.has_receipt(node_id, f, message["revision"])
+            )
+            late = {service for service, _, _ in unissued}
+            wanted = {f for f in wanted if f[0] not in late} | {f for f in before if f[0] in late}
+        before = sent
         where = f"session {message['session']} at revision {message['revision']}"
         for service, secret, version in sorted(sent - wanted):
             name = timeline.service_names.get(service, service)

@@ -65,6 +65,7 @@ def receipt(number: int, node: str = "n1", issued_at: float = 1.0) -> Body:
         "node_id": node,
         "service_id": "v",
         "issued_at": issued_at,
+        "dropped_at": None,
         "secret_name": "db",
         "node_name": node,
         "service_name": "web",
@@ -218,6 +219,31 @@ def test_what_is_not_released_or_retired_and_sent_is_found(
 ) -> None:
     (fault,) = sent(revision, *versions)
     assert word in fault
+
+
+@pytest.mark.parametrize(
+    ("kind", "issued", "versions", "word"),
+    [
+        ("delta", None, [1], ""),
+        ("delta", receipt(2, "n2") | {"dropped_at": 2.0}, [1], ""),
+        ("delta", receipt(2, "n2"), [1, 2], ""),
+        ("delta", receipt(2, "n2"), [1], "1 files are missing"),
+        ("delta", None, [1, 2], "sent version 2 of db"),
+        ("delta", None, [], "1 files are missing"),
+        ("snapshot", None, [1], "1 files are missing"),
+    ],
+)
+def test_a_delta_leaves_a_service_as_it_was_only_while_a_receipt_is_missing(
+    kind: str, issued: Body | None, versions: list[int], word: str
+) -> None:
+    every = [*BEGUN, at(4, "receipt", "a", receipt(1, "n2")), at(5, "secret", "s", ROTATED)]
+    every.append(at(6, "receipt", "b", issued))
+    messages = [
+        {"kind": "snapshot", "session": 1, "revision": 4, "files": [["v", "s", 1]]},
+        {"kind": kind, "session": 1, "revision": 6, "files": [["v", "s", n] for n in versions]},
+    ]
+    faults = list(manifest_faults(messages, "n2", Timeline.of(every), 9))
+    assert [word in fault for fault in faults] == ([True] if word else [])
 
 
 def test_files_follow_the_records() -> None:

@@ -3,8 +3,8 @@
     python -m tests.scale.layout [--nodes 10000] [--secrets 10000] [--publish]
 
 Pure but for `--publish`, which writes the table into docs/reference/limits.md. The costs are the
-highest of the runs in docs/development/reliability.md, unless one names another source: `make scale`
-measures them, and here they change.
+highest of the runs in docs/development/reliability.md, unless one names another source: `make
+scale` measures them, and here they change.
 """
 
 import argparse
