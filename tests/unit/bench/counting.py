@@ -1,6 +1,7 @@
 """Counts what an operation asks of the engine and of the processor, in numbers that no machine
 changes: transactions, operations, bytes, barriers, reads, sealed and opened records, calls."""
 
+import inspect
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -25,6 +26,7 @@ from strongroom.cluster.seal import aead
 
 OURS = str(Path(strongroom.cluster.__file__).parent)
 SEAL, OPEN = aead.Sealer.seal.__code__, aead.Opener.open.__code__
+AWAITS = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 
 @dataclass
@@ -37,8 +39,12 @@ class Counts:
     barriers: int = 0
     reads: int = 0
     """Entries that were looked up or listed, changes brought by the watch left out."""
-    calls: Counter[CodeType] = field(default_factory=Counter)
-    """Calls of the manager's functions in this thread; a coroutine's resumption counts as one."""
+    calls: Counter[CodeType] = field(default_factory=Counter, repr=False)
+    """Calls of the manager's functions in this thread; each step of a generator counts as one.
+
+    A coroutine counts once. How often it is resumed depends on the machine: a writer waits for the
+    view only if the engine's writing thread answers before its reading thread.
+    """
 
     @property
     def sealed(self) -> int:
@@ -112,10 +118,14 @@ class CountingEngine:
     def counting(self) -> Iterator[Counts]:
         """Give fresh counts, which are complete at the end."""
         self.counts = counts = Counts()
+        coroutines: set[FrameType] = set()
 
         def note(frame: FrameType, event: str, _: object) -> None:
-            if event == "call" and frame.f_code.co_filename.startswith(OURS):
-                counts.calls[frame.f_code] += 1
+            code = frame.f_code
+            if event == "call" and code.co_filename.startswith(OURS) and frame not in coroutines:
+                counts.calls[code] += 1
+                if code.co_flags & AWAITS:
+                    coroutines.add(frame)
 
         before = sys.getprofile()
         sys.setprofile(note)

@@ -257,3 +257,29 @@ async def test_sessions_that_open_together_share_transactions(
     assert counts.operations <= TOGETHER + counts.transactions, "a status each"
     assert counts.reads == counts.opened == 0
     assert counts.work <= 360 * TOGETHER
+
+
+async def test_the_counts_do_not_depend_on_which_thread_answers_first(
+    lab: DispatchLab, engine: CountingEngine, stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A write waits for the view if the watch is late, and does not if the answer is."""
+    transact, watch = stores.engine.transact, lab.store.view.wait_for
+
+    async def answered_late(*arguments):
+        outcome = await transact(*arguments)
+        await asyncio.sleep(0.2)
+        return outcome
+
+    async def shown_late(*arguments):
+        await asyncio.sleep(0.2)
+        return await watch(*arguments)
+
+    await create(lab, "first")
+    with monkeypatch.context() as patch, engine.counting() as late_answer:
+        patch.setattr(stores.engine, "transact", answered_late)
+        await create(lab, "one")
+    with monkeypatch.context() as patch, engine.counting() as late_watch:
+        patch.setattr(lab.store.view, "wait_for", shown_late)
+        await create(lab, "two")
+    code = type(lab.secrets).create.__code__
+    assert late_answer.calls[code] == late_watch.calls[code] == 1
