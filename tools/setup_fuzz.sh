@@ -11,8 +11,9 @@ stamp=$venv/.strongroom-$key
 [[ -e $stamp ]] && "$venv/bin/python" -c '' 2>/dev/null && exit 0
 
 echo "making $venv" >&2
-.venv/bin/python -m venv --clear "$venv"
-"$venv/bin/python" -m pip --quiet --disable-pip-version-check install --require-hashes -r "$lock"
+.venv/bin/python -m venv --clear --without-pip "$venv"
+.venv/bin/python -m pip --python "$venv" --quiet --disable-pip-version-check \
+    install --require-hashes --no-compile -r "$lock"
 # The packages come from the checkout, their commands too: an editable install would need a build.
 pwd -P >"$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/strongroom.pth"
 # The managers under test are the ones that every other test starts.

@@ -14,8 +14,9 @@ key=$({ pwd -P; .venv/bin/python -c 'import sys; print(sys.version)'; cat "$lock
 stamp=$venv/.strongroom-$key
 if [[ ! -e $stamp ]]; then
     echo "making $venv" >&2
-    .venv/bin/python -m venv --clear "$venv"
-    "$venv/bin/python" -m pip --quiet --disable-pip-version-check install --require-hashes --only-binary=:all: -r "$lock"
+    .venv/bin/python -m venv --clear --without-pip "$venv"
+    .venv/bin/python -m pip --python "$venv" --quiet --disable-pip-version-check \
+        install --require-hashes --only-binary=:all: -r "$lock"
     touch "$stamp"
 fi
 

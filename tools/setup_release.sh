@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Make build/release-VERSION for each earlier release from the repository's history: the source that was released,
-# and a .venv of its own from that commit's lock. Does nothing when they are up to date.
+# and a .venv with its wheel and its locked runtime dependencies. Needs `make venv`; does nothing when they are up to date.
 set -euo pipefail
 
 python=${1:-python3}
@@ -26,7 +26,20 @@ set_up_release() { # version, commit
         git archive "$commit" | tar -x -C "$place"
         touch "$place/.unpacked-$commit"
     fi
-    (cd "$place" && tools/setup_venv.sh "$python")
+    install_release "$place"
+}
+
+install_release() { # its directory
+    local venv=$1/.venv key pip=(.venv/bin/python -m pip --quiet --disable-pip-version-check)
+    # The checkout's path is part of the key because a venv does not survive a move.
+    key=$({ pwd -P; "$python" -c 'import sys; print(sys.version, sys.base_prefix)'; } | sha256sum | cut -c1-32)
+    [[ -e $venv/.strongroom-$key ]] && "$venv/bin/python" -c '' 2>/dev/null && return
+    say "making $venv"
+    "$python" -m venv --clear --without-pip "$venv"
+    "${pip[@]}" wheel --no-deps --no-build-isolation --wheel-dir "$1/dist" "./$1"
+    "${pip[@]}" --python "$venv" install --no-compile --require-hashes -r "$1/requirements.lock"
+    "${pip[@]}" --python "$venv" install --no-compile --no-deps --no-index "$1"/dist/*.whl
+    touch "$venv/.strongroom-$key"
 }
 
 set_up_release 0.1.0 74c705ccfadee8ec5819b80f80721353dd7b91f4

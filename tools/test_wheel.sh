@@ -24,7 +24,7 @@ trap 'rm -rf "$work"' EXIT
         --wheel-dir "$work/again" .
 )
 cmp "$work"/dist/*.whl "$work"/again/*.whl || { echo "the same tree gave two wheels" >&2; exit 1; }
-"$python" -m venv "$work/venv"
+"$python" -m venv --without-pip "$work/venv"
 # The dependencies come from .venv by a .pth file; .venv's own .pth, which leads back to the checkout,
 # is not read from there.
 site_packages=$(.venv/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
