@@ -29,6 +29,9 @@ NEVER_RERUN = ("tests/unit/", "tests/property/", "tests/fuzz/")
 SEED = int(os.environ.get("SEED") or random.SystemRandom().randrange(2**32))
 EXAMPLES = int(os.environ.get("EXAMPLES") or 40)
 """Random inputs of each property that does not say itself how many; `make property` has more."""
+COLLECT_AT = 20_000
+"""New objects between two runs of the garbage collector. A store that closes unfreezes all objects,
+and at Python's default of 700 the collector then searches them again and again."""
 
 # No test depends on how fast the machine is.
 hypothesis.settings.register_profile(
@@ -95,6 +98,7 @@ def pytest_collection_finish() -> None:
     """Spare the garbage collector the 300,000 objects that the collected tests are."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(COLLECT_AT)
     gc.enable()
 
 
