@@ -80,6 +80,7 @@ async def test_two_agents_of_one_machine_are_found_on_different_managers(
             await copy.carry_out(await copy.link.next(wire.Snapshot))
             await original.carry_out(await original.link.next(wire.Snapshot))
             assert rival(lab, node_id) == f"m1/{original.session.session_id}"
+        await other.store.barrier()  # in a manager, the next sweep makes up for a view that lags
         await other.presence._settle_rivals()
     stream = await events.open(lambda: ADMIN, EventFilter(types=frozenset({"node"})), since=since)
     told = [line["attributes"] async for line in stream if "type" in line]

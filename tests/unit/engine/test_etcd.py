@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -98,7 +99,10 @@ async def test_an_unknown_outcome_is_settled_by_sending_again(member: RunningMem
     impatient = await EtcdEngine.connect(
         member.member.settings.socket_path, Clock(), Entropy(), give_up_s=0.5
     )
-    await commit(impatient, Put(b"warm", b""))
+    warm = partial(impatient.transact, request_id(), [], [Put(b"warm", b"")])
+    async with asyncio.timeout(60):  # a busy machine may take longer than this engine waits
+        while not isinstance(await warm(), Committed):
+            pass
     once = request_id()
     member.freeze()
     outcome = await impatient.transact(once, [Absent(b"k")], [Put(b"k", b"v")])

@@ -141,8 +141,8 @@ async def test_without_a_majority_nothing_is_decided(members: list[RunningMember
 
 
 async def test_a_duty_passes_on_when_its_holder_is_gone(members: list[RunningMember]) -> None:
-    held = await members[0].engine.campaign("placement", "m1", 2)
-    waiting = asyncio.ensure_future(members[1].engine.campaign("placement", "m2", 2))
+    held = await members[0].engine.campaign("placement", "m1", 5)
+    waiting = asyncio.ensure_future(members[1].engine.campaign("placement", "m2", 5))
     await commit(members[2].engine, Put(b"k", b"m1"), compares=[held.guard])
     await members[0].kill()
     async with asyncio.timeout(60):

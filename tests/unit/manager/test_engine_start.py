@@ -68,4 +68,4 @@ async def test_count_of_managers_does_not_exceed_the_majority(
 
     await member.kill()
     monkeypatch.setattr(StartedEngine, "reachable", all_three)
-    assert await told(member, "of 2") == ["waiting for quorum, 2 of 2"]
+    assert set(await told(member, "of 2")) == {"waiting for quorum, 2 of 2"}

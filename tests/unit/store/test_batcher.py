@@ -186,12 +186,12 @@ async def test_a_write_does_not_wait_for_a_few_callers(
 async def test_a_write_that_was_never_sent_says_so(
     lab: StoreLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(batcher, "COMMIT_S", 0.2)
     engine, store = await flaky(lab)
     engine.drop_next, engine.unsettled = 2, 1_000_000
     for number in range(2):
         with pytest.raises(OutcomeUnknown):
             await store.commit(writing(f"n{number}"))
+    monkeypatch.setattr(batcher, "COMMIT_S", 0.2)
     with pytest.raises(NoQuorum):
         await store.commit(writing("never"))
     engine.unsettled = 0
