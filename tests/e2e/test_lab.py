@@ -125,6 +125,7 @@ def page_answers(seen: str) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.needs_root
 def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
     """Enter advances; the tutorial holds true in a second terminal; Ctrl-C ends it cleanly."""

@@ -203,7 +203,9 @@ def histories(draw: st.DrawFn) -> list[Operation]:
     return made
 
 
-@pytest.mark.parametrize("examples", [200, pytest.param(1500, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "examples", [200, pytest.param(1500, marks=[pytest.mark.slow, pytest.mark.extended])]
+)
 def test_the_search_agrees_with_trying_every_order(examples: int) -> None:
     @settings(max_examples=examples, deadline=None)
     @given(histories())

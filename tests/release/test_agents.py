@@ -2,6 +2,7 @@
 
 import stat
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
@@ -127,6 +128,7 @@ def test_an_agent_of_0_1_0_follows_the_replacement_of_both_authorities() -> None
             value = str(number).encode()
             site.admin.ok("secret", "rotate", "pw", "-", stdin=value)
             assert node.read("served", "pw") == value
+            time.sleep(0.5)
         assert [one.wait() for one in both] == [0, 0], [one.text() for one in both]
         after = node.read("served", "ca.crt"), Credential.of_node(node.data_dir).control
         assert number > 1
