@@ -63,9 +63,7 @@ say "installing the locked dependencies"
 # An offline copy (make lab ARGS=bundle) carries them: nothing is asked of an index then.
 if [[ -d .wheels ]]; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=.wheels; fi
 pip=("$venv/bin/python" -m pip --quiet --disable-pip-version-check)
-"${pip[@]}" install --require-hashes -r requirements.lock
-# Most modules of the development tools are never imported; compiling them would double the time.
-"${pip[@]}" install --require-hashes --no-compile -r "$lock"
+"${pip[@]}" install --require-hashes -r "$lock"
 "${pip[@]}" install --no-deps --no-build-isolation -e .
 rm -f "$venv"/.strongroom-*
 touch "$stamp"

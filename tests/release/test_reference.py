@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 
 import pytest
@@ -44,6 +45,8 @@ def test_what_0_1_0_did_not_ask_for_may_be_left_out(page: str) -> None:
 def offered_by_0_2_0() -> dict[str, dict[Offered, bool]]:
     """What `offered.py` of that release finds in its code, with whether it has to be given."""
     program = (
+        # It imports pytest, which only today's environment has; the release's packages come first.
+        f"import sys; sys.path.append({str(Path(pytest.__file__).parents[1])!r}); "
         "import json, strongroom; from tests.release.offered import OFFERED; "
         "print(json.dumps([strongroom.__file__, {k: list(f()) for k, f in OFFERED.items()}]))"
     )
