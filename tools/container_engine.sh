@@ -12,7 +12,7 @@
 #   STRONGROOM_LAB           the build context below that root: the last commit as cloned on Windows, wheels and etcd
 #   STRONGROOM_MEMORY        an empty directory in memory, for values and keys
 #   BASE_IMAGE               an image made from Debian packages
-#   DATABASE_IMAGE           another one, with PostgreSQL; not with EXTENDED=no, as only extended tests use it
+#   DATABASE_IMAGE           another one, with PostgreSQL
 # `docker-compose` runs in STRONGROOM_LAB, or in the directory below it that STRONGROOM_DIRECTORY names.
 # `on-host PROGRAM...` runs a program of this checkout or machine there too, as if it were installed beside the engine:
 # they share processes, network, /run, /tmp, /srv and /dev/shm. It writes to /var/lib, which is /var/lib/host in the
@@ -309,7 +309,7 @@ programs=bash,coreutils,mount,docker.io,docker-compose,iptables,iproute2
 [[ $engine_suite == bookworm ]] || programs+=,docker-cli,docker-buildx # parts of docker.io until then
 debian engine "$engine_suite" extract "$programs"
 debian base "$suite" minbase python3,python3-venv,ca-certificates,git,nano,procps
-[[ ${EXTENDED:-} == no ]] || debian database "$suite" minbase postgresql
+debian database "$suite" minbase postgresql
 keep_roots
 say "unpacking the engine"
 mkdir -p "$root"/{proc,sys,dev,run,tmp,mnt}
@@ -329,12 +329,9 @@ start_engine
 wait_for_engine
 say "importing the base images"
 "$work/bin/docker" import - strongroom-base:"$suite" <"${roots[base]}" >/dev/null
-if [[ -v roots[database] ]]; then
-    export DATABASE_IMAGE=strongroom-database:$suite
-    "$work/bin/docker" import - "$DATABASE_IMAGE" <"${roots[database]}" >/dev/null
-fi
+"$work/bin/docker" import - strongroom-database:"$suite" <"${roots[database]}" >/dev/null
 
-export PATH=$work/bin:$PATH BASE_IMAGE=strongroom-base:$suite \
+export PATH=$work/bin:$PATH BASE_IMAGE=strongroom-base:$suite DATABASE_IMAGE=strongroom-database:$suite \
     STRONGROOM_ENGINE_ROOT=$root STRONGROOM_LAB=$root$lab STRONGROOM_MEMORY=$memory
 start "$@"
 finish
