@@ -44,3 +44,4 @@ install_release() { # its directory
 
 set_up_release 0.1.0 74c705ccfadee8ec5819b80f80721353dd7b91f4
 set_up_release 0.2.0 402e434e6913b7629c9a0a38a86eda8ebb064ba9
+set_up_release 0.3.0 6e31c195407fea5c03df11b3284a41810cbf8b58
