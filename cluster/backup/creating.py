@@ -24,7 +24,7 @@ from strongroom.cluster.backup.export_copies import ExportCopies, stream_pieces
 from strongroom.cluster.backup.file import INCREMENT, LISTED_AT_ONCE, WHOLE, BackupWriter, Head
 from strongroom.cluster.backup.keys import check_public_key, recovery_key_id, seal_root_key
 from strongroom.cluster.control.callers import LOCAL_ROOT
-from strongroom.cluster.control.operations.keys import half_of
+from strongroom.cluster.control.operations.keys import check_room_for_recovery_key, half_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
 from strongroom.cluster.control.requests import (
     Decision,
@@ -33,7 +33,9 @@ from strongroom.cluster.control.requests import (
     Result,
 )
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.parked_rights import collect_recovery_keys
 from strongroom.cluster.control.rules.root_key import expose_root_key
+from strongroom.cluster.control.rules.waiting_rights import remove_recovery_key
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyId, RecoveryKeyState
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -61,7 +63,7 @@ from strongroom.cluster.store.records import (
 )
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import checkpoint_of
-from strongroom.cluster.store.steps import Create, Remove, Write
+from strongroom.cluster.store.steps import Create, Write
 from strongroom.cluster.store.tables import SealedRow, Stored
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Entropy, iso_time
@@ -70,7 +72,6 @@ log = structlog.get_logger(__name__)
 
 CHUNK_BYTES: Final = 64 * 1024
 """Sealed without yielding to other tasks."""
-MOST_KEYS: Final = 8
 _STORE: Final = Resource("store")
 
 
@@ -390,13 +391,10 @@ class RecoveryKeys:
 
         def decide(view: View) -> Decision[RecoveryKeyState]:
             require_format(view, FORMAT_2, "a recovery key")
-            if view.recovery_keys.get(key_id) is not None:
+            keys = collect_recovery_keys(view)
+            if key_id in keys:
                 raise AlreadyExists("the cluster has this recovery key already")
-            if len(view.recovery_keys) >= MOST_KEYS:
-                raise Conflict(
-                    f"a cluster has at most {MOST_KEYS} recovery keys; remove one with "
-                    "`strongroom backup key rm`"
-                )
+            check_room_for_recovery_key(len(keys))
             record = RecoveryKeyRecord(
                 id=key_id,
                 public_key=public_key,
@@ -420,10 +418,10 @@ class RecoveryKeys:
         """Remove a key: it does not open later backups. Raises NotFound."""
 
         def decide(view: View) -> Decision[RecoveryKeyId]:
-            stored = view.recovery_keys.get(key_id)
-            if stored is None:
+            if view.recovery_keys.get(key_id) is None and key_id not in collect_recovery_keys(view):
                 raise NotFound("there is no such recovery key; see `strongroom backup key ls`")
-            return Decision([Remove(stored), *expose_root_key(view)], {"id": key_id})
+            steps = [*remove_recovery_key(view, key_id), *expose_root_key(view)]
+            return Decision(steps, {"id": key_id})
 
         resource = Resource(Kind.RECOVERY_KEY.value, key_id[:64])
         return await self._requests.run_once(context, Action.RECOVERY_KEY_REMOVE, resource, decide)

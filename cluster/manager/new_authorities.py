@@ -33,6 +33,7 @@ from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.exposed_values import exposed_value_record
 from strongroom.cluster.control.operations.former_authorities import digest_checkpoint
 from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
+from strongroom.cluster.control.rules.parked_rights import PARKED_KEYS_ID, ParkedKeys, decode_parked
 from strongroom.cluster.manager.new_cluster import new_authority_records
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId, SecretId
@@ -52,6 +53,7 @@ from strongroom.cluster.store.records import (
     FormerAuthorities,
     Kind,
     ManagerRecord,
+    NameRecord,
     NodeRecord,
     Record,
     RootKeyRecord,
@@ -87,6 +89,7 @@ class _Survey:
     """Of each stored value under the new index key, by its record's id."""
     recorded: set[str] = field(default_factory=set)
     """The ids of the values that have a record as exposed values already."""
+    parked: ParkedKeys = field(default_factory=ParkedKeys)
     count: int = 0
     """Records and links, for the progress."""
 
@@ -116,6 +119,8 @@ class _Survey:
                 self.digests[record.id] = keyring.value_digest(SecretBytes(record.value))
             case ExposedValueRecord():
                 self.recorded.add(record.id)
+            case NameRecord() if record.id == PARKED_KEYS_ID:
+                self.parked = decode_parked(record, ParkedKeys)
             case _:
                 pass
 
@@ -146,12 +151,12 @@ class RekeyedBackup(OpenBackup):
             pass
         old, _ = backup.founding_records()
         half, now_s = unlock_key.half, clock.now_s()
-        known = (*old.unlock_keys, *old.waiting_unlock_keys)
+        keyring, survey = new_keyring(entropy), _Survey()
+        survey.read(backup, keyring)
+        known = (*old.unlock_keys, *old.waiting_unlock_keys, *survey.parked.unlock_keys)
         verifiers = (old.unlock_verifier, *(key.verifier for key in known))
         if any(hmac.compare_digest(half.verifier, verifier) for verifier in verifiers):
             raise InvalidRequest("new authorities need a new unlock key, not one of the backup")
-        keyring, survey = new_keyring(entropy), _Survey()
-        survey.read(backup, keyring)
         cluster = replace(
             old,
             unlock_verifier=half.verifier,

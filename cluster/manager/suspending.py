@@ -28,6 +28,5 @@ async def suspend_and_list_rights(
     store: SealedStore, now_s: float, unlock_key: UnlockKeyEntry | None
 ) -> list[Right]:
     """Suspend all rights but `unlock_key`; return them with the commands that give them back."""
-    suspension = suspend_rights(store.view, now_s, unlock_key)
-    await commit_in_batches(store, suspension.steps)
-    return [*list_waiting_rights(store.view), *suspension.removed]
+    await commit_in_batches(store, suspend_rights(store.view, now_s, unlock_key))
+    return list_waiting_rights(store.view)

@@ -26,6 +26,10 @@ from strongroom.cluster.control.requests import (
     Result,
 )
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.parked_rights import (
+    drop_parked_unlock_keys,
+    without_superseded,
+)
 from strongroom.cluster.control.rules.root_key import repeats_last_rotation
 from strongroom.cluster.protocol.api import keys as api
 from strongroom.cluster.protocol.errors import (
@@ -56,6 +60,7 @@ _KEYRING = Resource("keyring")
 RESOURCE: Final = Resource(Kind.ROOT_KEY.value)
 FIRST = "first"
 """The name of the key that the cluster was created with."""
+MOST_RECOVERY_KEYS: Final = 8
 _KIND = "unlock-key"
 
 Change: TypeAlias = Callable[[tuple[UnlockKeyEntry, ...]], tuple[UnlockKeyEntry, ...]]
@@ -199,6 +204,15 @@ def check_room_for_unlock_key(keys: tuple[UnlockKeyEntry, ...]) -> None:
         )
 
 
+def check_room_for_recovery_key(count: int) -> None:
+    """Raise Conflict if a cluster with `count` recovery keys may have no further one."""
+    if count >= MOST_RECOVERY_KEYS:
+        raise Conflict(
+            f"a cluster has at most {MOST_RECOVERY_KEYS} recovery keys; remove one with "
+            "`strongroom backup key rm`"
+        )
+
+
 class UnlockKeys:
     """What operators may do with the unlock keys."""
 
@@ -300,7 +314,8 @@ class UnlockKeys:
             response: api.ChangedUnlockKey = {"name": name}
             if half is not None:
                 response["id"] = half.id
-            return Decision([Replace(stored, changed)], response, status=status)
+            steps = [Replace(stored, changed), *drop_parked_unlock_keys(view, changed.unlock_keys)]
+            return Decision(steps, response, status=status)
 
         return await self._requests.run_once(context, action, Resource(_KIND, name[:64]), decide)
 
@@ -308,11 +323,7 @@ class UnlockKeys:
 def _with_unlock_keys(cluster: ClusterRecord, keys: tuple[UnlockKeyEntry, ...]) -> ClusterRecord:
     """Return the cluster with other keys. A new key supersedes a waiting one of its name."""
     is_fresh = cluster.root_key_fresh and set(cluster.unlock_keys) <= set(keys)
-    waiting = tuple(
-        one
-        for one in cluster.waiting_unlock_keys
-        if not any(one.name == key.name or one.public_key == key.public_key for key in keys)
-    )
+    waiting = without_superseded(cluster.waiting_unlock_keys, keys)
     return msgspec.structs.replace(
         cluster, unlock_keys=keys, waiting_unlock_keys=waiting, root_key_fresh=is_fresh
     )

@@ -25,6 +25,7 @@ from strongroom.cluster.control.requests import (
 )
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.holders import check_team_change
+from strongroom.cluster.control.rules.parked_rights import drop_parked_memberships, park_memberships
 from strongroom.cluster.control.rules.remaining_reach import find_remaining_reach
 from strongroom.cluster.protocol.api.projects import Project, ProjectName
 from strongroom.cluster.protocol.api.teams import RemovedTeam, Team, TeamDetails, UpdatedTeam
@@ -34,7 +35,7 @@ from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.indexes import label_of
 from strongroom.cluster.store.records import Kind, Level, ProjectRecord, TeamRecord
-from strongroom.cluster.store.steps import Create, Remove, Replace
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time
 
@@ -100,7 +101,9 @@ class Teams:
             if not keep_services:
                 check_team_change(view, stored.record, team)
             remaining = find_remaining_reach(view, stored.record, team)
-            return Decision([Replace(stored, team)], {**_team_response(team), **remaining})
+            dropped = drop_parked_memberships(view, stored.record, change.members, change.groups)
+            steps = [Replace(stored, team), *dropped]
+            return Decision(steps, {**_team_response(team), **remaining})
 
         resource = Resource(Kind.TEAM.value, name[:64])
         return await self._requests.run_once(context, Action.TEAM_UPDATE, resource, decide)
@@ -121,7 +124,8 @@ class Teams:
                 removed["still_reached_more"] = remaining["still_reached_more"]
             if count := sum(name in one.record.teams for one in view.signing_policies.intact()):
                 removed["signing_policies"] = count
-            return Decision([Remove(stored)], removed)
+            steps = [Remove(stored), *park_memberships(view, stored.record, {}, {})]
+            return Decision(steps, removed)
 
         resource = Resource(Kind.TEAM.value, name[:64])
         return await self._requests.run_once(context, Action.TEAM_REMOVE, resource, decide)
@@ -221,15 +225,16 @@ def _without(levels: Levels, names: Levels) -> dict[str, Level]:
     return {name: level for name, level in levels.items() if name not in names}
 
 
-def without_member(view: View, name: str) -> list[Replace]:
+def without_member(view: View, name: str) -> list[Step]:
     """Return the steps that take a removed operator out of all teams: their name may be given
     again."""
     change = TeamChange(members={name: Level.NONE})
-    return [
-        Replace(stored, changed_team(view, stored.record, change))
-        for stored in view.teams.values()
-        if name in stored.record.members or name in stored.record.waiting_members
-    ]
+    steps: list[Step] = []
+    for stored in view.teams.values():
+        if name in stored.record.members or name in stored.record.waiting_members:
+            steps.append(Replace(stored, changed_team(view, stored.record, change)))
+        steps += drop_parked_memberships(view, stored.record, [name])
+    return steps
 
 
 def _team_response(team: TeamRecord) -> Team:

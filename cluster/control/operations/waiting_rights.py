@@ -5,14 +5,30 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from strongroom.cluster.control.operations.keys import check_room_for_unlock_key
+from strongroom.cluster.control.operations.keys import (
+    check_room_for_recovery_key,
+    check_room_for_unlock_key,
+)
 from strongroom.cluster.control.operations.operators import operator_removal
 from strongroom.cluster.control.operations.signing_keys import check_room_for_signing_key
 from strongroom.cluster.control.operations.teams import TeamChange, changed_team
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.leftovers import get_operator_name
-from strongroom.cluster.control.rules.waiting_rights import is_waiting, list_waiting_rights
+from strongroom.cluster.control.rules.parked_rights import (
+    collect_recovery_keys,
+    drop_parked_memberships,
+    drop_parked_recovery_key,
+    drop_parked_unlock_keys,
+    list_waiting_unlock_keys,
+    with_parked_memberships,
+)
+from strongroom.cluster.control.rules.waiting_rights import (
+    is_waiting,
+    list_waiting_rights,
+    remove_recovery_key,
+    write_recovery_key,
+)
 from strongroom.cluster.protocol.api import rights as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound
 from strongroom.cluster.store.records import CLUSTER_ID, SIGN_ON_ID, WAITING_SIGN_ON_ID, Level
@@ -87,29 +103,35 @@ def _decide_membership(view: View, choice: _Choice) -> list[Step]:
     team_name, what, name = choice.name.split("/", 2)
     stored = view.teams[team_name]
     is_member = what == "member"
-    waiting = stored.record.waiting_members if is_member else stored.record.waiting_groups
+    team = with_parked_memberships(view, stored.record)
+    waiting = team.waiting_members if is_member else team.waiting_groups
     levels = {name: waiting[name] if choice.admits else Level.NONE}
     change = TeamChange(members=levels) if is_member else TeamChange(groups=levels)
     needed = [_require_operator(view, name)] if is_member and choice.admits else []
-    return [*needed, Replace(stored, changed_team(view, stored.record, change))]
+    dropped = drop_parked_memberships(view, stored.record, change.members, change.groups)
+    return [*needed, Replace(stored, changed_team(view, stored.record, change)), *dropped]
 
 
 def _decide_recovery_key(view: View, choice: _Choice) -> list[Step]:
-    stored = view.recovery_keys[choice.name]
-    admitted = Replace(stored, replace(stored.record, waiting=False))
-    return [admitted if choice.admits else Remove(stored)]
+    if not choice.admits:
+        return remove_recovery_key(view, choice.name)
+    keys = collect_recovery_keys(view)
+    # An earlier release does not count parked keys when it creates one.
+    check_room_for_recovery_key(sum(not key.waiting for key in keys.values()))
+    admitted = replace(keys[choice.name], waiting=False)
+    return [write_recovery_key(view, admitted), *drop_parked_recovery_key(view, choice.name)]
 
 
 def _decide_unlock_key(view: View, choice: _Choice) -> list[Step]:
     stored = view.cluster[CLUSTER_ID]
     cluster = stored.record
-    key = next(one for one in cluster.waiting_unlock_keys if one.name == choice.name)
+    key = next(one for one in list_waiting_unlock_keys(view) if one.name == choice.name)
     others = tuple(one for one in cluster.waiting_unlock_keys if one is not key)
     after = replace(cluster, waiting_unlock_keys=others)
     if choice.admits:
         check_room_for_unlock_key(cluster.unlock_keys)
         after = replace(after, unlock_keys=(*cluster.unlock_keys, key))
-    return [Replace(stored, after)]
+    return [Replace(stored, after), *drop_parked_unlock_keys(view, [key])]
 
 
 def _decide_signing_key(view: View, choice: _Choice) -> list[Step]:

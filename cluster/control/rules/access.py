@@ -14,6 +14,7 @@ from strongroom.cluster.control import policy
 from strongroom.cluster.control.callers import TEAM_ROLES, granted, operator_rights, teams_of
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.rules.holders import holding_services, services_in_reach
+from strongroom.cluster.control.rules.parked_rights import with_parked_memberships
 from strongroom.cluster.protocol.api.access import Access, HoldingService, SecretAccess
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
 from strongroom.cluster.store.indexes import label_of
@@ -152,7 +153,7 @@ def _waiting_teams(view: View) -> list[TeamRecord]:
     """Return teams that have just the members and groups which wait for admission."""
     return [
         replace(team, members=team.waiting_members, groups=team.waiting_groups)
-        for team in (stored.record for stored in view.teams.values())
+        for team in (with_parked_memberships(view, stored.record) for stored in view.teams.values())
         if team.waiting_members or team.waiting_groups
     ]
 

@@ -6,8 +6,8 @@ gives access until an admin admits it:
     right                    while it waits                  before format 3
     operator (restore only)  `OperatorRecord.waits`          the same
     identity provider        has another record id           the same
-    team member or group     in `waiting_members`, `_groups` removed; its command adds it again
-    recovery or unlock key   nothing is sealed to it         removed; its command creates a new one
+    team member or group     in `waiting_members`, `_groups` parked (`parked_rights`)
+    recovery or unlock key   nothing is sealed to it         parked
     signing key, signature   `waiting`                       do not exist
 
 A team's grants stay: they give nothing without a member, and each member is listed with them.
@@ -15,14 +15,24 @@ Source: docs/how-to/restored-rights.md.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from itertools import count
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec.structs import replace
 
 from strongroom.cluster.control.callers import TEAM_ROLES
 from strongroom.cluster.control.rules.leftovers import describe_origin
+from strongroom.cluster.control.rules.parked_rights import (
+    ParkedKeys,
+    collect_recovery_keys,
+    drop_parked_recovery_key,
+    get_present_operator,
+    list_waiting_unlock_keys,
+    park_keys,
+    park_memberships,
+    with_parked_memberships,
+)
 from strongroom.cluster.protocol.api.rights import Right
 from strongroom.cluster.seal.kept_key import key_id
 from strongroom.cluster.seal.keyring import FORMAT_3
@@ -45,98 +55,84 @@ from strongroom.cluster.store.view import View
 _ADMIT: Final = ("backup", "rights", "admit")
 
 
-class Suspension(NamedTuple):
-    """The steps that suspend all rights, in any number of transactions."""
+def suspend_rights(view: View, now_s: float, unlock_key: UnlockKeyEntry | None) -> list[Step]:
+    """Return the steps that suspend every right that is not a certificate or a join token.
 
-    steps: list[Step]
-    removed: list[Right]
-    """The rights that the store's format cannot retain, with commands that create them again."""
-
-
-def suspend_rights(view: View, now_s: float, unlock_key: UnlockKeyEntry | None) -> Suspension:
-    """Return the suspension of every right that is not a certificate or a join token.
-
+    They need not share a transaction.
     `unlock_key`: the only key that stays valid; None leaves the unlock keys as they are.
     """
-    suspension = Suspension([], [])
+    steps: list[Step] = []
     if (provider := view.sign_on.get(SIGN_ON_ID)) is not None:
         waiting = replace(provider.record, id=WAITING_SIGN_ON_ID)
         earlier = view.sign_on.get(WAITING_SIGN_ON_ID)
         write = Create(waiting) if earlier is None else Replace(earlier, waiting)
-        suspension.steps.extend((Remove(provider), write))
-    _suspend_memberships(view, suspension)
-    _suspend_recovery_keys(view, suspension)
-    _suspend_unlock_keys(view, suspension, unlock_key)
+        steps.extend((Remove(provider), write))
+    steps += _suspend_memberships(view)
+    steps += _suspend_keys(view, unlock_key)
     for key in view.signing_keys.values():
         if key.record.removed_at is None:
-            waits = _get_operator(view, key.record.operator) is not None
+            waits = get_present_operator(view, key.record.operator) is not None
             suspended = replace(key.record, removed_at=now_s, waiting=waits)
-            suspension.steps.append(Replace(key, suspended))
+            steps.append(Replace(key, suspended))
     for signature in view.image_signatures.values():
         if signature.record.counts:
-            suspension.steps.append(Replace(signature, replace(signature.record, waiting=True)))
-    return suspension
+            steps.append(Replace(signature, replace(signature.record, waiting=True)))
+    return steps
 
 
-def _get_operator(view: View, name: str) -> OperatorRecord | None:
-    """Return an operator who has access or waits for it."""
-    stored = view.operators.get(name)
-    if stored is None or not (stored.record.removed_at is None or stored.record.waits):
-        return None
-    return stored.record
-
-
-def _suspend_memberships(view: View, suspension: Suspension) -> None:
+def _suspend_memberships(view: View) -> Iterator[Step]:
     for stored in view.teams.values():
-        team = stored.record
+        team = with_parked_memberships(view, stored.record)
         members = {
             name: level
             for name, level in (team.waiting_members | team.members).items()
-            if (operator := _get_operator(view, name)) and operator.role in TEAM_ROLES
+            if (operator := get_present_operator(view, name)) and operator.role in TEAM_ROLES
         }
         groups = team.waiting_groups | team.groups
-        empty = replace(team, members={}, groups={})
-        waiting = replace(empty, waiting_members=members, waiting_groups=groups)
-        suspension.steps.append(Replace(stored, waiting if view.format >= FORMAT_3 else empty))
-        if view.format < FORMAT_3:
-            suspension.removed.extend(_list_memberships(waiting, is_stored=False))
-
-
-def _suspend_recovery_keys(view: View, suspension: Suspension) -> None:
-    for stored in view.recovery_keys.values():
+        empty = replace(stored.record, members={}, groups={})
         if view.format >= FORMAT_3:
-            suspension.steps.append(Replace(stored, replace(stored.record, waiting=True)))
+            yield Replace(stored, replace(empty, waiting_members=members, waiting_groups=groups))
+            yield from park_memberships(view, team, {}, {})
         else:
-            suspension.steps.append(Remove(stored))
-            command = ("backup", "key", "create", "--output", "recovery.key")
-            suspension.removed.append(_replaced(_show_recovery_key(view, stored.record), command))
+            yield Replace(stored, empty)
+            yield from park_memberships(view, team, members, groups)
 
 
-def _suspend_unlock_keys(view: View, suspension: Suspension, valid: UnlockKeyEntry | None) -> None:
+def _suspend_keys(view: View, valid: UnlockKeyEntry | None) -> Iterator[Step]:
     stored = view.cluster[CLUSTER_ID]
     cluster = replace(stored.record, root_key_fresh=False)
+    unlock_keys = list_waiting_unlock_keys(view)
     if valid is not None:
-        keys = (*cluster.waiting_unlock_keys, *cluster.unlock_keys)
-        others = tuple(key for key in keys if key.public_key != valid.public_key)
+        keys = (*unlock_keys, *cluster.unlock_keys)
+        unlock_keys = tuple(key for key in keys if key.public_key != valid.public_key)
         cluster = replace(cluster, unlock_keys=(valid,), unlock_verifier=valid.verifier)
-        if view.format >= FORMAT_3:
-            cluster = replace(cluster, waiting_unlock_keys=others)
-        else:
-            for key in others:
-                command = ("key", "unlock", "add", key.name, "--output", f"{key.name}.key")
-                suspension.removed.append(_replaced(_show_unlock_key(view, key), command))
-    suspension.steps.append(Replace(stored, cluster))
+    recovery_keys = [replace(key, waiting=True) for key in collect_recovery_keys(view).values()]
+    if view.format >= FORMAT_3:
+        yield Replace(stored, replace(cluster, waiting_unlock_keys=unlock_keys))
+        yield from (write_recovery_key(view, key) for key in recovery_keys)
+        yield from park_keys(view, ParkedKeys())
+    else:
+        yield Replace(stored, cluster)
+        yield from map(Remove, view.recovery_keys.values())
+        yield from park_keys(view, ParkedKeys(unlock_keys, tuple(recovery_keys)))
 
 
-def _replaced(key: Right, command: Iterable[str]) -> Right:
-    text = f"{key['description']}; this store's format cannot retain it, so this creates a new key"
-    return {**key, "description": text, "command": list(command)}
+def write_recovery_key(view: View, key: RecoveryKeyRecord) -> Step:
+    """Return the step that stores a recovery key, which has no record yet if it is parked."""
+    stored = view.recovery_keys.get(key.id)
+    return Create(key) if stored is None else Replace(stored, key)
+
+
+def remove_recovery_key(view: View, key_id: str) -> list[Step]:
+    """Return the steps that remove a recovery key, whether it is in force, waits or is parked."""
+    stored = view.recovery_keys.get(key_id)
+    return [*([] if stored is None else [Remove(stored)]), *drop_parked_recovery_key(view, key_id)]
 
 
 def choose_unlock_key_name(view: View, preferred: str) -> str:
     """Return a name for a new unlock key that no valid or waiting key has."""
     cluster = view.cluster[CLUSTER_ID].record
-    taken = {key.name for key in (*cluster.unlock_keys, *cluster.waiting_unlock_keys)}
+    taken = {key.name for key in (*cluster.unlock_keys, *list_waiting_unlock_keys(view))}
     if preferred not in taken:
         return preferred
     return next(name for number in count(1) if (name := f"restored-{number}") not in taken)
@@ -149,12 +145,10 @@ def list_waiting_rights(view: View) -> list[Right]:
     if (provider := view.sign_on.get(WAITING_SIGN_ON_ID)) is not None:
         rights.append(_show_provider(view, provider.record))
     for team in sorted((stored.record for stored in view.teams.values()), key=lambda one: one.id):
-        rights += _list_memberships(team, is_stored=True)
-    for stored in view.recovery_keys.values():
-        if stored.record.waiting:
-            rights.append(_show_recovery_key(view, stored.record))
-    cluster = view.cluster[CLUSTER_ID].record
-    rights += [_show_unlock_key(view, key) for key in cluster.waiting_unlock_keys]
+        rights += _list_memberships(with_parked_memberships(view, team))
+    recovery_keys = collect_recovery_keys(view).values()
+    rights += [_show_recovery_key(view, key) for key in recovery_keys if key.waiting]
+    rights += [_show_unlock_key(view, key) for key in list_waiting_unlock_keys(view)]
     for key in view.signing_keys.values():
         if key.record.waiting:
             rights.append(_show_signing_key(key.record))
@@ -202,12 +196,11 @@ def _show_provider(view: View, provider: SignOnRecord) -> Right:
     return _right("sign-on", text)
 
 
-def _list_memberships(team: TeamRecord, *, is_stored: bool) -> Iterator[Right]:
+def _list_memberships(team: TeamRecord) -> Iterator[Right]:
     for what, levels in (("member", team.waiting_members), ("group", team.waiting_groups)):
         for name, level in levels.items():
             text = f"{what} {name} of team {team.id}, with {_describe_grants(team.grants, level)}"
-            command = () if is_stored else ("team", "update", team.id, f"--{what}={name}:{level}")
-            yield _right(f"team/{team.id}/{what}/{name}", text, *command)
+            yield _right(f"team/{team.id}/{what}/{name}", text)
 
 
 def _describe_grants(grants: Mapping[str, Level], highest: Level) -> str:

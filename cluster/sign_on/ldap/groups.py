@@ -6,13 +6,14 @@ form, and also in every other spelling that a team has for it.
 
 from collections.abc import Collection, Mapping
 
+from strongroom.cluster.control.rules.parked_rights import with_parked_memberships
 from strongroom.cluster.sign_on.ldap.names import normalise_dn
 from strongroom.cluster.store.view import View
 
 
 def collect_spellings(view: View) -> dict[str, str | None]:
     """Return the normal form of each group that a team names; None if it is not a DN."""
-    teams = (stored.record for stored in view.teams.intact())
+    teams = (with_parked_memberships(view, stored.record) for stored in view.teams.intact())
     names = {group for team in teams for group in (*team.groups, *team.waiting_groups)}
     return {name: normalise_dn(name) for name in names}
 

@@ -264,7 +264,8 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
     kind = Kind.NAME
     owner: str
-    """Id of the object with this name, or the last one that had it."""
+    """Id of the object with this name, or the last one that had it. Names of the kind `cluster`
+    have other content here, which may include keys (`control.rules.parked_rights`)."""
     taken_by: str = ""
     """The operator whose limit a service's name counts towards; empty for names from older
     releases."""
@@ -278,6 +279,9 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     def name(self) -> str:
         """The name, in lower case."""
         return self.id.partition("/")[2]
+
+    def __repr__(self) -> str:
+        return f"NameRecord(id={self.id!r})"
 
 
 def name_id(kind: Kind, name: str) -> str:

@@ -6,6 +6,7 @@ import pytest
 from strongroom.cluster.backup import creating
 from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
 from strongroom.cluster.backup.reading import OpenBackup, read_cover
+from strongroom.cluster.control.operations.keys import MOST_RECOVERY_KEYS
 from strongroom.cluster.control.policy import Action, Resource, Role, authorize
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -102,7 +103,7 @@ async def test_recovery_keys_are_limited(lab: BackupLab) -> None:
     key = await lab.add_recovery_key()
     with pytest.raises(AlreadyExists):
         await lab.recovery_keys.create(lab.context(), key.public_key, key.proof_key.reveal())
-    for _ in range(creating.MOST_KEYS - 1):
+    for _ in range(MOST_RECOVERY_KEYS - 1):
         await lab.add_recovery_key()
     with pytest.raises(Conflict, match="at most"):
         await lab.add_recovery_key()

@@ -8,14 +8,18 @@ import pytest
 from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.control.callers import LOCAL_ROOT
-from strongroom.cluster.control.rules.waiting_rights import Suspension
+from strongroom.cluster.control.operations.keys import UnlockKeys
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.control.rules.parked_rights import PARKED_KEYS_ID
 from strongroom.cluster.manager import suspending
-from strongroom.cluster.protocol.api.admin import UnlockRequest
-from strongroom.cluster.protocol.errors import OpenFailed, PermissionDenied
+from strongroom.cluster.protocol.api.admin import RestoreRequest, UnlockRequest
+from strongroom.cluster.protocol.errors import InvalidRequest, OpenFailed, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records import Kind
+from strongroom.cluster.system import Entropy
 from tests.unit.manager.test_restoring import (
     KNOWN,
     VECTORS,
@@ -56,18 +60,17 @@ async def create_backup(life, path):
 @pytest.mark.threat("T-136")
 @pytest.mark.control("T-136", without="cluster/control/rules/waiting_rights.py::suspend_rights")
 async def test_recovery_key_of_a_backup_opens_no_new_one(config, tmp_path, monkeypatch):
-    """The backup has format 2, which cannot retain a suspended key."""
     key = RecoveryKey.parse(SecretBytes(KNOWN["recovery_key"].encode()))
     async with lifecycle(config) as life:
         await send(life)
         rights = (await restore(life, request()))["rights"]
         assert life.serving().store.view.format == 2
         assert [one["command"][:3] for one in rights] == [
-            ["operator", "add", "ada"], ["operator", "add", "eve"], ["backup", "key", "create"],
+            ["operator", "add", "ada"], ["operator", "add", "eve"], ["backup", "rights", "admit"],
         ]  # fmt: skip
         with pytest.raises(PermissionDenied):
             OpenBackup.open(await create_backup(life, tmp_path / "new"), key)
-    monkeypatch.setattr(suspending, "suspend_rights", lambda *_: Suspension([], []))
+    monkeypatch.setattr(suspending, "suspend_rights", lambda *_: [])
     (tmp_path / "other").mkdir(mode=0o700)
     async with lifecycle(replace(config, data_dir=tmp_path / "other")) as life:
         await send(life)
@@ -93,3 +96,31 @@ async def test_root_key_of_a_backup_opens_no_restored_store_of_format_1(config, 
                 OpenBackup.open(backup, key).root_key, await load_wrapped_keyring(store.engine)
             )
         assert OpenBackup.open(await create_backup(life, tmp_path / "new"), key)
+
+
+async def test_new_authorities_end_the_keys_that_wait_in_format_2(config, tmp_path):
+    def with_new_authorities(unlock_key):
+        fields = vars(request(unlock_key=unlock_key))
+        return RestoreRequest(
+            **fields | {"new_authorities": True, "old_unlock_key": KNOWN["unlock_key"]}
+        )
+
+    async with lifecycle(config) as life:
+        parked = life.new_unlock_key()
+        await send(life)
+        await restore(life, request())
+        context = RequestContext(Principal(None, "root", Role.ADMIN), Entropy().id(), "")
+        half = UnlockKey.parse(SecretBytes(parked.encode())).half
+        await UnlockKeys(life.serving().cases.requests).add(context, "bob", half)
+        store = life.serving().store
+        await suspending.suspend_and_list_rights(store, 1.0, store.cluster.unlock_keys[0])
+        backup = await create_backup(life, tmp_path / "backup")
+    (tmp_path / "other").mkdir(mode=0o700)
+    async with lifecycle(replace(config, data_dir=tmp_path / "other")) as life:
+        await send(life, backup.read_bytes())
+        with pytest.raises(InvalidRequest, match="need a new unlock key"):
+            await restore(life, with_new_authorities(parked))
+        await send(life, backup.read_bytes())
+        restored = await restore(life, with_new_authorities(life.new_unlock_key()))
+        assert {right["kind"] for right in restored["rights"]} == {"operator"}
+        assert PARKED_KEYS_ID not in life.serving().store.view.names

@@ -102,6 +102,6 @@ async def test_a_service_that_kept_the_secret_is_a_way_to_it(lab: ControlLab, te
 
 @pytest.mark.usefixtures("teams")
 async def test_suspended_rights_are_listed_as_waiting(lab: ControlLab) -> None:
-    await lab.store.commit(Write(tuple(suspend_rights(lab.view, 1.0, None).steps)))
+    await lab.store.commit(Write(tuple(suspend_rights(lab.view, 1.0, None))))
     waiting = [name for name, what in ways(lab, "waits_for") if what == "admission"]
     assert waiting == ["grouped", "owner", "user", "devs", "ops"]

@@ -1,0 +1,188 @@
+"""Stores waiting rights in a store of format 2, which has no fields for them. Pure.
+
+They are parked as JSON in the `owner` of name records that no object can claim. Every release
+seals, reseals, backs up and restores such a record, and releases before 0.4.0 never look it up. A
+new field would be dropped by their next write, and a new kind would be lost with its key epoch.
+
+Rights are parked only by a suspension. They stay parked until they are decided, also after
+`upgrade finish`. Meanwhile an earlier release may change teams and keys, so the readers here leave
+out what it has superseded. They return parked rights together with those in the fields of format 3.
+Source: docs/reference/formats.md.
+"""
+
+from collections.abc import Collection, Iterable
+from typing import Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from strongroom.cluster.protocol.errors import OpenFailed
+from strongroom.cluster.protocol.undecodable import UNDECODABLE
+from strongroom.cluster.store.records import (
+    CLUSTER_ID,
+    Kind,
+    Level,
+    NameRecord,
+    OperatorRecord,
+    RecoveryKeyRecord,
+    TeamRecord,
+    UnlockKeyEntry,
+    name_id,
+)
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step
+from strongroom.cluster.store.view import View
+
+PARKED_KEYS_ID: Final = name_id(Kind.CLUSTER, "waiting-keys")
+
+
+class ParkedKeys(msgspec.Struct, frozen=True):
+    """The keys that wait."""
+
+    unlock_keys: tuple[UnlockKeyEntry, ...] = ()
+    recovery_keys: tuple[RecoveryKeyRecord, ...] = ()
+
+
+class _ParkedTeam(msgspec.Struct, frozen=True):
+    """The members and groups of one team that wait."""
+
+    created_at: float
+    """Of the team: a later team with its name inherits nothing."""
+    members: dict[str, Level]
+    groups: dict[str, Level]
+
+
+_Parked = TypeVar("_Parked", ParkedKeys, _ParkedTeam)
+
+
+def with_parked_memberships(view: View, team: TeamRecord) -> TeamRecord:
+    """Return a team with every member and group that waits. The result is not for storing."""
+    parked = _get_parked_team(view, team)
+    return replace(
+        team,
+        waiting_members=parked.members | team.waiting_members,
+        waiting_groups=parked.groups | team.waiting_groups,
+    )
+
+
+def park_memberships(
+    view: View, team: TeamRecord, members: dict[str, Level], groups: dict[str, Level]
+) -> list[Step]:
+    """Return the steps after which exactly these members and groups of a team are parked."""
+    parked = _ParkedTeam(team.created_at, members, groups)
+    return _write(view, _team_id(team), parked if members or groups else None)
+
+
+def drop_parked_memberships(
+    view: View, team: TeamRecord, members: Collection[str], groups: Collection[str] = ()
+) -> list[Step]:
+    """Return the steps after which these members and groups of a team are no longer parked."""
+    parked = _read(view, _team_id(team), _ParkedTeam)
+    if parked is None or not (parked.members.keys() & members or parked.groups.keys() & groups):
+        return []
+    parked = _get_parked_team(view, team)
+    return park_memberships(
+        view,
+        team,
+        {name: level for name, level in parked.members.items() if name not in members},
+        {name: level for name, level in parked.groups.items() if name not in groups},
+    )
+
+
+def _get_parked_team(view: View, team: TeamRecord) -> _ParkedTeam:
+    parked = _read(view, _team_id(team), _ParkedTeam)
+    if parked is None or parked.created_at != team.created_at:
+        return _ParkedTeam(team.created_at, {}, {})
+    members = {
+        name: level
+        for name, level in parked.members.items()
+        if name not in team.members and get_present_operator(view, name) is not None
+    }
+    groups = {name: level for name, level in parked.groups.items() if name not in team.groups}
+    return _ParkedTeam(team.created_at, members, groups)
+
+
+def _team_id(team: TeamRecord) -> str:
+    return name_id(Kind.CLUSTER, f"waiting-team/{team.id}")
+
+
+def get_present_operator(view: View, name: str) -> OperatorRecord | None:
+    """Return an operator who has access or waits for it."""
+    stored = view.operators.get_intact(name)
+    if stored is None or not (stored.record.removed_at is None or stored.record.waits):
+        return None
+    return stored.record
+
+
+def list_waiting_unlock_keys(view: View) -> tuple[UnlockKeyEntry, ...]:
+    """Return every unlock key that waits."""
+    cluster = view.cluster[CLUSTER_ID].record
+    return (*_get_parked_keys(view).unlock_keys, *cluster.waiting_unlock_keys)
+
+
+def collect_recovery_keys(view: View) -> dict[str, RecoveryKeyRecord]:
+    """Return every recovery key by its id, whether it waits or not."""
+    stored = (stored.record for stored in view.recovery_keys.values())
+    return {key.id: key for key in (*_get_parked_keys(view).recovery_keys, *stored)}
+
+
+def park_keys(view: View, keys: ParkedKeys) -> list[Step]:
+    """Return the steps after which exactly these keys are parked."""
+    return _write(view, PARKED_KEYS_ID, keys if keys != ParkedKeys() else None)
+
+
+def drop_parked_unlock_keys(view: View, keys: Collection[UnlockKeyEntry]) -> list[Step]:
+    """Return the steps after which none of these keys, and none of their names, is parked."""
+    parked = _get_parked_keys(view)
+    others = without_superseded(parked.unlock_keys, keys)
+    return park_keys(view, replace(parked, unlock_keys=others))
+
+
+def drop_parked_recovery_key(view: View, key_id: str) -> list[Step]:
+    """Return the steps after which a recovery key is no longer parked."""
+    parked = _get_parked_keys(view)
+    others = tuple(key for key in parked.recovery_keys if key.id != key_id)
+    return park_keys(view, replace(parked, recovery_keys=others))
+
+
+def without_superseded(
+    waiting: Iterable[UnlockKeyEntry], keys: Collection[UnlockKeyEntry]
+) -> tuple[UnlockKeyEntry, ...]:
+    """Return the waiting unlock keys that share neither name nor key with one of `keys`."""
+    return tuple(
+        old
+        for old in waiting
+        if not any(old.name == key.name or old.public_key == key.public_key for key in keys)
+    )
+
+
+def _get_parked_keys(view: View) -> ParkedKeys:
+    parked = _read(view, PARKED_KEYS_ID, ParkedKeys)
+    cluster = view.cluster[CLUSTER_ID].record
+    # New authorities end all keys, and need format 3: so they are newer than any parked key.
+    if parked is None or cluster.former_authorities:
+        return ParkedKeys()
+    newer = (*cluster.unlock_keys, *cluster.waiting_unlock_keys)
+    return replace(parked, unlock_keys=without_superseded(parked.unlock_keys, newer))
+
+
+def decode_parked(record: NameRecord, content: type[_Parked]) -> _Parked:
+    """Return what is parked in a record. Raises OpenFailed if it does not decode."""
+    try:
+        return msgspec.json.decode(record.owner, type=content)
+    except UNDECODABLE:
+        # msgspec's message may quote a value.
+        raise OpenFailed from None
+
+
+def _read(view: View, record_id: str, content: type[_Parked]) -> _Parked | None:
+    # A damaged record gives no right, and must not prevent the removal of an operator or a key.
+    stored = view.names.get_intact(record_id)
+    return None if stored is None else decode_parked(stored.record, content)
+
+
+def _write(view: View, record_id: str, parked: ParkedKeys | _ParkedTeam | None) -> list[Step]:
+    stored = view.names.get_intact(record_id)
+    if parked is None:
+        return [] if stored is None else [Remove(stored)]
+    record = NameRecord(id=record_id, owner=msgspec.json.encode(parked).decode())
+    return [Create(record) if stored is None else Replace(stored, record)]
