@@ -10,19 +10,21 @@ import pytest
 from tests.support.etcd_cluster import TOOLS
 from tests.support.running import wait_until
 
-pytestmark = pytest.mark.extended
-
 PASSWORD = "pa$s w'rd/4711@db"
 TOKEN = "token-0815-of-the-worker"
+QUEUE = "key-of-the-env-file"
 LEGACY = "stays-with-the-legacy-service"
 ADOPT = "strongroom compose adopt"
+GUARD = "passwords-are-in-strongroom--start-with-its-override-file"
 
-# The official image's rules: the variable or its file, never both; an empty variable is not set.
+# The official image's rules: the variable or its file, never both; an empty variable is not set;
+# only a new database takes the password.
 START = """\
 set -eu
 [ -z "${POSTGRES_PASSWORD:-}" ] || [ -z "${POSTGRES_PASSWORD_FILE:-}" ] || exit 1
 password=${POSTGRES_PASSWORD:-$(cat "$POSTGRES_PASSWORD_FILE")}
 PATH=$PATH:$(echo /usr/lib/postgresql/*/bin)
+[ -d /tmp/data ] ||
 echo "$password" | initdb -N -D /tmp/data --pwfile=/dev/fd/3 --auth=scram-sha-256 3<&0 >/dev/null
 echo "host all all all scram-sha-256" >>/tmp/data/pg_hba.conf
 exec postgres -D /tmp/data -k /tmp -c listen_addresses='*' -c fsync=off
@@ -54,6 +56,7 @@ services:
     image: shop-web:adopt
     entrypoint: [sleep, infinity]
     secrets: [token]
+    env_file: worker.env
   legacy:
     image: no-shell:adopt
     command: [none]
@@ -86,7 +89,7 @@ class Shop:
 
     def run(self, script):
         done = self.machine.run(self.start + script)
-        for value in (PASSWORD, quote(PASSWORD, safe=""), TOKEN, LEGACY):
+        for value in (PASSWORD, quote(PASSWORD, safe=""), TOKEN, QUEUE, LEGACY):
             assert ADOPT not in script or value not in done.stdout + done.stderr
         return done
 
@@ -104,8 +107,8 @@ class Shop:
     def files(self):
         return {path.name: path.read_text() for path in self.directory.iterdir()}
 
-    def up(self, flags=""):
-        self.ok(f"docker-compose up -d --wait {flags}")
+    def up(self):
+        self.ok("docker-compose up -d --wait")
         wait_until(lambda: "logged in as web" in self.ok("docker-compose logs web"), "a login")
 
 
@@ -115,12 +118,38 @@ def shop(machine):
     _make_image(machine, "shop-web:adopt", LOG_IN, "web")
     machine.ok("tar -c start | docker import - no-shell:adopt")
     made = Shop(machine)
-    for name, text in {"compose.yaml": COMPOSE, ".env": ENV, "token.txt": TOKEN}.items():
+    files = {
+        "compose.yaml": COMPOSE,
+        ".env": ENV,
+        "token.txt": TOKEN,
+        "worker.env": f"QUEUE_KEY={QUEUE}",
+    }
+    for name, text in files.items():
         (made.directory / name).write_text(text)
     if machine.ok("docker-compose version --short").startswith("1."):
         assert "needs docker compose 2" in made.refused(ADOPT)
         made.start += f"PATH={TOOLS.resolve()}/compose/usr/bin:$PATH\n"
     return made
+
+
+def _assert_nothing_starts_without_the_override(shop):
+    shop.ok("docker-compose down")
+    # The machine's own compose is 1.29 on the default engine.
+    for compose in ("/srv/bin/docker-compose", "docker-compose"):
+        for start in ("up -d", "up -d db", "up -d --no-deps web", "run -d --no-deps worker"):
+            done = shop.run(f"{compose} -f compose.yaml {start}")
+            assert shop.ok("docker ps -aq --filter label=com.docker.compose.project=shop") == ""
+            assert (done.returncode != 0, GUARD in done.stderr) == (True, True), done.stderr
+
+
+def _change_the_password_as_advised(shop):
+    shop.ok(
+        f"docker-compose exec -T worker env PGPASSWORD={shlex.quote(PASSWORD)} "
+        "psql -h db -wc \"alter user postgres password 'changed'\"\n"
+        "printf changed | strongroom secret rotate shop-postgres-password -\n"
+        "docker-compose restart"
+    )
+    wait_until(lambda: shop.ok("docker-compose logs web").count("logged in") == 2, "a new login")
 
 
 def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
@@ -133,7 +162,15 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
     assert ways == {"db": "file", "web": "wrapper", "worker": "secrets"}
     assert [one["service"] for one in plan["left"] if "no /bin/sh" in one["reason"]] == ["legacy"]
     places = {one["where"] for one in plan["on_disk"] if one["secrets"]}
-    assert places == {"compose.yaml", ".env", "token.txt", "shop-db-1", "shop-web-1"}
+    assert places == {
+        "compose.yaml",
+        ".env",
+        "token.txt",
+        "worker.env",
+        "shop-db-1",
+        "shop-web-1",
+        "shop-worker-1",
+    }
 
     shop.ok(f"{ADOPT} --apply --secret-name web.DATABASE_URL=shop-postgres-password")
     shop.ok("strongroom backup create ../shop.backup")
@@ -156,11 +193,13 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
     left = [(one["where"], one["secrets"]) for one in removed["on_disk"] if one["secrets"]]
     assert left == [(".env", ["legacy.API_KEY"])]
     files = shop.files()
-    assert sorted(files) == [".env", "compose.override.yaml", "compose.yaml"]
+    assert sorted(files) == [".env", "compose.override.yaml", "compose.yaml", "worker.env"]
     assert files[".env"] == f"POSTGRES_PASSWORD=moved-to-strongroom # old\nLEGACY_KEY={LEGACY}\n"
-    assert files["compose.yaml"] == COMPOSE.replace(quote(PASSWORD, safe=""), "moved-to-strongroom")
+    unguarded = files["compose.yaml"].replace(f'    volumes: ["{GUARD}:/run/secrets"]\n', "")
+    assert unguarded == COMPOSE.replace(quote(PASSWORD, safe=""), "moved-to-strongroom")
 
-    shop.up("--force-recreate")
+    _assert_nothing_starts_without_the_override(shop)
+    shop.up()
     assert shop.ok("docker-compose exec -T worker cat /run/secrets/token") == TOKEN
     log_in = f"env PGPASSWORD={shlex.quote(PASSWORD)} psql -h db -wAtc 'select 42'"
     assert shop.ok(f"docker-compose exec -T worker {log_in}") == "42\n"
@@ -168,3 +207,4 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
     for again in (f"{ADOPT} --apply", f"{ADOPT} --remove-originals"):
         assert json.loads(shop.ok(f"{again} --json"))["result"] == "unchanged"
     assert shop.files() == files
+    _change_the_password_as_advised(shop)

@@ -3,6 +3,7 @@
 from typing import Final
 
 from strongroom.cluster.cli.adopt.editing import edit_compose_file, edit_variables_file
+from strongroom.cluster.cli.adopt.guard import add_guards
 from strongroom.cluster.cli.adopt.moves import Adoption, Insert, Move, Variable
 from strongroom.cluster.cli.adopt.override import parse_override, render_override
 from strongroom.cluster.cli.adopt.patterns import Needle, find_embedded
@@ -36,6 +37,11 @@ TARGETS: Final = (
     Target(
         "adopt-compose-file", lambda data: edit_compose_file(_text(data), {"db": _MOVE}, _NEEDLES),
         (_COMPOSE,), words=(b"&a ", b"*a", b"<<: ", b"- ", b"? ", b"!reset ", b"---\n", b"| \n"),
+    ),
+    Target(
+        "adopt-guard", lambda data: add_guards(_text(data), [_MOVE]),
+        (_COMPOSE, b"x-a: &a [%b]\nservices:\n  db: {volumes: *a}\n  b: {volumes: *a}" % CANARY),
+        words=(b"&a ", b"*a", b"<<: ", b"- ", b"? ", b"!reset ", b"volumes: "),
     ),
     Target(
         "adopt-env-file", lambda data: edit_variables_file(_text(data), _NEEDLES, bool, (), "A"),

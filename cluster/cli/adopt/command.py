@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from strongroom.cluster import durable
 from strongroom.cluster.cli.adopt.credentials import Resolved, resolve_project
 from strongroom.cluster.cli.adopt.engine import inspect_image, list_containers
+from strongroom.cluster.cli.adopt.guard import GUARD_VOLUME
 from strongroom.cluster.cli.adopt.moves import WORD_FIELDS, Adoption, Corrections, Move
 from strongroom.cluster.cli.adopt.originals import Original, find_hidden_edits, find_originals
 from strongroom.cluster.cli.adopt.override import parse_override, render_override
@@ -23,8 +24,20 @@ from strongroom.cluster.cli.adopt.project import (
     mapping,
     services_of,
 )
-from strongroom.cluster.cli.adopt.removal import carry_out, find_mounted_files, plan_removal
-from strongroom.cluster.cli.adopt.report import Report, list_notes, list_rows, print_report
+from strongroom.cluster.cli.adopt.removal import (
+    Removal,
+    carry_out,
+    find_mounted_files,
+    plan_removal,
+)
+from strongroom.cluster.cli.adopt.repair import plan_repair
+from strongroom.cluster.cli.adopt.report import (
+    Report,
+    list_change_steps,
+    list_notes,
+    list_rows,
+    print_report,
+)
 from strongroom.cluster.cli.adopt.storing import (
     Objects,
     choose_node,
@@ -33,8 +46,8 @@ from strongroom.cluster.cli.adopt.storing import (
 )
 from strongroom.cluster.cli.compose import await_files
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import ExitCode, warn
-from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
+from strongroom.cluster.client.output import ExitCode, complain, warn
+from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
 
 
@@ -43,9 +56,13 @@ def run(args: Namespace) -> int:
     _check_flags(args)
     project = find_project(Path(args.directory), args.file, args.env_file, args.project_name)
     step = _Run(args, project, resolve_project(project))
-    if args.remove_originals:
-        return step.remove_originals()
-    return step.apply() if args.apply else step.show_plan()
+    try:
+        if args.remove_originals:
+            return step.remove_originals()
+        return step.apply() if args.apply else step.show_plan()
+    except ClusterError:
+        step.warn_of_findings()
+        raise
 
 
 def _check_flags(args: Namespace) -> None:
@@ -68,8 +85,15 @@ class _Run:
         self._override = project.override.read_text("utf-8-sig", "replace") if exists else ""
         self._connection = self._connect()
         self._before = self._read_adoption() if exists else self._begin_adoption()
-        corrected = replace(self._before, corrections=self._correct(self._before.corrections))
+        self._refuse_stray_guards()
+        self._repair = plan_repair(project, resolved, self._before, self._override, inspect_image)
+        self._is_edited = exists and self._override != render_override(self._before)
+        corrections = self._correct(self._before.corrections)
+        corrected = replace(self._repair.adoption, corrections=corrections)
         self._plan = make_plan(resolved, corrected, inspect_image)
+        if self._repair.findings and self._is_edited:
+            self._plan = self._plan_without_new()  # their refusal must not hold up the repair
+        self._plan.repaired = self._repair.wrapped
         self._originals = {
             move.service: find_originals(resolved, move) for move in self._plan.adoption.moves
         }
@@ -78,13 +102,15 @@ class _Run:
     def show_plan(self) -> int:
         """Check and print the plan."""
         self._check_plan()
-        steps = ["run this command again with --apply"] if self._plan.new else self._later_steps()
-        return self._report("planned" if self._plan.new else "unchanged", [], steps)
+        if self._plan.new or self._repair.findings:
+            return self._report("planned", [], ["run this command again with --apply"])
+        return self._report("unchanged", [], self._later_steps())
 
     def apply(self) -> int:
-        """Create the objects; write the override once the node has the files."""
+        """Create the objects; write the override once the node has the files; repair."""
         objects = self._check_plan()
-        if not self._plan.new or objects is None or self._connection is None:
+        repair = self._repair
+        if not (self._plan.new or repair.findings) or objects is None or self._connection is None:
             return self._report("unchanged", [], self._later_steps())
         for name, spec_number in objects.create().items():
             node, timeout_s = self._before.node, self._args.timeout
@@ -93,20 +119,32 @@ class _Run:
             if code:
                 warn("the override is not written yet; run the same command again")
                 return code
-        write = durable.replace if self._override else durable.create
-        write(self._project.override, render_override(self._plan.adoption).encode())
-        self._project.override.chmod(self._project.files[0].stat().st_mode & 0o666)
-        written = [f"{self._project.display_path(self._project.override)} written"]
-        return self._report("applied", written, self._later_steps())
+        override = render_override(self._plan.adoption) if self._plan.new else repair.override
+        changed = []
+        if override != self._override:
+            self._write_override(override)
+            changed.append(f"{self._project.display_path(self._project.override)} written")
+        if repair.unguarded:
+            try:
+                edited = carry_out(self._project, Removal({}, []), [override], repair.unguarded)
+                changed += [f"{self._project.display_path(path)} edited" for path in edited]
+            except InvalidRequest as error:
+                repair.obstacles.append(error.message)
+        steps = [*self._later_steps(), *(self._change_steps() if repair.findings else ())]
+        code = self._report("applied" if changed else "unchanged", changed, steps)
+        return complain(repair.obstacles[0]) if repair.obstacles else code
 
     def remove_originals(self) -> int:
         """Remove the originals of the services whose containers and backup hold the values."""
         if not self._override or self._connection is None:
             raise InvalidRequest("nothing was moved yet; run this command with --apply first")
+        if self._repair.wrapped or self._repair.obstacles:
+            raise InvalidRequest("the override needs a repair; run this command with --apply first")
         self._plan = self._plan_without_new()
         Objects(self._connection, self._plan, dict(self._args.label)).check()
         if not any(plan_removal(self._project, self._resolved, self._before.moves)):
-            return self._report("unchanged", [], [])
+            steps = ["run this command with --apply"] if self._repair.findings else []
+            return self._report("unchanged", [], steps)
         if not self._project.reads_override:
             raise InvalidRequest(
                 "compose would start the services without the override, and then without their "
@@ -121,13 +159,43 @@ class _Run:
         if proven != list(self._before.moves):
             overrides.append(render_override(replace(self._before, moves=tuple(proven))))
         deleted = dict.fromkeys(one for path in removal.deleted for one in (path, path.resolve()))
-        carry_out(self._project, removal, overrides)
-        changed = [f"{self._project.display_path(path)} edited" for path in removal.edited]
+        edited = carry_out(self._project, removal, overrides, proven)
+        changed = [f"{self._project.display_path(path)} edited" for path in edited]
         changed += [f"{self._project.display_path(path)} deleted" for path in deleted]
         steps = [
-            "old disk blocks, snapshots and backups may have the values: rotate them to be sure"
+            (
+                f"add `-f {self._project.display_path(self._project.override)}` to every script "
+                "and unit that runs compose with -f: the project no longer starts without it"
+            ),
+            "old disk blocks, snapshots and backups may have the values, until you change them",
+            *self._change_steps(),
         ]
         return self._report("removed", changed, steps)
+
+    def warn_of_findings(self) -> None:
+        """Say which credentials to change, in a run that prints no notes."""
+        for finding in self._repair.findings:
+            warn(finding)
+
+    def _write_override(self, text: str) -> None:
+        path = self._project.override.resolve()
+        mode = (path if self._override else self._project.files[0]).stat().st_mode & 0o666
+        write = durable.replace if self._override else durable.create
+        write(path, text.encode())
+        path.chmod(mode)
+
+    def _refuse_stray_guards(self) -> None:
+        """A new move would replace the guard, and deliver none of the removed values."""
+        if stray := self._resolved.guarded - {move.service for move in self._before.moves}:
+            raise InvalidRequest(
+                f"no override has the credentials of {', '.join(sorted(stray))}; restore the "
+                "override from a copy, or write the real values into your files and delete the "
+                f"mount of {GUARD_VOLUME} there"
+            )
+
+    def _change_steps(self) -> list[str]:
+        originals = [original for found in self._originals.values() for original in found]
+        return list(list_change_steps(originals, self._project.command_line()))
 
     def _connect(self) -> Connection | None:
         try:
@@ -156,7 +224,7 @@ class _Run:
         services = services_of(self._resolved.configuration)
         if gone := [move.service for move in found.moves if move.service not in services]:
             # The user has removed it from the override too, or compose fails here.
-            self._project.resolve(self._override)
+            self._project.resolve(self._override, ignore_guards=True)
             found = replace(found, moves=tuple(m for m in found.moves if m.service not in gone))
         return found
 
@@ -189,7 +257,7 @@ class _Run:
     def _check_plan(self) -> Objects | None:
         """Raise ClusterError unless the plan can be carried out; changes nothing."""
         if self._plan.new:
-            if self._override and self._override != render_override(self._before):
+            if self._is_edited:
                 raise InvalidRequest(
                     f"{self._project.override.name} was edited, and is never replaced; move your "
                     "changes to the compose file, or --exclude "
@@ -207,7 +275,7 @@ class _Run:
         plan = self._plan
         waiting = dict.fromkeys((one.service, one.key) for one in plan.new)
         left = [Left(service, (key,), "--apply would move it") for service, key in waiting]
-        return Plan(self._before, [], [*plan.unmoved, *plan.new], [*plan.left, *left])
+        return Plan(self._repair.adoption, [], [*plan.unmoved, *plan.new], [*plan.left, *left])
 
     def _prove(self, connection: Connection) -> list[Move]:
         """Return the moves whose containers hold the bytes of the backup and of the originals."""
@@ -267,7 +335,7 @@ class _Run:
             f"run `{self._up}`, and try the application",
         ]
         if not any(plan_removal(self._project, self._resolved, self._plan.adoption.moves)):
-            return start if self._plan.new else []
+            return start if self._plan.new or self._repair.findings else []
         return [
             *start,
             "run `strongroom backup create`",
@@ -301,6 +369,7 @@ class _Run:
             )
         on_disk = find_places(self._project, resolved, values)
         notes = list(list_notes(resolved, moves, originals)) if plan.new else []
+        notes += [*self._repair.findings, *self._repair.obstacles]
         report = Report(
             project=self._name,
             node=plan.adoption.node,
@@ -315,4 +384,6 @@ class _Run:
             next_steps=steps,
         )
         print_report(report, as_json=self._args.format == "json", quiet=self._args.quiet)
+        if self._args.quiet:
+            self.warn_of_findings()
         return ExitCode.DONE

@@ -23,11 +23,13 @@ from strongroom.cluster.cli.adopt.project import (
     Project,
     Tree,
     environment_of,
+    find_guarded,
     mapping,
     referenced_names,
     sequence,
     services_of,
     walk_texts,
+    without_guards,
     words_of,
 )
 from strongroom.cluster.client.credentials import VALUE_LIMIT
@@ -44,7 +46,7 @@ _WHOLE_REFERENCE: Final = re.compile(r"\$(\w+)|\$\{(\w+)(?::?[-?][^}]*)?\}")
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Resolved:
-    """The project without the override."""
+    """The project without the override and its guards."""
 
     configuration: Tree
     written: Tree
@@ -55,6 +57,8 @@ class Resolved:
     """Service and name of the variables that an override cannot remove with `null`."""
     names: str
     """The names of services, images, users and the like, in one text."""
+    guarded: frozenset[str]
+    """The services that have a guard."""
 
     def needle(self, value: str) -> Needle:
         """Return the search for a value."""
@@ -63,7 +67,9 @@ class Resolved:
 
 def resolve_project(project: Project) -> Resolved:
     """Ask compose for everything that the plan depends on."""
-    configuration, written = project.resolve(), project.resolve(interpolate=False)
+    whole = project.resolve(ignore_guards=True)
+    configuration = without_guards(whole)
+    written = project.resolve(interpolate=False, ignore_guards=True)
     services = services_of(configuration)
     wanted = referenced_names(written)
     wanted += [text for path, text in walk_texts(written.get("secrets")) if "environment" in path]
@@ -72,9 +78,10 @@ def resolve_project(project: Project) -> Resolved:
         for name, service in services.items()
     }
     nulled[_PROBE] = {"image": _PROBE, "environment": dict.fromkeys(wanted)}
+    probe = project.resolve(json.dumps({"services": nulled}), ignore_guards=True)
     probed = {
         name: {key: value for key, value in environment_of(service).items() if value is not None}
-        for name, service in services_of(project.resolve(json.dumps({"services": nulled}))).items()
+        for name, service in services_of(probe).items()
     }
     inputs = probed.pop(_PROBE)
     refilled = frozenset((service, name) for service, found in probed.items() for name in found)
@@ -82,7 +89,7 @@ def resolve_project(project: Project) -> Resolved:
     for path, text in walk_texts(configuration):
         is_name = path[-1] in {"image", "source", "target"} or _NAMING.search(path[-1])
         names += [*path, text] if is_name else path
-    return Resolved(configuration, written, inputs, refilled, "\n".join(names))
+    return Resolved(configuration, written, inputs, refilled, "\n".join(names), find_guarded(whole))
 
 
 @dataclass(slots=True, repr=False)

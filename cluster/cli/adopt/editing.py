@@ -14,8 +14,8 @@ import yaml
 
 from strongroom.cluster.cli.adopt.moves import WORD_FIELDS, Move
 from strongroom.cluster.cli.adopt.patterns import PLACEHOLDER, Needle, is_credential_name
+from strongroom.cluster.cli.adopt.yaml_text import refusing_bad_yaml
 from strongroom.cluster.cli.import_dotenv import read_assignments
-from strongroom.cluster.protocol.errors import InvalidRequest
 
 Edit = tuple[int, int, str]
 """Start, end and new text."""
@@ -45,15 +45,13 @@ def edit_compose_file(text: str, moves: Mapping[str, Move], needles: Sequence[Ne
     """Return the file without the values that only moved services use. Raises InvalidRequest."""
     body = text.removeprefix(_BOM)
     uses: dict[yaml.ScalarNode, list[tuple[Keys, str]]] = defaultdict(list)
-    try:
+    with refusing_bad_yaml():
         for document in yaml.compose_all(body, yaml.SafeLoader):
             for count, (keys, before, node) in enumerate(_walk_scalars(document, (), "")):
                 if count > _NODES_LIMIT:
-                    raise RecursionError  # noqa: TRY301  # the same message
+                    raise RecursionError
                 if not keys[:1] or not keys[0].startswith("x-"):
                     uses[node].append((keys, before))
-    except (yaml.YAMLError, RecursionError, ValueError):
-        raise InvalidRequest("a compose file has YAML that cannot be edited here") from None
     extending = [
         (keys[1], node.value)
         for node, places in uses.items()

@@ -42,7 +42,8 @@ def require_originals_stored(
         if not is_same and _primary_version(secrets[one.secret]) == 1:
             raise InvalidRequest(
                 f"the value of {one.secret} was changed in the project's files after it was "
-                f"stored; undo that, or store it with `strongroom secret rotate {one.secret}`"
+                "stored; undo that or, if the application already accepts the new value, store it "
+                f"with `strongroom secret rotate {one.secret}`"
             )
 
 

@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from strongroom.cluster.cli.adopt.credentials import Resolved, read_compose_secret
-from strongroom.cluster.cli.adopt.moves import WORD_FIELDS, Move, Text, extract
+from strongroom.cluster.cli.adopt.credentials import Findings, Resolved, read_compose_secret
+from strongroom.cluster.cli.adopt.moves import WORD_FIELDS, Move, Text, extract, inserts_of
 from strongroom.cluster.cli.adopt.patterns import PLACEHOLDER
 from strongroom.cluster.cli.adopt.project import environment_of, mapping, words_of
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -23,6 +23,27 @@ def find_originals(resolved: Resolved, move: Move) -> list[Original]:
     """Return the originals of a moved service; none once they are removed."""
     found = (Original(*pair) for pair in _find_values(resolved, move))
     return list(dict.fromkeys(one for one in found if one.value not in {"", PLACEHOLDER}))
+
+
+def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]:
+    """Return the secrets that a service would lack without the override.
+
+    `present`: its credentials now. They decide where the user has changed the text around a value.
+    """
+    service = mapping(resolved.configuration, "services", move.service)
+    environment = environment_of(service)
+    keys = [one.key for one in present.credentials() if PLACEHOLDER not in one.value]
+    texts = [(one.name, one.text, environment.get(one.name) or "") for one in move.variables]
+    for key in WORD_FIELDS:
+        copy = tuple(part for word in move.words(key) for part in word)
+        texts.append((key, copy, "".join(words_of(service, key) or ())))
+    removed = {file.secret for file in move.files if file.key not in keys}
+    for key, text, now in texts:
+        secrets = [insert.secret for insert in inserts_of(text)]
+        values = extract(text, now) or {}
+        if keys.count(key) < len(secrets) or {"", PLACEHOLDER}.intersection(values.values()):
+            removed.update(secrets)
+    return sorted(removed)
 
 
 def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
@@ -57,8 +78,11 @@ def _find_values(resolved: Resolved, move: Move) -> Iterator[tuple[str, str]]:
     for variable in move.variables:
         yield from (extract(variable.text, environment.get(variable.name) or "") or {}).items()
     for key in WORD_FIELDS:
-        for text, word in zip(move.words(key), words_of(service, key) or (), strict=False):
-            yield from (extract(text, word) or {}).items()
+        copy, words = move.words(key), words_of(service, key) or ()
+        for text, word in zip(copy, words, strict=False):
+            # Where the word of a removed value is gone, the next word has taken its place.
+            if len(words) >= len(copy) or (word,) not in copy:
+                yield from (extract(text, word) or {}).items()
     for file in move.files:
         with suppress(InvalidRequest):
             yield file.secret, read_compose_secret(resolved, file.key)

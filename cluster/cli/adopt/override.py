@@ -5,8 +5,17 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 import msgspec
+import yaml
 
 from strongroom.cluster.cli.adopt.moves import Adoption, Move, Text, Variable, inserts_of
+from strongroom.cluster.cli.adopt.yaml_text import (
+    entries_of,
+    items_of,
+    parse_services,
+    refusing_bad_yaml,
+    replace_scalar,
+    set_entry,
+)
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 HEADER: Final = "# Written by `strongroom compose adopt`."
@@ -25,9 +34,69 @@ def render_override(adoption: Adoption) -> str:
         options = {"service": move.name, **move.volume_options}
         lines += [f"  {_yaml(move.volume)}:", "    driver: strongroom"]
         lines.append(f"    driver_opts: {_yaml(options)}")
-    record = json.dumps(msgspec.to_builtins(adoption))
-    lines += ["", "# The next line tells later runs what was moved.", f"{_RECORD}{record}"]
+    lines += ["", "# The next line tells later runs what was moved.", _record_line(adoption)]
     return "\n".join(lines) + "\n"
+
+
+def patch_override(text: str, before: Adoption, after: Adoption) -> str:
+    """Return an override with wrappers in place of file settings; the user's edits stay.
+
+    Raises InvalidRequest if they have rewritten a part that must change.
+    """
+    if text == render_override(before):
+        return render_override(after)
+    with refusing_bad_yaml():
+        for old, new in zip(before.moves, after.moves, strict=True):
+            if old != new:
+                text = _patch_words(_patch_environment(text, old, new), old, new)
+    start, _, rest = text.rpartition(f"\n{_RECORD}")
+    return "\n".join([start, _record_line(after), rest.partition("\n")[2]])
+
+
+def _patch_environment(text: str, old: Move, new: Move) -> str:
+    wanted = overridden_environment(new)
+    for name, value in overridden_environment(old).items():
+        if wanted.get(name) != value:
+            node = entries_of(_find_service(text, old)).get("environment")
+            if not isinstance(node, yaml.MappingNode):
+                raise InvalidRequest("write its `environment` in the override as a mapping again")
+            text = set_entry(text, node, name, _yaml(wanted.get(name)))
+    return text
+
+
+def _patch_words(text: str, old: Move, new: Move) -> str:
+    for field, words in overridden_words(new).items():
+        service = _find_service(text, old)
+        node = entries_of(service).get(field)
+        if getattr(old, field) is not None:
+            text = _patch_exports(text, node, old, new) if field == "entrypoint" else text
+        elif field != "healthcheck":
+            text = set_entry(text, service, field, _yaml(words))
+        elif isinstance(node, yaml.MappingNode):
+            text = set_entry(text, node, "test", _yaml(words))
+        else:
+            text = set_entry(text, service, field, _yaml({"test": words}))
+    return text
+
+
+def _patch_exports(text: str, entrypoint: yaml.Node | None, old: Move, new: Move) -> str:
+    before, after = (_exports(move, _exported(move)).replace("$", "$$") for move in (old, new))
+    for word in items_of(entrypoint):
+        if isinstance(word, yaml.ScalarNode) and before in word.value:
+            script = word.value.replace(before, after, 1)
+            return replace_scalar(text, word, json.dumps(script, ensure_ascii=False))
+    raise InvalidRequest(f"begin the script of its `entrypoint` in the override with `{before}`")
+
+
+def _find_service(text: str, move: Move) -> yaml.MappingNode:
+    service = parse_services(text).get(move.service)
+    if service is None:
+        raise InvalidRequest("the override lacks it; restore it from a copy of that file")
+    return service
+
+
+def _record_line(adoption: Adoption) -> str:
+    return f"{_RECORD}{json.dumps(msgspec.to_builtins(adoption))}"
 
 
 def parse_override(text: str) -> Adoption:
@@ -59,7 +128,7 @@ def overridden_words(move: Move) -> dict[str, list[str]]:
     """Return the entrypoint, command and healthcheck that the override sets."""
     found = {}
     if move.entrypoint is not None:
-        exported = [variable for variable in move.variables if not variable.setting]
+        exported = _exported(move)
         words = [*move.entrypoint, *(move.command or ())]
         if any(any(inserts_of(word)) for word in words):
             found["entrypoint"] = [*_SHELL, f'{_script(move, exported, words)} "$@"', "sh"]
@@ -90,10 +159,18 @@ def _service_lines(move: Move) -> Iterator[str]:
     yield f"volumes: {_yaml([f'{move.volume}:{move.directory}'])}"
 
 
-def _script(move: Move, variables: Sequence[Variable], words: Sequence[Text]) -> str:
+def _exported(move: Move) -> list[Variable]:
+    return [variable for variable in move.variables if not variable.setting]
+
+
+def _exports(move: Move, variables: Sequence[Variable]) -> str:
     exports = [f"export {one.name}={move.shell_word(one.text)}" for one in variables]
+    return "; ".join([move.shell_start(), *exports])
+
+
+def _script(move: Move, variables: Sequence[Variable], words: Sequence[Text]) -> str:
     start = " ".join(["exec", *map(move.shell_word, words)])
-    return "; ".join([move.shell_start(), *exports, start])
+    return f"{_exports(move, variables)}; {start}"
 
 
 def _plain(text: Text) -> str:

@@ -3,7 +3,7 @@
 import posixpath
 import re
 import stat
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -24,6 +24,7 @@ from strongroom.cluster.cli.adopt.images import find_convention
 from strongroom.cluster.cli.adopt.moves import (
     WORD_FIELDS,
     Adoption,
+    Corrections,
     Move,
     SecretFile,
     Text,
@@ -67,6 +68,8 @@ class Plan:
     new: list[Credential] = field(default_factory=list)
     unmoved: list[Credential] = field(default_factory=list)
     left: list[Left] = field(default_factory=list)
+    repaired: list[str] = field(default_factory=list)
+    """The services whose files change without a new credential."""
 
 
 def make_plan(resolved: Resolved, before: Adoption, inspect: Callable[[str], Image | None]) -> Plan:
@@ -93,6 +96,25 @@ def make_plan(resolved: Resolved, before: Adoption, inspect: Callable[[str], Ima
     plan.adoption = replace(before, moves=tuple(moves[name] for name in sorted(moves)))
     plan.left += _find_emptied(resolved, moves)
     return plan
+
+
+def wrap_variables(
+    resolved: Resolved,
+    move: Move,
+    variables: Sequence[Variable],
+    inspect: Callable[[str], Image | None],
+) -> Move:
+    """Return the move with a wrapper in place of these file settings. Raises InvalidRequest."""
+    for credential in find_credentials(resolved, Corrections())[move.service].credentials():
+        key = credential.key
+        if key in {"entrypoint", "healthcheck"} and getattr(move, key) is None:
+            raise InvalidRequest(f"a wrapper would copy a value from its `{key}`; remove the value")
+    exported = tuple(
+        replace(variable, setting="", prefix="") if variable in variables else variable
+        for variable in move.variables
+    )
+    planner = _ServicePlanner(resolved, move.service, Findings(), inspect)
+    return planner.wrap_healthcheck(planner.wrap(replace(move, variables=exported)))
 
 
 def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Left]:
@@ -152,8 +174,8 @@ class _ServicePlanner:
             _has_secret(self._texts(key)) for key in ("entrypoint", "command")
         )
         if needs_wrapper:
-            move = self._wrap(move)
-        return move if move.healthcheck is not None else self._wrap_healthcheck(move)
+            move = self.wrap(move)
+        return self.wrap_healthcheck(move)
 
     def _plan_files(self, before: Move | None, prefix: str) -> Move:
         """Choose the volume's directory, and move the entries of `secrets:` that can be in it."""
@@ -235,7 +257,8 @@ class _ServicePlanner:
         )
         return replace(variable, setting=setting, prefix=convention.prefix) if fits else variable
 
-    def _wrap(self, move: Move) -> Move:
+    def wrap(self, move: Move) -> Move:
+        """Return the move with a wrapper around the service's program."""
         if not all(map(_SHELL_NAME.fullmatch, environment_of(self._service))):
             raise InvalidRequest(
                 "it needs a shell as a wrapper, which drops variables with `.` or `-`"
@@ -254,8 +277,10 @@ class _ServicePlanner:
         inline = _has_secret(entrypoint) or _has_secret(command)
         return replace(move, entrypoint=entrypoint, command=command if inline else None)
 
-    def _wrap_healthcheck(self, move: Move) -> Move:
+    def wrap_healthcheck(self, move: Move) -> Move:
         """The engine starts a healthcheck itself, so it gets nothing from the wrapper."""
+        if move.healthcheck is not None:
+            return move
         test = self._texts("healthcheck")
         if test is None and move.entrypoint is not None:
             test = _as_texts(self._require_shell().healthcheck)
@@ -287,7 +312,9 @@ class _ServicePlanner:
                 "the docker of this machine, and run this command again"
             )
         if not image.has_shell:
-            raise InvalidRequest(f"{cause}, and has no /bin/sh for a wrapper")
+            raise InvalidRequest(
+                f"{cause}, and has no /bin/sh for a wrapper; use an image with one"
+            )
         return image
 
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from strongroom.cluster.cli.adopt.guard import GUARD_VOLUME
 from strongroom.cluster.cli.adopt.override import HEADER
 from strongroom.cluster.cli.import_dotenv import read_dotenv
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
@@ -46,22 +47,31 @@ class Project:
     """Whether compose, started as the user starts it, reads that file."""
     has_file_flags: bool
 
-    def resolve(self, override: str = "", *, interpolate: bool = True) -> Tree:
-        """Return the configuration of all profiles, with the text `override` as the last file."""
-        files = [*map(str, self.files), *(["-"] if override else [])]
+    def resolve(
+        self, override: str = "", *, interpolate: bool = True, ignore_guards: bool = False
+    ) -> Tree:
+        """Return the configuration of all profiles, with the text `override` as the last file.
+
+        `ignore_guards`: define the guards' volume, so that compose accepts those that remain.
+        """
+        definition = f"volumes: {{{GUARD_VOLUME}: {{}}}}" if ignore_guards else ""
+        last = "\n---\n".join(filter(None, (override, definition)))
+        files = [*map(str, self.files), *(["-"] if last else [])]
         words = [*self.program, *self.options, *(word for file in files for word in ("-f", file))]
         words += ["--profile", "*", "config", "--format", "json"]
         if not interpolate:
             words.append("--no-interpolate")
-        output = run_program(words, self.directory, override.encode())
+        output = run_program(words, self.directory, last.encode())
+        exists = self.override.exists()
         if output is None and override:
             raise InvalidRequest(
                 "compose does not accept the override; it needs compose 2.24.4 or later"
+                + (f", and `{self.command_line()} config --quiet` must pass" if exists else "")
             )
         if output is None:
             raise InvalidRequest(
                 "compose cannot resolve the project, and its message may quote a value; to see "
-                f"it, run `{self.command_line(with_override=False)} --profile '*' config --quiet`"
+                f"it, run `{self.command_line(with_override=exists)} --profile '*' config --quiet`"
             )
         return parse_configuration(output, unescape=interpolate)
 
@@ -204,6 +214,30 @@ def sequence(value: object) -> list[object]:
 def services_of(configuration: Tree) -> dict[str, Tree]:
     """Return the services by name."""
     return {name: mapping(one) for name, one in sorted(mapping(configuration, "services").items())}
+
+
+def find_guarded(configuration: Tree) -> frozenset[str]:
+    """Return the services that have a guard."""
+    services = services_of(configuration).items()
+    return frozenset(
+        name for name, service in services if any(map(_is_guard, sequence(service.get("volumes"))))
+    )
+
+
+def without_guards(configuration: Tree) -> Tree:
+    """Return the configuration as it would be without guards."""
+    services = {name: dict(service) for name, service in services_of(configuration).items()}
+    for service in services.values():
+        mounts = sequence(service.pop("volumes", None))
+        if others := [mount for mount in mounts if not _is_guard(mount)]:
+            service["volumes"] = others
+    volumes = dict(mapping(configuration, "volumes"))
+    volumes.pop(GUARD_VOLUME, None)
+    return {**configuration, "services": services, "volumes": volumes}
+
+
+def _is_guard(mount: object) -> bool:
+    return mapping(mount).get("source") == GUARD_VOLUME
 
 
 def environment_of(service: Tree) -> dict[str, str | None]:

@@ -9,19 +9,23 @@ from typing import BinaryIO, NamedTuple
 
 from strongroom.cluster.cli.adopt.credentials import Resolved
 from strongroom.cluster.cli.adopt.editing import edit_compose_file, edit_variables_file, is_moved
+from strongroom.cluster.cli.adopt.guard import add_guards, guard_of
 from strongroom.cluster.cli.adopt.moves import Move
 from strongroom.cluster.cli.adopt.originals import find_originals
+from strongroom.cluster.cli.adopt.override import parse_override
 from strongroom.cluster.cli.adopt.places import secret_file_of, variable_files
 from strongroom.cluster.cli.adopt.project import (
     Project,
     Tree,
     env_files_of,
     environment_of,
+    find_guarded,
     mapping,
     referenced_names,
     sequence,
     services_of,
     walk_texts,
+    without_guards,
 )
 from strongroom.cluster.cli.import_dotenv import read_assignments
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -70,35 +74,85 @@ def find_mounted_files(project: Project, resolved: Resolved, moved: Sequence[Mov
     return sorted(filter(users.is_mounted, files))
 
 
-def carry_out(project: Project, removal: Removal, overrides: Sequence[str]) -> None:
-    """Change the files. Raises InvalidRequest, and changes nothing, if the project would differ.
+def carry_out(
+    project: Project, removal: Removal, overrides: Sequence[str], moved: Sequence[Move]
+) -> list[Path]:
+    """Change the files, add the guards, and return the edited files.
+
+    The first of `overrides` is the project's.
+    Raises InvalidRequest, and changes nothing, if the project would differ with one of `overrides`,
+    or a service of `moved` would start without any.
 
     Files are written in place: that retains owner, mode and links, and no temporary file gets the
     values that stay.
     """
-    expected = [_without_extensions(project.resolve(override)) for override in overrides]
+    expected = _resolve_each(project, overrides)
+    edited = _with_guards(project, removal, parse_override(overrides[0]).moves)
     if stuck := [path for path in removal.deleted if not os.access(path.parent, os.W_OK)]:
         raise InvalidRequest(f"you may not delete {stuck[0]}; nothing was changed")
     with ExitStack() as stack:
-        files = {path: stack.enter_context(path.open("r+b")) for path in removal.edited}
+        files = {path: stack.enter_context(path.open("r+b")) for path in edited}
         with ExitStack() as undo:
             for path, file in files.items():
                 undo.callback(_overwrite, file, file.read())
-                _overwrite(file, removal.edited[path])
+                _overwrite(file, edited[path])
             if not _resolves_to(project, overrides, expected):
                 raise InvalidRequest(
                     "without the values, the project would resolve to another configuration, so "
                     "nothing was changed; remove them by hand, and compare `docker compose config`"
                 )
+            _require_guards(project, overrides[0], moved)
             undo.pop_all()
     for path in removal.deleted:
         path.resolve().unlink()
         path.unlink(missing_ok=True)  # it was a link
+    return list(edited)
+
+
+def _with_guards(project: Project, removal: Removal, moves: Sequence[Move]) -> dict[Path, bytes]:
+    """Return the edits with the guards. Compose files come first, in case the run is killed."""
+    edited = {}
+    for path in project.files:
+        before = path.read_bytes()
+        text = removal.edited.get(path, before).decode(errors="surrogateescape")
+        content = add_guards(text, moves).encode(errors="surrogateescape")
+        if content != before and _is_inside(path, project):
+            edited[path] = content
+    return edited | {path: new for path, new in removal.edited.items() if path not in edited}
+
+
+def _require_guards(project: Project, override: str, moved: Sequence[Move]) -> None:
+    if stopped := sorted(find_guarded(project.resolve(override, ignore_guards=True))):
+        raise InvalidRequest(
+            f"the guard against a start without the override would always stop {stopped[0]}, so "
+            "nothing was changed; it must not extend a moved service, or lose its volume in the "
+            "override"
+        )
+    guarded = find_guarded(project.resolve(ignore_guards=True))
+    if lacking := [move for move in moved if move.service not in guarded]:
+        items = ", ".join(f"`{guard_of(move)}` for {move.service}" for move in lacking)
+        raise InvalidRequest(
+            "the guard against a start without the override cannot be written, so nothing was "
+            f"changed; add by hand, to `volumes:` that no other service shares: {items}"
+        )
+
+
+def _resolve_each(project: Project, overrides: Sequence[str]) -> list[Tree]:
+    """Return the configurations, with sorted mounts: a guard changes their order."""
+    results: list[Tree] = []
+    for override in overrides:
+        configuration = without_guards(project.resolve(override, ignore_guards=True))
+        services = {
+            name: {**service, "volumes": sorted(sequence(service.get("volumes")), key=str)}
+            for name, service in services_of(configuration).items()
+        }
+        results.append({**_without_extensions(configuration), "services": services})
+    return results
 
 
 def _resolves_to(project: Project, overrides: Sequence[str], expected: Sequence[Tree]) -> bool:
     try:
-        return [_without_extensions(project.resolve(one)) for one in overrides] == expected
+        return _resolve_each(project, overrides) == expected
     except InvalidRequest:
         return False
 

@@ -73,10 +73,7 @@ def list_notes(
             "environment or arguments; they are no longer on disk or in `docker inspect`, but are "
             "in /proc, and in programs that it starts"
         )
-    by_value = defaultdict(set)
-    for one in originals:
-        by_value[one.value].add(one.secret)
-    for value, secrets in by_value.items():
+    for value, secrets in _group_by_value(originals).items():
         names = ", ".join(sorted(secrets))
         if len(secrets) > 1:
             yield (
@@ -86,8 +83,31 @@ def list_notes(
         if resolved.needle(value).is_word:
             yield (
                 f"{names}: easy to guess, and searched for only where a password stands; change "
-                "it at the application, and rotate it"
+                "it as in docs/how-to/adopt.md#change-a-credential"
             )
+
+
+def list_change_steps(originals: Sequence[Original], compose: str) -> Iterator[str]:
+    """Yield how to change a credential without locking the application out."""
+    yield (
+        "to change a password, first change it where it is checked (a database or an admin account "
+        "reads its variable only once), then give `strongroom secret rotate` the same value for "
+        f"every secret that holds it, and run `{compose} restart`"
+    )
+    for secrets in _group_by_value(originals).values():
+        if len(secrets) > 1:
+            yield f"{', '.join(sorted(secrets))} had one value: if it is one password, change all"
+    yield (
+        "change an encryption key or a salt only by the application's own procedure, or its data "
+        "become unreadable; see docs/how-to/adopt.md#change-a-credential"
+    )
+
+
+def _group_by_value(originals: Sequence[Original]) -> dict[str, set[str]]:
+    secrets = defaultdict(set)
+    for original in originals:
+        secrets[original.value].add(original.secret)
+    return secrets
 
 
 def print_report(report: Report, *, as_json: bool, quiet: bool) -> None:

@@ -74,7 +74,7 @@ class Objects:
         self._values = {
             one.secret: SecretBytes(one.value.encode(errors="surrogateescape")) for one in plan.new
         }
-        self._changed = {one.service for one in plan.new}
+        self._changed = {one.service for one in plan.new} | {*plan.repaired}
         pages = connection.pages
         existing_secrets = _fetch_secrets(connection)
         self._secrets = {one["name"].lower(): one for one in existing_secrets}

@@ -1,18 +1,21 @@
 """Plans, overrides and edits of `compose adopt`, as the real compose and a real shell read them."""
 
+import re
 import shlex
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.cli.adopt import originals, removal
+from strongroom.cluster.cli.adopt import images, originals, removal
 from strongroom.cluster.cli.adopt.credentials import resolve_project
 from strongroom.cluster.cli.adopt.engine import Image
+from strongroom.cluster.cli.adopt.guard import GUARD_VOLUME
 from strongroom.cluster.cli.adopt.moves import Adoption, Corrections
 from strongroom.cluster.cli.adopt.override import parse_override, render_override
 from strongroom.cluster.cli.adopt.planning import check_result, make_plan
 from strongroom.cluster.cli.adopt.project import environment_of, find_project, services_of, words_of
+from strongroom.cluster.cli.adopt.repair import plan_repair
 from strongroom.cluster.protocol.errors import InvalidRequest
 from tests.support.config_readers import path_with_compose
 
@@ -48,9 +51,21 @@ class Adopted:
         self.left = {(one.service, *one.names): one.reason for one in self.plan.left}
 
     def remove_originals(self):
+        """Return the files afterwards, without the `volumes:` that were added for guards."""
         changes = removal.plan_removal(self.project, self.resolved, self.plan.adoption.moves)
-        removal.carry_out(self.project, changes, [self.override])
-        return self.files()
+        removal.carry_out(self.project, changes, [self.override], self.plan.adoption.moves)
+        added = rf'volumes: \["{GUARD_VOLUME}:[a-z/]+"\],?\s+'
+        return {name: re.sub(added, "", text) for name, text in self.files().items()}
+
+    def without_override(self, *words):
+        command = ["docker-compose", "-f", "compose.yaml", "config", *words]
+        return subprocess.run(
+            command, cwd=self.directory, capture_output=True, text=True, check=False
+        )
+
+    def plan_repair(self, override, inspect=IMAGES.get):
+        resolved = resolve_project(self.project)
+        return plan_repair(self.project, resolved, parse_override(override), override, inspect)
 
     def files(self):
         return {path.name: path.read_bytes().decode() for path in self.directory.iterdir()}
@@ -203,7 +218,7 @@ def test_edits_that_would_change_a_service_are_undone(tmp_path):
     shop = Adopted(tmp_path, SHARED)
     wrong = removal.Removal({shop.directory / ".env": b"PASSWORD=\n"}, [shop.directory / ".env"])
     with pytest.raises(InvalidRequest, match="nothing was changed"):
-        removal.carry_out(shop.project, wrong, [shop.override])
+        removal.carry_out(shop.project, wrong, [shop.override], [])
     assert shop.files() == SHARED
 
 
@@ -307,3 +322,126 @@ services:
     (shop.directory / "compose.yaml").write_text(removed.replace("old", "new"))
     edits = originals.find_hidden_edits(resolve_project(shop.project), move)
     assert edits == ["URL", "command", "healthcheck"]
+
+
+SOURCES = {
+    "compose.yaml": """\
+services:
+  literal: {image: app, profiles: [literal], environment: {API_TOKEN: of-the-compose-file}}
+  inserted: {image: app, profiles: [inserted], environment: {SECRET_KEY: "${KEY:?}"}}
+  listed: {image: app, profiles: [listed], env_file: app.env}
+  word: {image: app, profiles: [word], command: "serve --password ${WORD} --save"}
+  url: {image: app, profiles: [url], environment: {URL: "db://shop:${PASSWORD}@old/shop"}}
+""",
+    ".env": "KEY=of-dot-env\nWORD=of-a-command\nPASSWORD=of-an-address\n",
+    "app.env": "DB_PASS=of-the-env-file\n",
+}
+
+
+@pytest.mark.threat("T-181")
+def test_without_the_override_compose_refuses_each_service(tmp_path, monkeypatch):
+    shop = Adopted(tmp_path, SOURCES)
+    shop.remove_originals()
+    assert services_of(shop.project.resolve(shop.override)) == shop.services
+    for name in shop.services:
+        monkeypatch.setenv("COMPOSE_PROFILES", name)
+        done = shop.without_override(name)
+        assert done.returncode != 0
+        assert "start-with-its-override-file" in done.stderr
+    moves = shop.plan.adoption.moves
+    assert not any(removal.plan_removal(shop.project, resolve_project(shop.project), moves))
+
+
+@pytest.mark.control("T-181", without="cluster/cli/adopt/guard.py::add_guards")
+def test_without_guards_a_service_gets_the_placeholder(tmp_path, monkeypatch):
+    monkeypatch.setattr(removal, "add_guards", lambda text, _: text)
+    monkeypatch.setattr(removal, "_require_guards", lambda *_: None)
+    shop = Adopted(tmp_path, SOURCES)
+    shop.remove_originals()
+    assert "SECRET_KEY: moved-to-strongroom" in shop.without_override("inserted").stdout
+
+
+def test_missing_guards_are_found_once_the_originals_are_gone(tmp_path):
+    shop = Adopted(tmp_path, SOURCES)
+    compose = shop.directory / "compose.yaml"
+    compose.write_text(SOURCES["compose.yaml"].replace("@old", "@new"))
+    assert shop.plan_repair(shop.override).findings == []
+    compose.write_text(shop.remove_originals()["compose.yaml"])
+    assert shop.plan_repair(shop.override).unguarded == list(shop.plan.adoption.moves)
+
+
+VOLUMES = """\
+x-token: &token {image: app, environment: {API_TOKEN: of-all-services}}
+x-shared: &shared
+  volumes: &list
+    - ./a:/a
+    - type: bind
+      source: ${SOURCE:-./b}
+      target: /b
+services:
+  block: &block
+    <<: *token
+    volumes: &own  # - one
+    # two
+    - ./c:/c
+  same: *block
+  heir: {extends: block}
+  empty: {<<: *token, volumes: []}
+  merged:
+    <<: [*token, *shared]
+  alias:
+    <<: *token
+    volumes: *list  # three
+  elsewhere: {<<: *token, tmpfs: /run/secrets, volumes: *list}
+  unmoved: {<<: *shared, image: bare}
+"""
+
+
+def test_guards_join_the_volumes_that_a_service_has(tmp_path):
+    own = "services: {empty: {volumes: !override [./d:/d]}}"
+    shop = Adopted(tmp_path, {"compose.yaml": VOLUMES, "compose.override.yaml": own})
+    edited = shop.remove_originals()["compose.yaml"]
+    assert re.findall("#.*", edited) == re.findall("#.*", VOLUMES)
+    assert resolve_project(shop.project).guarded == shop.services.keys() - {"unmoved"}
+    for name, service in services_of(shop.project.resolve(shop.override)).items():
+        assert sorted(service["volumes"], key=str) == sorted(
+            shop.services[name]["volumes"], key=str
+        )
+
+
+@pytest.mark.parametrize(
+    ("inherits", "reason"), [("<<: *web", "add by hand"), ("extends: web", "always stop plain")]
+)
+def test_no_original_is_removed_where_the_guard_cannot_be_written(tmp_path, inherits, reason):
+    compose = f"""\
+services:
+  web: &web {{image: app, environment: {{API_TOKEN: of-the-web}}}}
+  plain: {{{inherits}, environment: {{API_TOKEN: ""}}}}
+"""
+    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    with pytest.raises(InvalidRequest, match=reason):
+        shop.remove_originals()
+    assert shop.files() == {"compose.yaml": compose}
+
+
+def test_a_file_setting_that_is_no_longer_known_becomes_a_wrapper(tmp_path, monkeypatch):
+    compose = "services: {web: {image: app, environment: {API_TOKEN: of-the-web}}}"
+    with monkeypatch.context() as earlier:
+        earlier.setattr(images, "_CONVENTIONS", [images.Convention("app", "API_TOKEN")])
+        shop = Adopted(tmp_path, {"compose.yaml": compose})
+    own = """\
+    entrypoint:
+      - printenv
+      - API_TOKEN
+    # mine
+    healthcheck: {retries: 7, test: [CMD, printenv, API_TOKEN]}
+"""
+    edited = shop.override.replace("    volumes:", f"{own}    volumes:")
+    stuck = shop.plan_repair(edited, {}.get)
+    assert (stuck.override, "pull" in stuck.obstacles[0]) == (edited, True)
+    repaired = shop.plan_repair(edited).override
+    web = services_of(shop.project.resolve(repaired))["web"]
+    assert shop.run("web", *web["entrypoint"]) == "of-the-web\n"
+    assert shop.run("web", *web["healthcheck"]["test"][1:]) == "of-the-web\n"
+    assert (web["healthcheck"]["retries"], "# mine" in repaired) == (7, True)
+    assert not any(environment_of(web).values())

@@ -1,0 +1,135 @@
+"""A compose project that release 0.3.0 adopted, and its user then edited, is repaired."""
+
+import json
+import subprocess
+
+import pytest
+
+from tests.release.releases import NEW, V3, Site
+from tests.support.config_readers import path_with_compose
+from tests.support.running import empty_cluster
+
+pytestmark = pytest.mark.release
+
+COMPOSE = """\
+services:
+  worker:
+    image: goauthentik/server
+    env_file: .env
+  blog:
+    image: wordpress
+    environment: {WORDPRESS_API_KEY: key-of-the-blog, OTHER_TOKEN: token-of-the-blog}
+"""
+ENV = "AUTHENTIK_BOOTSTRAP_PASSWORD='first $admin'\nAUTHENTIK_SECRET_KEY=signs-cookies\n"
+# There is no engine: every image prints variables, and no container exists.
+DOCKER = """\
+#!/bin/sh
+[ "$1" != image ] || echo '[{"Config": {"Entrypoint": ["printenv"], "Cmd": ["OTHER_TOKEN"]}}]'
+[ "$1" != compose ]
+"""
+# The edits of --remove-originals, without its check of the containers.
+REMOVE = """\
+from pathlib import Path
+from strongroom.cluster.cli.adopt import credentials, override, project, removal
+shop = project.find_project(Path(), [], [], "")
+text = shop.override.read_text()
+moves = override.parse_override(text).moves
+edits = removal.plan_removal(shop, credentials.resolve_project(shop), moves)
+removal.carry_out(shop, edits, [text])
+"""
+
+
+class Shop:
+    """The project, on a machine with a cluster."""
+
+    def __init__(self, cluster, tmp_path):
+        site = Site.found(cluster, NEW, NEW)
+        self.agent = site.add_agent(NEW)
+        self.env = {"PATH": path_with_compose(tmp_path), "XDG_CONFIG_HOME": str(site.admin.home)}
+        (tmp_path / "docker").write_text(DOCKER)
+        (tmp_path / "docker").chmod(0o755)
+        self.directory = tmp_path / "shop"
+        self.directory.mkdir()
+        (self.directory / "compose.yaml").write_text(COMPOSE)
+        (self.directory / ".env").write_text(ENV)
+
+    def run(self, *words, **variables):
+        env = self.env | variables
+        return subprocess.run(
+            words, cwd=self.directory, env=env, capture_output=True, text=True, check=False
+        )
+
+    def ok(self, *words, **variables):
+        done = self.run(*words, **variables)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def adopt(self, release, *flags):
+        return json.loads(
+            self.ok(release.program("strongroom"), "compose", "adopt", "--json", *flags)
+        )
+
+    def files(self):
+        return {path.name: path.read_text() for path in self.directory.iterdir()}
+
+    def edit(self, name, old, new):
+        assert old in self.files()[name]
+        (self.directory / name).write_text(self.files()[name].replace(old, new))
+
+    def start(self, name):
+        """Return what the service prints, with the shell file that the node has for it."""
+        printed = self.ok("docker-compose", "config", "--format", "json").replace("$$", "$")
+        service = json.loads(printed)["services"][name]
+        volume = self.directory.parent
+        (volume / "strongroom.sh").write_bytes(
+            self.agent.read(f"shop-{name}", "strongroom.sh") or b""
+        )
+        words = [*(service.get("entrypoint") or ["printenv"]), *service["command"]]
+        variables = {key: value for key, value in service["environment"].items() if value}
+        return self.run(
+            *(word.replace("/run/secrets", str(volume)) for word in words), **variables
+        ).stdout
+
+
+@pytest.fixture
+def shop(tmp_path):
+    with empty_cluster() as cluster:
+        yield Shop(cluster, tmp_path)
+
+
+@pytest.mark.threat("T-181")
+def test_what_0_3_0_wrote_is_repaired_and_the_users_edits_stay(shop):
+    shop.adopt(V3, "--apply")
+    shop.ok(V3.program("python"), "-c", REMOVE)
+    own = '  "worker":\n    command: [AUTHENTIK_BOOTSTRAP_PASSWORD]  # mine\n'
+    shop.edit("compose.override.yaml", '  "worker":\n', own)
+    shop.edit("compose.override.yaml", '"sh", "printenv"]', '"sh", "printenv", WORDPRESS_API_KEY]')
+    shop.edit("compose.yaml", "wordpress\n", "wordpress:6  # mine\n")
+    without_override = ("docker-compose", "-f", "compose.yaml", "config")
+    shop.ok(*without_override)
+    assert shop.start("worker").startswith("file:///run/secrets/")
+    assert shop.start("blog") == "token-of-the-blog\n"
+
+    before = shop.files()
+    plan = shop.adopt(NEW)
+    assert (plan["result"], shop.files()) == ("planned", before)
+    assert [note.partition("change at the application: ")[2] for note in plan["notes"]] == [
+        "shop-other-token, shop-wordpress-api-key",
+        "shop-authentik-bootstrap-password, shop-authentik-secret-key",
+        "shop-wordpress-api-key",
+        "shop-authentik-bootstrap-password",
+    ]
+
+    assert shop.adopt(NEW, "--apply")["notes"] == plan["notes"]
+    assert shop.start("worker") == "first $admin\n"
+    assert shop.start("blog") == "key-of-the-blog\ntoken-of-the-blog\n"
+    refused = shop.run(*without_override)
+    assert (refused.returncode != 0, "override-file" in refused.stderr) == (True, True)
+    after = shop.files()
+    assert "".join(after.values()).count("# mine") == 2
+    again = shop.adopt(NEW, "--apply")
+    assert (again["result"], again["notes"], shop.files()) == ("unchanged", [], after)
+
+    (shop.directory / "compose.override.yaml").unlink()
+    lost = shop.run(NEW.program("strongroom"), "compose", "adopt", "--apply")
+    assert (lost.returncode, "restore the override" in lost.stderr) == (1, True)
