@@ -8,7 +8,7 @@ import os
 import re
 import socket
 import tomllib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
@@ -18,6 +18,7 @@ import msgspec
 from strongroom.cluster.protocol.addresses import LoopbackUrl, api_address, parse_loopback_url
 from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.ids import check_service_name
 from strongroom.cluster.protocol.parsing import path
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.protocol.supervisor import Supervisor, take_passed_socket
@@ -67,6 +68,9 @@ class AgentConfig:
     service_ids: IdRange | None = None
     """The uids and gids that services may have on this node, within the cluster's range. By
     default, the whole range."""
+    keep_alive: tuple[str, ...] = ()
+    """The names of the services whose sockets keep HTTP connections open, also in volumes. Never
+    name a service whose forked processes share a client: they would read each other's responses."""
 
     docker_plugin: Path | None = None
     """The socket of the Docker plugin, which provides volumes with secrets. By default, the agent
@@ -110,6 +114,7 @@ class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     budget_bytes: int | None = None
     metrics_listen: str | None = None
     service_ids: str | None = None
+    keep_alive: tuple[str, ...] = ()
     docker_plugin: str | None = None
     engine_socket: str | None = None
 
@@ -126,6 +131,7 @@ class Overrides:
     managers: tuple[str, ...] | None = None
     metrics_listen: str | None = None
     service_ids: str | None = None
+    keep_alive: tuple[str, ...] | None = None
     docker_plugin: Path | None = None
     engine_socket: Path | None = None
 
@@ -151,12 +157,14 @@ def load(overrides: Overrides, file: Path | None = None) -> AgentConfig:
         mounts=overrides.mounts or stored.mounts or default.mounts,
         given_root=overrides.given_root or _path("given_root", stored.given_root),
         socket_root=overrides.socket_root or _path("socket_root", stored.socket_root),
-        managers=overrides.managers or _managers(stored.managers or ()),
+        managers=overrides.managers or _parse_each("managers", api_address, stored.managers or ()),
         size_bytes=default.size_bytes if stored.size_bytes is None else stored.size_bytes,
         inodes=default.inodes if stored.inodes is None else stored.inodes,
         budget_bytes=stored.budget_bytes,
         metrics_listen=overrides.metrics_listen or stored.metrics_listen,
         service_ids=None if service_ids is None else IdRange.parse(service_ids),
+        keep_alive=overrides.keep_alive
+        or _parse_each("keep_alive", check_service_name, stored.keep_alive),
         docker_plugin=overrides.docker_plugin or _path("docker_plugin", stored.docker_plugin),
         engine_socket=overrides.engine_socket or _path("engine_socket", stored.engine_socket),
     )
@@ -202,8 +210,8 @@ def _path(setting: str, text: str | None) -> Path | None:
         raise InvalidRequest(f"{setting} {error.message}") from None
 
 
-def _managers(texts: Sequence[str]) -> tuple[str, ...]:
+def _parse_each(setting: str, parse: Callable[[str], str], texts: Sequence[str]) -> tuple[str, ...]:
     try:
-        return tuple(map(api_address, texts))
+        return tuple(map(parse, texts))
     except InvalidRequest as error:
-        raise InvalidRequest(f"managers: {error.message}") from None
+        raise InvalidRequest(f"{setting}: {error.message}") from None

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from strongroom.agent.output import OK, USAGE, fail, log_to_stderr, note
 from strongroom.cluster.protocol.addresses import api_address
+from strongroom.cluster.protocol.ids import check_service_name
 from strongroom.cluster.protocol.parsing import flag, path_flag
 
 if TYPE_CHECKING:
@@ -67,6 +68,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="uids and gids that services may have on this node (default: the cluster's range)",
     )
     parser.add_argument(
+        "--keep-alive",
+        action="append",
+        type=flag(check_service_name),
+        metavar="SERVICE",
+        help="keep HTTP connections to this service's socket open; repeatable; not for a program "
+        "whose forked processes share a client",
+    )
+    parser.add_argument(
         "--docker-plugin",
         type=path_flag,
         nargs="?",
@@ -109,6 +118,7 @@ def run(arguments: argparse.Namespace, *, unisolated: bool = False) -> int:
         managers=tuple(arguments.manager) if arguments.manager else None,
         metrics_listen=arguments.metrics_listen,
         service_ids=arguments.service_ids,
+        keep_alive=tuple(arguments.keep_alive) if arguments.keep_alive else None,
         docker_plugin=arguments.docker_plugin,
         engine_socket=arguments.engine_socket,
     )

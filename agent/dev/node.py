@@ -8,6 +8,7 @@ program and the lab can turn on `AgentConfig.unisolated`.
 import asyncio
 import os
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 from strongroom.agent import linux
@@ -49,8 +50,8 @@ def _try_isolating(secrets: Path) -> None:
     os.setresuid(ids.last, ids.last, ids.last)
 
 
-def main(name: str, join_address: str) -> int:
-    """Run the node until it is killed."""
+def main(name: str, join_address: str, *keep_alive: str) -> int:
+    """Run the node until it is killed. Further arguments are the setting `keep_alive`."""
     if not dev_paths.get_dev_directory():
         return fail("only `strongroom dev` starts this program", USAGE)
     log_to_stderr()
@@ -59,9 +60,9 @@ def main(name: str, join_address: str) -> int:
     isolation = find_isolation(secrets)
     checks = harden_process()
     print_result(f"{isolation}\n")
-    config = AgentConfig(given_root=secrets)
+    config = AgentConfig(given_root=secrets, keep_alive=keep_alive)
     if isolation != dev_paths.FULL_ISOLATION:
-        config = AgentConfig(mounts=MountKind.GIVEN, given_root=secrets, unisolated=True)
+        config = replace(config, mounts=MountKind.GIVEN, unisolated=True)
     try:
         token = JoinToken.read(SecretBytes(sys.stdin.buffer.read()))
         join([join_address], token, name, DataDirectory(config.data_dir))

@@ -50,7 +50,9 @@ class DockerPlugin:
             config.run_dir, policies, engine, group, clock.monotonic_s, self.follow
         )
         self._volumes = Volumes(config, table, deliveries.may_serve, self._gate)
-        self._sockets = VolumeSockets(self._volumes, VolumeApi(config, table, deliveries.may_serve))
+        self._sockets = VolumeSockets(
+            self._volumes, VolumeApi(config, table, deliveries.may_serve), config.keep_alive
+        )
         admission = Admission(self._volumes, deliveries, engine, self._gate)
         self._held = HeldContainers(self._volumes, admission, engine, clock.monotonic_s)
         self._containers = Containers(

@@ -8,7 +8,7 @@ service's present files. So whatever restricts a volume, such as a signing polic
 
 import asyncio
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -41,12 +41,15 @@ class _Listening(NamedTuple):
     directory: int
     """A descriptor of its own, because the socket's path goes through it."""
     access: Access
+    keep_alive: bool
 
 
 class VolumeSockets:
     """The sockets of this agent's volumes, by volume name."""
 
-    def __init__(self, volumes: Volumes, api: VolumeApi) -> None:
+    def __init__(self, volumes: Volumes, api: VolumeApi, keep_alive: Collection[str]) -> None:
+        """`keep_alive`: the names of the services whose connections stay open."""
+        self._keep_alive = keep_alive
         self._volumes = volumes
         self._api = api
         self._open: dict[str, _Listening] = {}
@@ -68,11 +71,13 @@ class VolumeSockets:
                 return
             readable = volume.mode & 0o444
             access = Access(*volume.owner, readable | readable >> 1, None)  # connecting is writing
-            if name in self._open and self._open[name].access == access:
+            keep_alive = volume.service in self._keep_alive
+            listening = self._open.get(name)
+            if listening and (listening.access, listening.keep_alive) == (access, keep_alive):
                 return
             await self._close(name)
             if (directory := self._volumes.open_directory(name)) is not None:
-                await self._listen(name, directory, access)
+                await self._listen(name, directory, access, keep_alive=keep_alive)
 
     async def close(self, name: str) -> None:
         """Stop listening in a volume."""
@@ -84,7 +89,7 @@ class VolumeSockets:
         for name in list(self._open):
             await self.close(name)
 
-    async def _listen(self, name: str, directory: int, access: Access) -> None:
+    async def _listen(self, name: str, directory: int, access: Access, *, keep_alive: bool) -> None:
         def answer(request: Mapping[str, object]) -> SecretBytes:
             return answer_request(self._api, self._find_service(name), request)
 
@@ -92,7 +97,7 @@ class VolumeSockets:
             return vault.answer(self._api, self._find_service(name), method, target)
 
         path = Path(f"/proc/self/fd/{directory}/{SOCKET}")
-        server = LocalServer(path, access, answer, answer_vault)
+        server = LocalServer(path, access, answer, answer_vault, keep_alive=keep_alive)
         try:
             with suppress(FileNotFoundError):
                 os.unlink(SOCKET, dir_fd=directory)  # of a killed agent
@@ -100,7 +105,7 @@ class VolumeSockets:
         except BaseException:
             os.close(directory)
             raise
-        self._open[name] = _Listening(server, directory, access)
+        self._open[name] = _Listening(server, directory, access, keep_alive)
 
     async def _close(self, name: str) -> None:
         if (listening := self._open.pop(name, None)) is not None:

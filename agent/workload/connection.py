@@ -4,9 +4,10 @@ Nothing here blocks or loops: `advance` does one step, and `agent.workload.serve
 turn it is. No answer is cached, so a withdrawal or a rotation holds for the next request. The next
 request is read only after the last response has been sent.
 
-An idle connection has no timeout, because some clients (Python's `http.client`) fail on a
-connection that the server has closed. The exception is the first pause after a hand-written
-request, whose sender may be reading until the end of the connection.
+A connection ends with the response to the last request that has arrived. If it stayed open, the
+workers of a program that forks would inherit it, and read each other's responses. With
+`Endpoint.keep_alive` it does stay open, and without a timeout, because some clients (Python's
+`http.client`) fail on a connection that the server has closed.
 """
 
 import json
@@ -14,7 +15,7 @@ import math
 import select
 import socket
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Final
 
@@ -23,7 +24,7 @@ import structlog
 from strongroom.agent.local_http import REQUEST_LIMIT
 from strongroom.agent.workload.call import PROTOCOL_VERSION
 from strongroom.agent.workload.peers import Peer, attested
-from strongroom.agent.workload.requests import HttpRequest, RequestReader
+from strongroom.agent.workload.requests import HttpRequest, RequestReader, starts_with_head
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -31,13 +32,12 @@ log = structlog.get_logger()
 
 REQUEST_TIMEOUT_S = 5.0
 """To send a request and take its response."""
-FIRST_IDLE_TIMEOUT_S = 1.0
-"""After the first response, unless the request came from an HTTP library."""
 _READ_SIZE: Final = 4_096
 """Small, because it limits the parsing that one step does."""
 _HTTP_HEAD: Final = (
     b"HTTP/1.1 %d \r\ncontent-type: application/json\r\ncontent-length: %d\r\n%b\r\n"
 )
+_CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 _BLANK_LINES: Final = b"\r\n"
 """Ignored between requests (RFC 9112 §2.2)."""
 _NOTHING: Final = memoryview(b"")
@@ -56,6 +56,8 @@ class Endpoint:
     peers: frozenset[int] | None
     answer: Answer
     answer_http: HttpAnswer | None
+    keep_alive: bool
+    """Whether an HTTP connection may wait for a request that has not arrived yet."""
 
 
 class Connection:
@@ -72,7 +74,7 @@ class Connection:
         self.is_idle = False
         """Between a response and the first byte of the next request."""
         self.peer: Peer | None = None
-        """Set once the connection is kept alive."""
+        """Set once the connection stays open after a response."""
         self.response_bytes = 0
         """The size of the response that is not completely sent yet."""
         self._socket = accepted
@@ -81,8 +83,8 @@ class Connection:
         self._held = ExitStack()
         self._pipelined = b""
         self._unsent = _NOTHING
-        self._idle_timeout_s: float | None = None
-        """After the present response. None: it is the last."""
+        self._stays_open = False
+        """After the present response."""
 
     @property
     def awaited_events(self) -> int:
@@ -101,13 +103,6 @@ class Connection:
                 self._send()
         except BlockingIOError:
             return
-
-    def has_input(self) -> bool:
-        """Return whether bytes wait to be read."""
-        try:
-            return bool(self._socket.recv(1, socket.MSG_PEEK))
-        except OSError:
-            return False
 
     def restart_timeout(self) -> None:
         """Give the peer the whole time of a request, from now on."""
@@ -132,8 +127,8 @@ class Connection:
         try:
             request = self._reader.feed(received)
             if request is None:
-                return
-            if isinstance(request, HttpRequest):
+                response = _CONTINUE if self._reader.take_expectation() else b""
+            elif isinstance(request, HttpRequest):
                 response = self._answer_http(request, may_keep=may_keep)
             else:
                 with attested(self._socket, self._endpoint.peers):
@@ -146,26 +141,39 @@ class Connection:
     def _answer_http(self, request: HttpRequest, *, may_keep: bool) -> bytes:
         answer = self._endpoint.answer_http
         assert answer is not None  # noqa: S101  # else the reader does not allow HTTP
+        self._pipelined = request.rest.lstrip(_BLANK_LINES)
+        self._stays_open = (
+            request.persistent
+            and (may_keep or self.peer is not None)
+            and self._expects_another_request()
+        )
         if self.peer is not None:
             self.peer.require_running()
-            self._idle_timeout_s = math.inf if request.persistent else None
-        elif request.persistent and may_keep:
+        elif self._stays_open:
             self.peer = self._held.enter_context(attested(self._socket, self._endpoint.peers))
-            self._idle_timeout_s = math.inf if request.from_library else FIRST_IDLE_TIMEOUT_S
         else:
             with attested(self._socket, self._endpoint.peers):
                 pass
         status, content = answer(request.method, request.target)
-        self._pipelined = request.rest.lstrip(_BLANK_LINES)
         head = self._http_head(status, len(content))
         return head if request.method == "HEAD" else head + content.reveal()
+
+    def _expects_another_request(self) -> bool:
+        if self._endpoint.keep_alive or starts_with_head(self._pipelined):
+            return True
+        received = self._pipelined + self._peek(REQUEST_LIMIT)
+        return starts_with_head(received.lstrip(_BLANK_LINES))
+
+    def _peek(self, size: int) -> bytes:
+        try:
+            return self._socket.recv(size, socket.MSG_PEEK)
+        except OSError:
+            return b""
 
     def _refuse(self, error: ClusterError, request: object) -> bytes:
         """Return the response that ends the connection."""
         log.info("local.refused", socket=self._endpoint.path, code=error.code)
-        self._idle_timeout_s = None
-        with suppress(OSError):  # closing with unread input would reset the connection
-            self._socket.recv(4 * REQUEST_LIMIT)
+        self._stays_open = False
         if not self._reader.is_http:
             return _line(ok=False, code=error.code, message=error.message)
         content = json.dumps({"errors": [error.message]}).encode()
@@ -174,21 +182,26 @@ class Connection:
         return head if is_head else head + content
 
     def _http_head(self, status: int, size: int) -> bytes:
-        closing = b"connection: close\r\n" if self._idle_timeout_s is None else b""
+        closing = b"" if self._stays_open else b"connection: close\r\n"
         return _HTTP_HEAD % (status, size, closing)
 
     def _send(self) -> None:
         self._unsent = self._unsent[self._socket.send(self._unsent) :]
         if self._unsent:
             return
+        was_interim = self._unsent.obj is _CONTINUE
         self._unsent, self.response_bytes = _NOTHING, 0  # an empty view would retain the value
-        if self._idle_timeout_s is None:
+        if was_interim:
+            return
+        if not self._stays_open:
             self.is_finished = True
+            if self._peek(1):  # closing with unread input would reset the connection
+                self._socket.recv(4 * REQUEST_LIMIT)
         elif self._pipelined:
             self.restart_timeout()
         else:
             self.is_idle = True
-            self.deadline = self._now() + self._idle_timeout_s
+            self.deadline = math.inf
 
 
 def _line(**fields: object) -> bytes:

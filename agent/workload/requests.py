@@ -20,6 +20,7 @@ from strongroom.cluster.protocol.errors import MalformedMessage
 
 _HTTP_START: Final = re.compile(rb"[\w-]+ ")
 _HEAD_END: Final = b"\r\n\r\n"
+_ANY_HEAD_END: Final = re.compile(rb"\n\r?\n")
 
 
 class HttpRequest(NamedTuple):
@@ -29,8 +30,6 @@ class HttpRequest(NamedTuple):
     target: str
     persistent: bool
     """Whether another request may follow on the connection."""
-    from_library: bool
-    """Whether it has a header that HTTP libraries send and hand-written requests do not."""
     rest: bytes
     """What was received after its end."""
 
@@ -68,6 +67,15 @@ class RequestReader:
         if request is not None:
             self._partial = None
         return request
+
+    def take_expectation(self) -> bool:
+        """Return True, once for a request, if its body waits for a 100 (RFC 9110 §10.1.1)."""
+        return self._partial is not None and self._partial.take_expectation()
+
+
+def starts_with_head(received: bytes) -> bool:
+    """Return whether these bytes begin like an HTTP request, and have the end of its headers."""
+    return bool(_HTTP_START.match(received) and _ANY_HEAD_END.search(received))
 
 
 def decode_line(line: bytes) -> Mapping[str, object]:
@@ -132,6 +140,9 @@ class _AnyRequest:
                 for name, value in event.headers:
                     fields[name] = fields[name] + b"," + value if name in fields else value
                 self._head = _describe(event.method, event.target, event.http_version, fields, b"")
+                is_too_long = int(fields.get(b"content-length", 0)) > REQUEST_LIMIT
+                if is_too_long and self._http.they_are_waiting_for_100_continue:
+                    raise h11.RemoteProtocolError("the request is too long")
             elif isinstance(event, h11.Data):
                 self._body_bytes += len(event.data)
                 if self._body_bytes > REQUEST_LIMIT:
@@ -142,6 +153,13 @@ class _AnyRequest:
                 raise h11.RemoteProtocolError("the connection ended")
         return None
 
+    def take_expectation(self) -> bool:
+        """Return whether the client waits for a 100, and record it as sent."""
+        is_waiting = self._http.they_are_waiting_for_100_continue
+        if is_waiting:
+            self._http.send(h11.InformationalResponse(status_code=100, headers=[]))
+        return is_waiting
+
 
 def _describe(
     method: bytes, target: bytes, version: bytes, fields: Mapping[bytes, bytes], rest: bytes
@@ -151,5 +169,4 @@ def _describe(
     persistent = (
         version == b"1.1" and b"close" not in connection and b"transfer-encoding" not in fields
     )
-    from_library = b"accept-encoding" in fields or b"keep-alive" in connection
-    return HttpRequest(method.decode(), target.decode(), persistent, from_library, rest)
+    return HttpRequest(method.decode(), target.decode(), persistent, rest)

@@ -3,8 +3,9 @@
 A service can only exhaust its own socket:
 
 - Callers beyond MAX_CONNECTIONS wait in the kernel's queue, where they cost the agent nothing.
-- Only MAX_KEPT_ALIVE connections are kept alive, and the others end after one response. So the
-  queue always moves, and no idle connection has to be closed while its client begins a request.
+- Only MAX_KEPT_ALIVE connections stay open after a response, for pipelined requests or with
+  `keep_alive`. So the queue always moves, and no idle connection has to be closed while its client
+  begins a request.
 - The connections of a socket are in an epoll set of their own, which returns them in rotation, one
   step each. The event loop sees one descriptor, and gives it TURN_S however many callers it has.
 
@@ -55,11 +56,17 @@ class LocalServer:
     """Serves one socket until closed. The caller owns it and closes it."""
 
     def __init__(
-        self, path: Path, access: Access, answer: Answer, http: HttpAnswer | None = None
+        self,
+        path: Path,
+        access: Access,
+        answer: Answer,
+        http: HttpAnswer | None = None,
+        *,
+        keep_alive: bool = False,
     ) -> None:
         self._path = path
         self._access = access
-        self._endpoint = Endpoint(str(path), access.peers, answer, http)
+        self._endpoint = Endpoint(str(path), access.peers, answer, http, keep_alive)
         self._listener: _Listener | None = None
 
     async def start(self) -> None:
@@ -228,11 +235,9 @@ class _Listener:
         self._timer = None
         now = self._loop.time()
         for connection in [one for one in self._open if one.deadline <= now]:
-            if connection in self._postponed or (connection.is_idle and connection.has_input()):
-                continue
-            if not connection.is_idle:
+            if connection not in self._postponed:
                 log.info("local.connection_dropped", socket=self._endpoint.path)
-            self._drop(connection)
+                self._drop(connection)
         self._resume_postponed()
         self._set_accepting(accepting=len(self._open) < MAX_CONNECTIONS)
         if not self._open:

@@ -70,7 +70,9 @@ class WorkloadServer:
         _make_passable(self._directory)
         self.socket_path(name).parent.mkdir(mode=0o750)
 
-    async def open(self, service: str, name: str, uid: int, gid: int) -> Path:
+    async def open(
+        self, service: str, name: str, uid: int, gid: int, *, keep_alive: bool = False
+    ) -> Path:
         """Listen for a service and return the path. Only processes with its uid are answered."""
         path = self.socket_path(name)
         if service in self._servers:
@@ -79,11 +81,18 @@ class WorkloadServer:
         path.parent.mkdir(exist_ok=True)
         os.chown(path.parent, -1, gid)
         path.parent.chmod(0o750)
-        await self.open_at(path, service, uid, gid, frozenset({uid}))
+        await self.open_at(path, service, uid, gid, frozenset({uid}), keep_alive=keep_alive)
         return path
 
     async def open_at(
-        self, path: Path, service: str, uid: int, gid: int, peers: frozenset[int] | None
+        self,
+        path: Path,
+        service: str,
+        uid: int,
+        gid: int,
+        peers: frozenset[int] | None,
+        *,
+        keep_alive: bool = False,
     ) -> None:
         """Listen on a path that only this service can reach, for example in a given volume.
 
@@ -96,6 +105,7 @@ class WorkloadServer:
             access,
             lambda request: answer_request(self._source, service, request),
             lambda method, target: vault.answer(self._source, service, method, target),
+            keep_alive=keep_alive,
         )
         await server.start()
         self._servers[service] = server
@@ -236,6 +246,7 @@ class ServiceSockets:
 
     async def _start(self, service_id: str, owner: _Owner) -> None:
         name, uid, gid = owner
+        keep_alive = name in self._config.keep_alive
         if self._config.unisolated:
             uid, gid = os.geteuid(), os.getegid()
         try:
@@ -243,13 +254,15 @@ class ServiceSockets:
                 if service_id not in self._placed:
                     self._workloads.make_directory(name)
                     self._placed[service_id] = name
-                await self._workloads.open(service_id, name, uid, gid)
+                await self._workloads.open(service_id, name, uid, gid, keep_alive=keep_alive)
             else:
                 # The directory is a volume that only this service's containers mount.
                 directory = self._config.socket_root / name
                 path = directory / "workload.sock"
                 group = directory.stat().st_gid
-                await self._workloads.open_at(path, service_id, os.geteuid(), group, None)
+                await self._workloads.open_at(
+                    path, service_id, os.geteuid(), group, None, keep_alive=keep_alive
+                )
         except (ClusterError, OSError) as error:
             log.warning("workload.no_socket", service=name, reason=str(error))
             return

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.client.output import ExitCode, complain, say
 from strongroom.cluster.protocol import dev_paths
+from strongroom.cluster.protocol.ids import check_service_name
+from strongroom.cluster.protocol.parsing import flag
 
 if TYPE_CHECKING:
     from strongroom.cluster.dev.cluster import DevCluster
@@ -32,8 +34,16 @@ examples:
 def add_commands(parser: Parser) -> None:
     """Add the flags of `strongroom dev`."""
     parser.description, parser.epilog = _DESCRIPTION, _EPILOG
-    parser.usage = "%(prog)s [-h] [-q] [-- COMMAND ...]"
+    parser.usage = "%(prog)s [-h] [-q] [--keep-alive SERVICE] [-- COMMAND ...]"
     parser.add_argument("-q", "--quiet", action="store_true", help="print only warnings and errors")
+    parser.add_argument(
+        "--keep-alive",
+        action="append",
+        type=flag(check_service_name),
+        metavar="SERVICE",
+        help="keep HTTP connections to this service's socket open; repeatable; not for a program "
+        "whose forked processes share a client",
+    )
     parser.add_argument(
         "words",
         metavar="COMMAND",
@@ -52,7 +62,9 @@ def _run(args: Namespace) -> int:
         return complain("a dev cluster has its own context; leave out --context", ExitCode.USAGE)
     if args.words and not (command and command[0]):
         return complain("give a command after --, or leave -- out for a shell", ExitCode.USAGE)
-    return run_in_dev_cluster(command, lambda cluster: _announce(cluster, args))
+    return run_in_dev_cluster(
+        command, lambda cluster: _announce(cluster, args), args.keep_alive or ()
+    )
 
 
 def _announce(cluster: "DevCluster", args: Namespace) -> None:

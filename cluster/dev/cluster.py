@@ -51,7 +51,7 @@ _NOT_INHERITED: Final = (
 class DevCluster:
     """The processes of one dev cluster."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, keep_alive: Sequence[str]) -> None:
         self.directory = directory
         self.page_address = ""
         self.isolation = ""
@@ -60,6 +60,7 @@ class DevCluster:
         """Whether the kernel may move the store and the keys to swap."""
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self._admin_socket = str(directory / "run/strongroom/admin.sock")
+        self._keep_alive = keep_alive
         self._clock = Clock()
         self._deadline_s = self._clock.monotonic_s() + START_TIMEOUT_S
 
@@ -76,7 +77,7 @@ class DevCluster:
             manager = ["manager", "run", "--name", MANAGER, "--advertise", HOST]
             manager += ["--api-listen", api, "--join-listen", join, "--peer-listen", peer]
             self._spawn("manager", "strongroom", [*manager, "--log-format", "text"])
-            self._spawn("agent", "strongroom.agent.dev.node", [NODE, join])
+            self._spawn("agent", "strongroom.agent.dev.node", [NODE, join, *self._keep_alive])
             self._spawn("page", "strongroom.cluster.cli.dev_page", [])
             self._create_cluster()
         self._send("page", b"")

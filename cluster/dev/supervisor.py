@@ -43,10 +43,13 @@ class _Stopped(BaseException):
         self.number = number
 
 
-def run_in_dev_cluster(command: Sequence[str], announce: Callable[[DevCluster], None]) -> int:
+def run_in_dev_cluster(
+    command: Sequence[str], announce: Callable[[DevCluster], None], keep_alive: Sequence[str]
+) -> int:
     """Run a command, or without one the user's shell; return its exit code.
 
-    `announce` is called when the cluster is ready. Call this in a process without threads.
+    `announce` is called when the cluster is ready. `keep_alive`: the agent's setting. Call this
+    in a process without threads.
     """
     # A signal that the caller ignores, as nohup does, stays ignored.
     watched = {one for one in _ENDING | _FROM_KEYBOARD if signal.getsignal(one) != signal.SIG_IGN}
@@ -58,7 +61,7 @@ def run_in_dev_cluster(command: Sequence[str], announce: Callable[[DevCluster], 
     try:
         supervisor = os.fork()
         if supervisor == 0:
-            _run_supervisor(parent, DevCluster(directory), command, announce, watched)
+            _run_supervisor(parent, DevCluster(directory, keep_alive), command, announce, watched)
         while (code := _reap_children().get(supervisor)) is None:
             received = signal.sigwaitinfo(watched)
             if _should_forward(received):

@@ -2,7 +2,7 @@
 declare -gA _strongroom_words=(
     ["strongroom"]="--context --version dev init join unlock status ui doctor secret config service rollout node image events token operator sign-on team project context key ca audit backup store upgrade hook manager compose lab completion"
     ["strongroom-agent"]="run join trust get ls export exec spiffe doctor"
-    ["strongroom dev"]="--quiet"
+    ["strongroom dev"]="--quiet --keep-alive"
     ["strongroom init"]="--engine --trust-domain --operator --node-ttl --service-ttl --unlock-key-file --service-ids --context --admin-socket"
     ["strongroom join"]="--manager --token-file --unlock-key-file --admin-socket"
     ["strongroom unlock"]="--unlock-key-file --key-file --detach --admin-socket"
@@ -173,7 +173,7 @@ declare -gA _strongroom_words=(
     ["strongroom lab reset"]="--directory --runtime --port"
     ["strongroom lab bundle"]="--output"
     ["strongroom completion"]=""
-    ["strongroom-agent run"]="--config --data-dir --run-dir --mounts --given-root --socket-root --manager --service-ids --docker-plugin --engine-socket --metrics-listen"
+    ["strongroom-agent run"]="--config --data-dir --run-dir --mounts --given-root --socket-root --manager --service-ids --keep-alive --docker-plugin --engine-socket --metrics-listen"
     ["strongroom-agent join"]="--manager --token-file --name --data-dir"
     ["strongroom-agent trust"]="--token-file --manager --data-dir"
     ["strongroom-agent get"]="--newline --socket"

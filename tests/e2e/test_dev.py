@@ -38,8 +38,8 @@ def user(tmp_path):
         yield made
 
 
-def run_script(user, script, before=(), stdin=b""):
-    process = user.start(*before, STRONGROOM, "dev", "--", "bash", "-ec", script)
+def run_script(user, script, before=(), stdin=b"", flags=()):
+    process = user.start(*before, STRONGROOM, "dev", *flags, "--", "bash", "-ec", script)
     stdout, stderr = process.communicate(stdin, timeout=TIMEOUT_S)
     return subprocess.CompletedProcess(script, process.returncode, stdout, stderr.decode())
 
@@ -174,13 +174,16 @@ def test_root_of_a_container_gets_its_files_and_is_told_what_is_missing(user):
     script = f"""{CREATE}
 cat "$STRONGROOM_DEV/secrets/web/db"
 strongroom-agent exec --service web -- strongroom-agent get db
+curl -qfsS --unix-socket "$STRONGROOM_DEV/run/strongroom-agent/workload/web/workload.sock" \
+    -o /dev/null -w '%{{num_connects}}' 'http://localhost/v1/sys/{{health,init}}' >connections
 strongroom service update web --on-change-signal HUP --health-process --detach >&2
 until strongroom service ps web | grep -q "process checks need isolated"; do sleep 0.5; done
 printf new | strongroom secret rotate db --detach >&2
 until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5; done
 """
-    done = run_script(user, script, NO_NAMESPACES)
+    done = run_script(user, script, NO_NAMESPACES, flags=("--keep-alive", "web"))
     assert (done.returncode, done.stdout) == (0, b"c4nary-value" * 2), done.stderr
+    assert (user.home / "connections").read_text() == "10", "the second request made none"
     (line,) = (line for line in done.stderr.splitlines() if line.startswith("No isolation"))
     assert "has no /run/secrets" in line
     assert user.find_leftovers() == []

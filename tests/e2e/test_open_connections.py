@@ -1,4 +1,4 @@
-"""Real clients keep their connection to a service's socket, and see every change on it."""
+"""With `--keep-alive`, real clients keep their connection, and see every change on it."""
 
 import contextlib
 import json
@@ -48,7 +48,8 @@ for line in sys.stdin:
 
 @pytest.fixture
 def cluster():
-    with running_cluster(agents=1) as running:
+    with running_cluster() as running:
+        running.add_agent(flags=("--keep-alive", "red"))
         running.create_secret("credential", b"one")
         running.create_secret("db", b"first")
         running.create_service("red", UID, "credential", "db")

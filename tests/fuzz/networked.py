@@ -148,7 +148,9 @@ def _local_connection(data: bytes) -> None:
     while data:
         if plain := requests._PlainGet().parse(data):
             assert plain == requests._AnyRequest().feed(data)
-        request = reader.feed(data) or reader.feed(b"")
+        request = reader.feed(data)
+        reader.take_expectation()
+        request = request or reader.feed(b"")
         data = request.rest if isinstance(request, requests.HttpRequest) else b""
 
 
@@ -281,6 +283,7 @@ TARGETS: Final = (
         (
             b"GET /v1/secret/c4n4ry77 HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n" * 2,
             b"PUT /v1/auth/a/login HTTP/1.1\r\nHost: x\r\nContent-Length: 8\r\n\r\nc4n4ry77",
+            b"PUT / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 8\r\n\r\n",
             b"LIST /v1/secret HTTP/1.1\nHost: x\n\nGET / HTTP/1.0\r\n\r\n",
         ),
         words=(

@@ -381,10 +381,13 @@ class RunningCluster:
         steps = manager.admin_steps("/admin/join", body)
         assert steps[-1] == {"done": True}, steps
 
-    def add_agent(self, labels: Mapping[str, str] | None = None, name: str = "") -> AgentProcess:
+    def add_agent(
+        self, labels: Mapping[str, str] | None = None, name: str = "", flags: Sequence[str] = ()
+    ) -> AgentProcess:
         """Join and start an agent, and wait until the managers call it ready."""
         name = name or f"n{len(self.agents) + 1}"
         agent = AgentProcess(name, self.base / name, self.env, self.scripts)
+        agent.argv += flags
         self.agents.append(agent)
         token = self.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
         agent.join(token, [manager.join for manager in self.managers])

@@ -19,6 +19,11 @@ def test_managers_have_the_port_of_sessions(tmp_path: Path) -> None:
     assert config == load(Overrides(managers=("10.0.0.1:7443", "m2:1"), run_dir=Path("/r")))
 
 
+def test_keep_alive_flags_replace_the_list_of_the_file(tmp_path):
+    assert loaded(tmp_path, 'keep_alive = ["web", "db"]').keep_alive == ("web", "db")
+    assert load(Overrides(keep_alive=("api",)), tmp_path / "agent.toml").keep_alive == ("api",)
+
+
 @pytest.mark.parametrize(
     ("content", "said"),
     [
@@ -26,6 +31,8 @@ def test_managers_have_the_port_of_sessions(tmp_path: Path) -> None:
         ('data_dir = "$HOME/srv"', "data_dir takes a path; the variable"),
         ('managers = ["https://m1"]', "managers: .*without https://"),
         ('managers = "m1"', "managers takes a list"),
+        ('keep_alive = "web"', "keep_alive takes a list"),
+        ('keep_alive = ["web,db"]', "keep_alive: the service name is not valid"),
         ("run_dir = 5", "run_dir takes a string"),
         ("run_dir = x", "line 1"),
     ],

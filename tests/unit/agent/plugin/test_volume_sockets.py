@@ -2,6 +2,7 @@
 
 import asyncio
 import stat
+from dataclasses import replace
 
 import pytest
 
@@ -55,6 +56,7 @@ async def test_the_socket_follows_the_files_and_outlasts_the_agent(node):
 @pytest.mark.threat("T-173")
 async def test_open_connection_gets_nothing_after_the_signature_is_withdrawn(node):
     request = b"GET /v1/secret/a HTTP/1.1\r\nHost: x\r\nConnection: keep-alive\r\n\r\n"
+    node.config = replace(node.config, keep_alive=("red",))
     node.store(team(GOOD))
     async with node.agent():
         assert await node.start("app", GOOD, socket="true") == ""
@@ -64,6 +66,26 @@ async def test_open_connection_gets_nothing_after_the_signature_is_withdrawn(nod
             await node.assign(team(withdrawn=(GOOD,)))
             await until(lambda: not node.values())
             assert await client.send(request).response() == (503, None, False)
+
+
+@pytest.mark.threat("T-173")
+async def test_connections_stay_open_only_while_the_agent_names_the_volumes_service(node):
+    async def stays_open():
+        client = Client(node.path / ".workload.sock")
+        with client.socket:
+            client.send(b"GET /v1/secret/a HTTP/1.1\r\nHost: x\r\n\r\n")
+            status, _, stays = await client.response()
+        assert status == 200
+        return stays
+
+    node.store()
+    node.config = replace(node.config, keep_alive=("blue", "v"))
+    async with node.agent():
+        assert await node.start("app", GOOD, socket="true") == ""
+        assert not await stays_open()
+    node.config = replace(node.config, keep_alive=("red",))
+    async with node.agent():
+        assert await stays_open()
 
 
 async def test_a_volume_has_no_socket_by_default(node):

@@ -26,6 +26,7 @@ def get(name="db", *headers, method="GET", version="1.1"):
 
 
 POOLED = get("db", "Accept-Encoding: gzip")
+BOTH_MODES = pytest.mark.parametrize("keep_alive", [False, True])
 
 
 class Client:
@@ -64,7 +65,8 @@ class Client:
 class Sockets:
     """The sockets of services red and blue, and the order in which they answered."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, keep_alive):
+        self.keep_alive = keep_alive
         self.values = {
             "red": {"db": b"red", "other": b"other", "big": BIG},
             "blue": {"db": b"blue"},
@@ -74,7 +76,9 @@ class Sockets:
         self.answered = []
 
     async def open(self, service):
-        return await self.server.open(service, service, os.geteuid(), os.getegid())
+        return await self.server.open(
+            service, service, os.geteuid(), os.getegid(), keep_alive=self.keep_alive
+        )
 
     def connect(self, service="red"):
         self.clients.append(Client(self.server.socket_path(service)))
@@ -82,8 +86,13 @@ class Sockets:
 
 
 @pytest.fixture
-async def sockets(tmp_path_factory, monkeypatch):
-    made, answer = Sockets(tmp_path_factory.mktemp("s")), vault.answer
+def keep_alive():
+    return True
+
+
+@pytest.fixture
+async def sockets(tmp_path_factory, monkeypatch, keep_alive):
+    made, answer = Sockets(tmp_path_factory.mktemp("s"), keep_alive), vault.answer
 
     def counted(source, service, method, target):
         made.answered.append((service, target.rpartition("/")[2]))
@@ -91,7 +100,6 @@ async def sockets(tmp_path_factory, monkeypatch):
 
     monkeypatch.setattr(vault, "answer", counted)
     monkeypatch.setattr(connection, "REQUEST_TIMEOUT_S", 60.0)
-    monkeypatch.setattr(connection, "FIRST_IDLE_TIMEOUT_S", 60.0)
     await made.open("red")
     await made.open("blue")
     yield made
@@ -132,22 +140,14 @@ async def test_open_connection_follows_rotation_withdrawal_and_removal(sockets):
         get("db", "Transfer-Encoding: chunked", "Content-Length: 3") + b"0\r\n\r\n",
     ],
 )
+@BOTH_MODES
 async def test_nothing_is_answered_after_a_last_request(sockets, sent):
     client = sockets.connect().send(sent + get("other"))
     assert await client.response() == (200, "red", False)
     assert await client.has_ended()
 
 
-@pytest.mark.parametrize("sent", [get(), get() + b"\n", get().replace(b"\r", b"")])
-async def test_hand_written_request_can_read_until_the_end(sockets, monkeypatch, sent):
-    monkeypatch.setattr(connection, "FIRST_IDLE_TIMEOUT_S", 0.0)
-    client = sockets.connect().send(sent)
-    assert (await client.response())[:2] == (200, "red")
-    assert await client.has_ended()
-
-
 async def test_client_that_cannot_reconnect_outlasts_every_timeout(sockets, monkeypatch):
-    monkeypatch.setattr(connection, "FIRST_IDLE_TIMEOUT_S", 0.0)
     poller = http.client.HTTPConnection("localhost")
 
     def poll():
@@ -198,6 +198,7 @@ async def test_unclear_framing_ends_the_connection(sockets, sent):
     assert await client.has_ended()
 
 
+@BOTH_MODES
 async def test_pipelined_requests_are_answered_in_order_after_the_input_ends(sockets):
     client = sockets.connect().send((get() + get("other")) * 100)
     client.socket.shutdown(socket.SHUT_WR)

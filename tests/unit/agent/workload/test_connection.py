@@ -1,0 +1,113 @@
+"""When an HTTP connection ends by default, and `Expect: 100-continue`."""
+
+import asyncio
+import subprocess
+
+import pytest
+
+from strongroom.agent.workload import connection, server
+from tests.support.node import PYTHON
+from tests.unit.agent.workload.test_server_keep_alive import (  # noqa: F401  # a fixture
+    BOTH_MODES,
+    POOLED,
+    get,
+    run_loop,
+    sockets,
+)
+
+# ruff: noqa: F811  # the imported fixture is a parameter
+
+# The child's request comes first, and the parent is the first to read a response.
+FORKING = """
+import http.client, json, os, socket, sys
+class Client(http.client.HTTPConnection):
+    def connect(self):
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.connect(sys.argv[1])
+client = Client("localhost")
+client.request("GET", "/v1/secret/db")
+client.getresponse().read()
+if os.fork() == 0:
+    client.request("GET", "/v1/secret/other")
+    os._exit(0)
+os.wait()
+client.request("GET", "/v1/secret/db")
+print(json.load(client.getresponse())["data"]["value"], end="")
+"""
+
+
+@pytest.fixture
+def keep_alive():
+    return False
+
+
+@pytest.mark.threat("T-173")
+@pytest.mark.control("T-173", without="agent/workload/connection.py::_expects_another_request")
+async def test_forked_program_gets_another_value_only_on_an_open_connection(sockets, monkeypatch):
+    command = [PYTHON, "-IS", "-c", FORKING, sockets.server.socket_path("red")]
+    assert await asyncio.to_thread(subprocess.check_output, command, timeout=60) == b"red"
+    monkeypatch.setattr(connection.Connection, "_expects_another_request", lambda _self: True)
+    assert await asyncio.to_thread(subprocess.check_output, command, timeout=60) == b"other"
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        get(),
+        POOLED,
+        get("db", "Connection: keep-alive"),
+        get().replace(b"\r", b""),
+        get() + b"\r\n" * 5_000,
+        get() + b"\0",
+        get() + get()[:-2],
+    ],
+    ids=["plain", "library", "keep-alive", "no CR", "blank lines", "C string", "half a request"],
+)
+async def test_connection_ends_with_the_response_to_its_only_request(sockets, sent):
+    client = sockets.connect().send(sent)
+    assert await client.response() == (200, "red", False)
+    assert await client.has_ended()
+
+
+@pytest.mark.parametrize("size", [100, 4_094, 4_096, 4_097, 10_000])
+@pytest.mark.parametrize("gap", [b"", b"\r\n"])
+async def test_received_requests_are_answered_wherever_a_read_divides_them(sockets, size, gap):
+    padded = get("db", "X: " + "x" * (size - len(get("db", "X: "))))
+    client = sockets.connect().send(gap.join([padded, padded, get("other")]))
+    responses = [await client.response() for _ in range(3)]
+    assert responses == [(200, "red", True), (200, "red", True), (200, "other", False)]
+    assert await client.has_ended()
+
+
+@pytest.mark.threat("T-174")
+async def test_no_waiting_caller_fails(sockets):
+    clients = [sockets.connect() for _ in range(server.MAX_CONNECTIONS + 64)]
+    await run_loop()
+    responses = await asyncio.gather(*(client.send(POOLED).response() for client in clients))
+    assert set(responses) == {(200, "red", False)}
+
+
+@BOTH_MODES
+@pytest.mark.parametrize("earlier", [0, 1])
+async def test_client_that_expects_100_gets_it_once(sockets, keep_alive, earlier):
+    head = get("db", "Expect: 100-Continue", "Content-Length: 2")
+    client = sockets.connect().send(get() * earlier + head)
+    for _ in range(earlier):
+        assert await client.response() == (200, "red", True)
+    assert (client.received or await client.more()) == b"HTTP/1.1 100 Continue\r\n\r\n"
+    client.received = b""
+    client.send(b"\n")
+    await run_loop()
+    assert await client.send(b"\n").response() == (200, "red", keep_alive)
+
+
+async def test_http_1_0_gets_no_100(sockets):
+    client = sockets.connect()
+    client.send(get("db", "Expect: 100-continue", "Content-Length: 2", version="1.0"))
+    await run_loop()
+    assert await client.send(b"{}").response() == (200, "red", False)
+
+
+async def test_body_that_is_too_long_is_refused_before_it_is_sent(sockets):
+    client = sockets.connect().send(get("db", "Expect: 100-continue", "Content-Length: 70000"))
+    assert await client.response() == (400, None, False)
