@@ -1,10 +1,11 @@
 """Measures a program's KV read on its agent's socket, beside one OpenBao on a unix socket.
 
-    python -m tests.bench.peers.local_reads [--full]
+    python -m tests.bench.peers.local_reads [--full] [--publish]
 
 OpenBao gets its fastest setup: one server, storage in memory, no TLS and no audit device. Its token
 may read that one secret. The agent audits no read either: the manager recorded the delivery to the
-node once. Both get the same requests from `local_callers`, in alternating rounds.
+node once. Both get the same requests from `local_callers`, in alternating rounds. So beside the
+agent's default, which closes each connection, OpenBao keeps its connections.
 """
 
 import argparse
@@ -17,8 +18,9 @@ import statistics
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from subprocess import check_output
@@ -30,13 +32,15 @@ from tests.bench.peers import local_callers
 from tests.bench.peers.local_callers import Job, Outcome
 from tests.bench.peers.openbao import PROGRAM
 from tests.bench.peers.sides import CannotRun
+from tests.bench.published import publish
 from tests.bench.rows import Row, as_report
 from tests.bench.stage import SECRET, SERVICE, UID, VALUE_BYTES, end_in_order, processor_s
 from tests.support.running import Process, running_cluster, wait_until
 
 TARGET: Final = f"/v1/secret/data/{SECRET}"
-LOADS: Final = ((16, True), (64, True), (16, False), (64, False))
-"""The number of callers, and whether they keep their connections."""
+SECTION: Final = "socket"
+CALLERS: Final = (16, 64)
+KEPT_SERVICE: Final = "kept-alive"
 WARM_UP_S: Final = 0.3
 
 
@@ -74,14 +78,24 @@ def rows(*, full: bool) -> list[Row]:
         raise CannotRun("an agent needs root")
     rounds, seconds = (7, 1.0) if full else (3, 0.5)
     value = base64.b64encode(os.urandom(VALUE_BYTES * 3 // 4)).decode()
-    with _agent(value) as ours, _openbao(PROGRAM, value) as peer:
-        for server in (ours, peer):
+    found: list[Row] = []
+    with _agent(value) as (default, kept), _openbao(PROGRAM, value) as peer:
+        for server in (default, kept, peer):
             sample(server, 16, WARM_UP_S, keep_alive=True)
-        return [row for load in LOADS for row in _compare(ours, peer, load, rounds, seconds)]
+        for ours, suffix, keep_alive in (
+            (default, "", True),
+            (kept, ", --keep-alive", True),
+            (default, ", a connection each read", False),
+        ):
+            for callers in CALLERS:
+                work = f"read 1 KB on the local socket, {callers} callers{suffix}"
+                measure = partial(sample, callers=callers, seconds=seconds, keep_alive=keep_alive)
+                found += _compare(work, ours, peer, measure, rounds)
+    return found
 
 
 def sample(server: Server, callers: int, seconds: float, *, keep_alive: bool) -> Sample:
-    """Run one round."""
+    """Run one round. Without `keep_alive`, the callers send `Connection: close`."""
     job = Job(
         str(server.socket), server.uid, TARGET, server.token, server.value,
         callers, keep_alive, seconds,
@@ -94,15 +108,12 @@ def sample(server: Server, callers: int, seconds: float, *, keep_alive: bool) ->
 
 
 def _compare(
-    ours: Server, peer: Server, load: tuple[int, bool], rounds: int, seconds: float
+    work: str, ours: Server, peer: Server, measure: Callable[[Server], Sample], rounds: int
 ) -> Iterator[Row]:
-    callers, keep_alive = load
-    work = f"read 1 KB on the local socket, {callers} callers"
-    work += "" if keep_alive else ", a connection each read"
     samples: dict[Server, list[Sample]] = {ours: [], peer: []}
     for turn in range(rounds):
         for server in (peer, ours) if turn % 2 else (ours, peer):
-            samples[server].append(sample(server, callers, seconds, keep_alive=keep_alive))
+            samples[server].append(measure(server))
             sys.stderr.write(f"{work}: {server.name} {samples[server][-1].rate:.0f}\n")
     for server, found in samples.items():
         note = f"{server.note}; {_describe_cost(found)}"
@@ -124,15 +135,19 @@ def _describe_cost(samples: Sequence[Sample]) -> str:
 
 
 @contextlib.contextmanager
-def _agent(value: str) -> Iterator[Server]:
-    with running_cluster(agents=1) as cluster:
-        (agent,) = cluster.agents
+def _agent(value: str) -> Iterator[list[Server]]:
+    """Yield two sockets of one agent: with its defaults, and with `--keep-alive`."""
+    note = "by the caller's uid; the delivery to the node is audited, a read is not"
+    with running_cluster() as cluster:
+        agent = cluster.add_agent(flags=("--keep-alive", KEPT_SERVICE))
         cluster.create_secret(SECRET, value.encode())
-        cluster.create_service(SERVICE, UID, SECRET)
-        path = agent.run_dir / "workload" / SERVICE / "workload.sock"
-        wait_until(path.exists, "the service has its socket")
-        note = "by the caller's uid; the delivery to the node is audited, a read is not"
-        yield Server("Strongroom", note, agent.pid, path, UID, "none", value)
+        servers = []
+        for uid, service in enumerate((SERVICE, KEPT_SERVICE), UID):
+            cluster.create_service(service, uid, SECRET)
+            path = agent.run_dir / "workload" / service / "workload.sock"
+            wait_until(path.exists, "the service has its socket")
+            servers.append(Server("Strongroom", note, agent.pid, path, uid, "none", value))
+        yield servers
 
 
 @contextlib.contextmanager
@@ -188,4 +203,9 @@ if __name__ == "__main__":
     end_in_order()
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--full", action="store_true", help="repeat more")
-    sys.stdout.write(as_report(rows(full=parser.parse_args().full)) + "\n")
+    parser.add_argument("--publish", action="store_true", help="write the page of benchmarks")
+    arguments = parser.parse_args()
+    measured = rows(full=arguments.full)
+    if arguments.publish:
+        publish(SECTION, measured)
+    sys.stdout.write(as_report(measured) + "\n")

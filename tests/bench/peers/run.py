@@ -58,12 +58,12 @@ def main(arguments: list[str]) -> int:
         memory = _memory(sides)
         samples = compare(sides, amount, rounds, losses)
         rows = [*rows_of(sides, samples), *memory, *missing]
-    if "openbao" in asked.only:
-        rows += _local_reads(full=asked.full)
-    save(rows, LATEST)
+    local = _local_reads(full=asked.full) if "openbao" in asked.only else []
+    save(rows + local, LATEST)
     if asked.publish:
         publish("peers", rows)
-    sys.stdout.write(as_report(rows) + "\n")
+        publish(local_reads.SECTION, local)
+    sys.stdout.write(as_report(rows + local) + "\n")
     return 0
 
 

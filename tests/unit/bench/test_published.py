@@ -57,6 +57,7 @@ def test_publishing_a_section_rewrites_summary_chart_and_readme(copy):
         *compared(Work.LOSE_LEADER, "s", 0.5, "OpenBao with default timing", 11, 22)[1:],
         *compared("memory, server", "MB", 120, "Docker Swarm", 60, 0.5),
     ]
+    publish("socket", [], copy)
     publish("peers", rows, copy)
     page = text_of(copy, PAGE)
     assert "| 1,500/s | 1,000/s (1.5) |  | at least 2 times OpenBao: **missed** |" in page
