@@ -18,6 +18,7 @@ from strongroom.cluster.control.rules.responses import (
 )
 from strongroom.cluster.control.rules.restored import has_former_certificate
 from strongroom.cluster.control.rules.rollout_steps import can_go_back
+from strongroom.cluster.control.rules.versions import pinned_by
 from strongroom.cluster.protocol.api.status import Finding, Fix
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
@@ -77,6 +78,35 @@ def exposed_secrets(view: View, principal: Principal) -> Iterator[Finding]:
         (len(exposed), len(visible), len(named)),
         "secret",
     )
+
+
+def revoked_pins(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield the services that pin a version whose credential a hook has revoked."""
+    pins = list(_find_revoked_pins(view))
+    visible = sorted(
+        (service.name, secret, number)
+        for service, secret, number in pins
+        if in_reach(principal, service.spec.labels)
+    )
+    named = visible[:MAX_NAMED]
+    for name, secret, number in named:
+        yield unhealthy(
+            f"service {name} pins version {number} of secret {secret}, which was revoked; update "
+            f"the service without that pin, see `strongroom service inspect {name}`",
+            about("service", name),
+        )
+    counts = len(pins), len(visible), len(named)
+    yield from _count_rest("pins of versions that were revoked", counts, "service")
+
+
+def _find_revoked_pins(view: View) -> Iterator[tuple[ServiceRecord, str, int]]:
+    """Yield service, secret's name and version. A revoked primary has a finding of its own."""
+    for secret in (stored.record for stored in view.secrets_with_deadlines()):
+        active = (version for version in secret.versions if version.state is VersionState.ACTIVE)
+        if revoked := {version.number for version in active if version.revoked is not None}:
+            for service in view.services.intact(view.service_ids_with_secret(secret.id)):
+                for number in pinned_by(secret.id, [service.record.spec]) & revoked:
+                    yield service.record, secret.name, number
 
 
 def failed_rotations(view: View, principal: Principal) -> Iterator[Finding]:

@@ -238,6 +238,7 @@ class ClusterStatus:
             directory_findings(view, principal),
             self._continued_elsewhere(),
             object_findings.exposed_secrets(view, principal),
+            object_findings.revoked_pins(view, principal),
             object_findings.failed_rotations(view, principal),
             rotation_report.findings(view, principal, self.requests.clock.now_s()),
             self._replacing_authority(),

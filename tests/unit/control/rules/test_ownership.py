@@ -14,8 +14,14 @@ from strongroom.cluster.control.rules import rollout_steps, rotation
 from strongroom.cluster.control.rules.ownership import Ownership
 from strongroom.cluster.control.rules.versions import with_version
 from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.manager.object_findings import revoked_pins
 from strongroom.cluster.protocol.api.secrets import VersionTerms
-from strongroom.cluster.protocol.api.service_specs import HealthDraft, ReferenceDraft, UpdateDraft
+from strongroom.cluster.protocol.api.service_specs import (
+    HealthDraft,
+    ReferenceDraft,
+    ServiceDraft,
+    UpdateDraft,
+)
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -292,6 +298,28 @@ async def test_foreign_pin_does_not_keep_the_old_credential_valid(hooked, protec
     await hooked.start()
     await hooked.carry_out()
     assert (b"first" in hooked.party.accepted) is (protect is None)
+    assert bool(pin_findings(lab)) is (protect is not None)
+
+
+def pin_findings(lab, team="red"):
+    member = Principal(None, team, Role.MEMBER, grants={("team", team): Level.CONTROL})
+    return [finding["why"] for finding in revoked_pins(lab.view, member)]
+
+
+async def test_revoked_pin_is_named_to_its_team_until_it_is_removed(hooked):
+    lab = hooked.control
+    trial = {"labels": RED, "uid": 21_001}
+    await lab.service("trial", references=[ReferenceDraft(source="db", version=1)], **trial)
+    await let_owner_decide(lab)
+    await hooked.start()
+    await hooked.carry_out()
+    (named,) = pin_findings(lab)
+    assert named.startswith("service trial pins version 1 of secret db, which was revoked")
+    (counted,) = pin_findings(lab, "blue")
+    assert counted == "pins of versions that were revoked: 1; an admin sees which"
+    draft = ServiceDraft(references=[ReferenceDraft(source="db")], gid=21_001, **trial)
+    await lab.services.update(lab.context(), "trial", draft)
+    assert pin_findings(lab) == []
 
 
 async def test_scheduled_rotation_says_that_another_team_undid_it(hooked):
