@@ -305,7 +305,11 @@ def _expect_useless(model: Model, seen: Observation, secret: Secret, stolen: set
     valid = stolen & seen.logins.get(secret.name, frozenset())
     numbers = [number for number, one in secret.versions.items() if one.value in valid]
     expect(not valid, "stolen-password-logs-in", f"{what} Redis accepts version {numbers}")
+    # A pinned file stays after its password is revoked.
+    pinned = {(node, name, one.name) for node, name, one, pin in model.references() if pin}
     for place, content in seen.files.items():
+        if secret.hook and place in pinned:
+            continue
         if place[2] == secret.name and not model.nodes[place[0]].evicted:
             expect(content not in stolen, "stolen-value-in-use", f"{what} {'/'.join(place)} has it")
 

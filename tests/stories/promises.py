@@ -103,6 +103,24 @@ def _check_needed_passwords(model: Model, secret: Secret, seen: Observation) -> 
                 yield Violation("revoked-early", f"{what}, which a service pins")
             elif seen.now < version.valid_until:
                 yield Violation("revoked-early", f"{what} during its overlap")
+        elif number in pins:
+            yield from _check_revoked_pin(model, secret, number, seen)
+
+
+def _check_revoked_pin(
+    model: Model, secret: Secret, number: int, seen: Observation
+) -> Iterator[Violation]:
+    """Another team's pin does not keep an exposed password valid, but `status` must tell."""
+    value = secret.versions[number].value
+    is_stored_twice = sum(version.value == value for version in secret.versions.values()) > 1
+    if is_stored_twice and seen.secrets[secret.name].must_rotate:
+        return  # revoked under its other number, so this version is still reported as exposed
+    for name, service in model.services.items():
+        said = f"service {name} pins version {number} of secret {secret.name},"
+        is_named = any(said in finding for finding in seen.findings)
+        if service.references.get(secret.name) == number and not is_named:
+            detail = f"Redis refuses the password of {name}, and status does not say so"
+            yield Violation("revoked-pin-not-reported", detail)
 
 
 def _check_old_passwords(model: Model, secret: Secret, seen: Observation) -> Iterator[Violation]:
@@ -159,7 +177,8 @@ def _check_rotation(model: Model, secret: Secret, seen: Observation) -> Iterator
 def _check_exposure(model: Model, secret: Secret, seen: Observation) -> Iterator[Violation]:
     is_marked = seen.secrets[secret.name].must_rotate
     in_use = {secret.primary, *model.pins(secret, previous_too=False)}
-    exposed = sorted(n for n in in_use if secret.versions[n].value in secret.marked)
+    working = secret.marked & seen.logins[secret.name] if secret.hook else secret.marked
+    exposed = sorted(n for n in in_use if secret.versions[n].value in working)
     if exposed and not (is_marked and any("evicted" in one for one in seen.findings)):
         detail = f"an evicted node had the value of version {exposed[0]} of {secret.name}"
         yield Violation("exposure-not-reported", f"{detail}, and status does not say so")

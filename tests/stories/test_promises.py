@@ -182,6 +182,17 @@ def test_an_exposed_value_stays_marked_under_a_new_number(model):
     assert kinds(model, observation(**again, report={"must_rotate": True})) == set()
 
 
+def test_a_pin_of_an_exposed_password_is_in_status_before_and_after_its_revocation(rotated):
+    rotated.secrets["db"].exposed = rotated.secrets["db"].marked = {"first-db"}
+    rotated.services["export"] = Service("red", (), {"db": 1})
+    assert kinds(rotated, after_rotation()) == {"exposure-not-reported"}
+    revoked = after_rotation(logins=["second"])
+    finding = "service export pins version 1 of secret db, which was revoked"
+    of_another = (finding.replace("export", "batch"), finding.replace("1", "7"))
+    assert kinds(rotated, replace(revoked, findings=of_another)) == {"revoked-pin-not-reported"}
+    assert kinds(rotated, replace(revoked, findings=(finding,))) == set()
+
+
 def test_a_rollback_makes_the_version_before_its_target_the_previous_one(model):
     secret = model.secrets["api-key"]
     for number in (2, 3):
