@@ -231,6 +231,7 @@ def _told_of_rotations(seen: Seen, events: Sequence[Event]) -> dict[str, Any]:
     ends = list(rollouts.values())
     return {
         "gated_rollouts": {state: ends.count(state) for state in sorted(set(ends))},
+        "rollouts_replaced_at_rest": seen.rotations.replaced_at_rest,
         "hook_calls": len(calls(seen.workload.cluster.base)),
         "hooked_versions": len(list(_pushed(events))),
         "hooked_issues": len(seen.rotations.issued),

@@ -119,6 +119,29 @@ def _rollout(change: Change) -> Iterator[str]:
         if left:
             yield f"{name} is rolled back, and {len(left)} tasks are not back"
     yield from _canaries(was, body)
+    if secret is not None and was is not None and was["state"] != body["state"]:
+        yield from (f"{name} {fault}" for fault in _exposed_return(change, secret))
+
+
+def is_paused_by_exposure(rollout: Body) -> bool:
+    """Return whether a rollout says that it waits because its previous version is exposed."""
+    return rollout["state"] == "paused" and "that an evicted node had" in rollout["reason"]
+
+
+def _exposed_return(change: Change, secret: Body) -> Iterator[str]:
+    """Only an operator returns to an exposed version, and no other version is called exposed."""
+    body, number = change.body, change.body["before_version"]
+    if is_paused_by_exposure(body) and not _is_exposed(secret, number):
+        yield f"pauses, although no evicted node had version {number}"
+    # One transaction may carry a rollback and, behind it, the mark.
+    earlier = change.before.get(("secret", body["secret_id"])) or secret
+    is_automatic = body["state"] == "rolling_back" and "taken back by" not in body["reason"]
+    if is_automatic and _is_exposed(earlier, number):
+        yield f"returns by itself to version {number}, which an evicted node had"
+
+
+def _is_exposed(secret: Body, number: int) -> bool:
+    return any(one["number"] == number and one["exposed_at"] for one in secret["versions"])
 
 
 def _canaries(was: Body | None, body: Body) -> Iterator[str]:

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from tests.faults.client import Client
 from tests.faults.history import Operation
+from tests.faults.promises import is_paused_by_exposure
 from tests.faults.sidecars import PROBE
 from tests.faults.third_party import HOOK, Issued, calls, digest_of
 from tests.faults.workload import Workload, finish, key_of, replace_context, version_in
@@ -77,6 +78,7 @@ class Rotations:
     workload: Workload
     issued: list[Issued] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
+    replaced_at_rest: int = 0
     _stop: threading.Event = field(default_factory=threading.Event)
     _threads: list[threading.Thread] = field(default_factory=list)
 
@@ -193,14 +195,22 @@ class Rotations:
     # --- at rest ---
 
     def come_to_rest(self) -> list[str]:
-        """End what is open; return what does not end."""
+        """End what is open, as an operator would; return what does not end.
+
+        A failed rollout pauses rather than return to an exposed version, and a good value must then
+        replace it. `promises.py` judges whether that version was exposed.
+        """
         cluster = self.workload.cluster
         cluster.ok("DELETE", f"/v1/secrets/{HOOKED}/schedule")
         for rollout in self._open():
             if rollout["state"] == "paused":
                 cluster.call("POST", f"/v1/rollouts/{rollout['id']}/resume", {})
         try:
-            wait_until(lambda: not self._open(), "rollouts end", REST_S)
+            wait_until(lambda: all(map(is_paused_by_exposure, self._open())), "rollouts", REST_S)
+            if self._open():
+                self._write(self.workload.client("operator", gives_up=0), "rotate", refused=False)
+                self.replaced_at_rest += 1
+                wait_until(lambda: not self._open(), "the new rollout ends", REST_S)
         except AssertionError:
             return [f"a rollout does not end at rest: {one}" for one in self._open()]
         return []

@@ -19,6 +19,7 @@ def version(number: int, state: str, turn: int = 0) -> Body:
         "created_at": float(number),
         "left_turn": turn,
         "destroyed": False,
+        "exposed_at": None,
     }
 
 
@@ -35,6 +36,7 @@ def rollout(state: str = "running", **more: Any) -> Body:
         "state": state,
         "secret_id": "s",
         "service_id": None,
+        "reason": "",
         "version": 2,
         "spec_number": None,
         "policy": {"canary": 1},
@@ -161,6 +163,31 @@ def test_a_way_back_that_leaves_the_version_is_found() -> None:
     assert judged(HELD, (6, 0.0, [turned, ("secret", "s", back)])) == []
     (fault,) = judged(HELD, (6, 0.0, [turned]))
     assert "goes back, and version 2 is primary" in fault
+
+
+EXPOSED = secret(version(1, "active", 1) | {"exposed_at": 5.0}, version(2, "primary"))
+
+
+def test_only_an_operator_may_return_to_an_exposed_version() -> None:
+    marked = at(6, "secret", "s", EXPOSED)
+    back = secret(version(1, "primary") | {"exposed_at": 5.0}, version(2, "retired", 2))
+
+    def turned(reason: str) -> Event:
+        body = rollout("rolling_back", reason=reason)
+        return (7, 0.0, [("rollout", "r", body), ("secret", "s", back)])
+
+    assert judged(HELD, marked, turned("taken back by admin")) == []
+    assert judged(HELD, turned("unhealthy")) == []
+    (fault,) = judged(HELD, marked, turned("unhealthy"))
+    assert "returns by itself to version 1" in fault
+
+
+def test_a_pause_for_an_exposure_that_did_not_happen_is_found() -> None:
+    reason = "that would return to a version that an evicted node had"
+    paused = at(7, "rollout", "r", rollout("paused", reason=reason))
+    assert judged(HELD, at(6, "secret", "s", EXPOSED), paused) == []
+    (fault,) = judged(HELD, paused)
+    assert "no evicted node had version 1" in fault
 
 
 def test_a_rollout_that_is_rolled_back_with_tasks_left_is_found() -> None:
