@@ -6,8 +6,8 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from strongroom.cluster.protocol.errors import ClusterError
 from tests.faults.cluster import FaultAgent, FaultManager
@@ -18,6 +18,7 @@ from tests.support.running import SCRIPTS, Process
 if TYPE_CHECKING:
     from tests.faults.nemesis import Nemesis
 
+T = TypeVar("T")
 PATIENCE_S: Final = 300.0
 FILES_S: Final = 20.0
 """How long a node may wait for its first files before it is evicted without any."""
@@ -32,7 +33,7 @@ def join_agent(nemesis: "Nemesis") -> Iterator[str]:
         yield "nobody left"
         return
     agent = FaultAgent(name, cluster.base / name, cluster.env, cluster.network)
-    token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
+    token = _create_token(nemesis, "worker")
     argv = [str(SCRIPTS / "strongroom-agent"), "join", "--name", name]
     argv += ["--data-dir", str(agent.data_dir)]
     for manager in cluster.managers:
@@ -67,7 +68,7 @@ def join_manager(nemesis: "Nemesis") -> Iterator[str]:
     if name is None:
         yield "nobody left"
         return
-    token = cluster.ok("POST", "/v1/tokens", {"role": "manager"})["token"]
+    token = _create_token(nemesis, "manager")
     newcomer = FaultManager(name, cluster.base / name, cluster.env, need_etcd(), cluster.network)
     newcomer.argv += cluster.manager_flags
     newcomer.wanted = False
@@ -109,9 +110,9 @@ def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
         yield "nobody left"
         return
     agent = FaultAgent(name, cluster.base / name, cluster.env, cluster.network)
+    token = _create_token(nemesis, "worker")
+    _repeat(nemesis, lambda: agent.join(token, [manager.join for manager in cluster.managers]))
     cluster.evicted.append(agent)
-    token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
-    agent.join(token, [manager.join for manager in cluster.managers])
     agent.start()
     deadline = time.monotonic() + FILES_S
     while agent.read(EVERYWHERE, BOTH) is None and time.monotonic() < deadline:
@@ -120,6 +121,21 @@ def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
     threading.Timer(nemesis.random.uniform(0.0, 0.5), _kill, [struck]).start()
     cluster.ok("POST", f"/v1/nodes/{name}/evict", {"rotate": True})
     yield f"{name}, {struck.name} killed"
+
+
+def _create_token(nemesis: "Nemesis", role: str) -> str:
+    created = _repeat(nemesis, lambda: nemesis.cluster.ok("POST", "/v1/tokens", {"role": role}))
+    return str(created["token"])
+
+
+def _repeat(nemesis: "Nemesis", attempt: Callable[[], T]) -> T:
+    """Repeat a step until it works: the managers may still be starting after the previous fault."""
+    deadline = time.monotonic() + PATIENCE_S
+    while time.monotonic() < deadline:
+        with contextlib.suppress(AssertionError):
+            return attempt()
+        nemesis.rest(0.5)
+    return attempt()
 
 
 def newcomer_state(manager: FaultManager) -> str:
