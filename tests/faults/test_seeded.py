@@ -1,40 +1,38 @@
-"""One short run of faults with a fixed seed, as CI has it; `make faults` runs longer ones."""
+"""CI's short run of faults on three managers; `make faults` has every fault and a restore."""
 
 import json
-import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from tests.support.etcd_cluster import need_etcd
 from tests.support.faketime import need_faketime
 
-MINUTES = os.environ.get("FAULT_MINUTES", "3")
-SEED = os.environ.get("FAULT_SEED", "11")
+FAULTS = {
+    "kill-leader", "kill-agent", "pause-leader", "leader-alone", "power-loss-all", "evict-agent",
+}  # fmt: skip
+"""No more than `runner.LEAST_FAULTS`, so that each strikes however slow the machine is."""
+TASKS = {"backup", "rotate-record-key", "rotate-root-key"}
 
 
 @pytest.mark.slow
-@pytest.mark.extended
 @pytest.mark.needs_root
-def test_everything_holds_under_faults(tmp_path: Path) -> None:
-    """Linearizable histories, ordered watches, receipts before deliveries, converged agents, whole
-    chains, through every kind of fault that the seed draws."""
+def test_everything_holds_under_faults(tmp_path):
     need_etcd()
     need_faketime()
-    if os.geteuid() != 0:
-        pytest.skip("namespaces and disks need root")
-    argv = [sys.executable, "-m", "tests.faults", "--minutes", MINUTES, "--seed", SEED]
-    done = subprocess.run(
-        [*argv, "--output", str(tmp_path)], capture_output=True, text=True, check=False
-    )
+    argv = [sys.executable, "-m", "tests.faults", "--managers", "3", "--clients", "3"]
+    argv += ["--minutes", "1", "--seed", "11", "--overlap", "0", "--output", str(tmp_path)]
+    argv += ["--only", ",".join(sorted(FAULTS | TASKS))]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr[-20_000:]
     counts = json.loads((tmp_path / "latest.json").read_text())
-    # What a run does in its minutes depends on the machine; it must have done something.
-    assert sum(counts["faults"].values()) > 5
+    assert counts["faults"].keys() == FAULTS
+    assert counts["maintenance"].keys() >= {"backup-whole", *TASKS - {"backup"}}
+    # The cluster felt the faults.
+    assert counts["resent"] > 0
+    assert counts["duty_terms"] > 1
+    # How much it does meanwhile depends on the machine; the judges must have seen something.
     assert counts["outcomes"]["ok"] > 50
     assert counts["probe_deliveries"] > 5
     assert counts["revisions_judged"] > 20
-    assert len(counts["maintenance"]) > 5
-    assert counts["restore"]["operations"] > 20
