@@ -1,6 +1,7 @@
 """Which modules a module names in its import statements, wherever in the file they stand."""
 
 import ast
+import functools
 from collections.abc import Iterator
 
 
@@ -11,7 +12,7 @@ def imported_modules(module: ast.Module, *, for_types_too: bool = True) -> Itera
     only a type checker imports.
     """
     skipped = set() if for_types_too else _type_checking_nodes(module)
-    for node in ast.walk(module):
+    for node in _import_statements(module):
         if node in skipped:
             continue
         match node:
@@ -28,6 +29,12 @@ def is_within(name: str, package: str) -> bool:
     return name == package or name.startswith(package + ".")
 
 
+@functools.cache
+def _import_statements(module: ast.Module) -> list[ast.stmt]:
+    return [node for node in ast.walk(module) if isinstance(node, ast.Import | ast.ImportFrom)]
+
+
+@functools.cache
 def _type_checking_nodes(module: ast.Module) -> set[ast.AST]:
     return {
         inner
