@@ -172,7 +172,7 @@ async def test_command_that_hangs_is_ended_and_the_agent_goes_on(config: AgentCo
         red = msgspec.structs.replace(
             service("red", ("a", 1), uid=UID),
             on_change_command=("sh", "-c", f"echo $$ > {began}; exec sleep 3600"),
-            on_change_timeout_s=1.0,
+            on_change_timeout_s=3.0,
         )
         async with placed(config, red) as manager:
             await rotate(manager, red)
