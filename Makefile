@@ -2,6 +2,7 @@
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
+MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 PYTHON ?= python3
 PY := .venv/bin/python
@@ -15,7 +16,7 @@ PARALLEL_SLOW ?= -n 2 --dist loadfile --no-loadscope-reorder
 
 .PHONY: help
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-24s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: venv
 venv: ## Make or refresh .venv from the hash-pinned lock
@@ -26,30 +27,39 @@ tools: ## Unpack this distribution's etcd and libfaketime into .tools; nothing i
 	@tools/keep_ownership.sh tools/unpack_tools.sh
 
 .PHONY: test-tools
-test-tools: venv ## Get all that the slow tests need besides: other etcds, compose, cosign, conda's Python
+test-tools: venv ## Get all that the slow tests need besides: other etcds, compose, cosign, conda's Python, clients
 	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --compose
 	@tools/keep_ownership.sh tools/setup_cosign.sh
 	@tools/keep_ownership.sh tools/setup_conda.sh conda-python \
 		"python=$$($(PY) -c 'import sysconfig; print(sysconfig.get_python_version())')"
+	@tools/keep_ownership.sh tools/setup_peers.sh clients
 
 .PHONY: lab
 lab: venv ## Run `strongroom lab` (ARGS=--list names its scenarios, ARGS=--help the rest)
 	@tools/keep_ownership.sh tools/unpack_tools.sh --etcd-only
 	@STRONGROOM_LAB_STARTED_BY=make tools/keep_ownership.sh .venv/bin/strongroom lab $(ARGS)
 
+# Of the tests that start a cluster, only two are here: the main job, and the search for a value that leaked.
+QUICK := tests/adversarial/test_canary.py tests/e2e/test_chain.py \
+	tests/architecture tests/property tests/simulation tests/unit tests/vectors
+
 .PHONY: test
-test: venv tools ## Run every test that is not marked slow
-	@$(PYTEST) $(if $(ARGS),,$(PARALLEL)) -m "not slow and not release" $(ARGS)
+test: venv tools ## Run the quick tests; with ARGS="PATH ...", those below PATH that are not marked slow
+	@$(PYTEST) $(if $(ARGS),,$(PARALLEL) $(QUICK)) -m "not slow and not release" $(ARGS)
+
+.PHONY: test-all
+test-all: ## Run every test, in the parts listed below (PARTS="release stories" for some; needs root)
+	@tools/test_all.sh $(PARTS)
+
+include tests/parts.mk
 
 .PHONY: test-slow
 test-slow: test-tools ## Run the tests marked slow
-	@tools/keep_ownership.sh tools/setup_peers.sh clients
 	@$(PYTEST) $(if $(ARGS),-m slow $(ARGS),$(PARALLEL_SLOW) -m "slow and not alone")
 	@$(if $(ARGS),,$(PYTEST) -m "slow and alone")
 
 .PHONY: test-release
-test-release: venv tools ## Run releases 0.1.0 and 0.2.0 beside this checkout: their commands, agents and data keep working
-	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd
+test-release: test-tools ## Run every earlier release beside this checkout: its commands, agents and data keep working
 	@tools/keep_ownership.sh tools/setup_release.sh "$(PYTHON)"
 	@$(PYTEST) tests/release $(ARGS)
 
@@ -113,7 +123,7 @@ test-client: venv tools ## Generate a client from the OpenAPI file, and use it a
 	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.release.generated_client
 
 .PHONY: coverage
-coverage: venv tools ## Run the tests of `make test` and show which branches they miss
+coverage: venv tools ## Run the tests that are not marked slow and show which branches they miss
 	@tools/keep_ownership.sh $(PY) -m coverage run -m pytest -m "not slow and not release" $(ARGS)
 	@$(PY) -m coverage report
 
@@ -131,7 +141,7 @@ test-install: ## Install from a wheel and a git URL in a minimal Debian root; ru
 
 .PHONY: test-containers
 test-containers: venv tools ## Build the images and test the lab in containers, in an engine of its own (needs root)
-	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --registry
+	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --registry --compose
 	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m pytest tests/containers $(ARGS)
 
 .PHONY: bench

@@ -10,19 +10,8 @@ import pytest
 
 from tests.support.clock import ManualClock
 from tests.support.entropy import SeededEntropy
+from tests.support.skips import summarize_skips
 
-SKIPS_ALLOWED_IN_CI: tuple[tuple[str, str], ...] = (
-    # (start of the test's node id, why it may be skipped where CI is set)
-    ("tests/architecture/test_shell_support.py", "zsh and groff are not everywhere; bash is"),
-    ("tests/architecture/test_systemd_units.py", "containers and minimal roots have no systemd"),
-    ("tests/e2e/test_systemd.py", "containers and minimal roots have no systemd"),
-    ("tests/e2e/test_ui.py", "only .ci/run installs the browser"),
-    ("tests/e2e/test_database_rotation.py", "only .ci/run installs the servers"),
-    ("tests/e2e/test_urgent_rotation.py", "only .ci/run installs the servers"),
-    ("tests/unit/hook/test_mariadb.py", "only .ci/run installs the server"),
-    ("tests/unit/hook/test_postgresql.py", "only .ci/run installs the server"),
-    ("tests/unit/hook/test_redis.py", "only .ci/run installs the server"),
-)
 NEVER_RERUN = ("tests/unit/", "tests/property/", "tests/fuzz/")
 """A failure here is a fault, however rare: a second run with other inputs would hide it."""
 
@@ -68,6 +57,14 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.write_line(f"replay with SEED={SEED}")
 
 
+def pytest_unconfigure(config: pytest.Config) -> None:
+    """End with what the skipped tests lack, below pytest's own summary."""
+    reporter = config.pluginmanager.get_plugin("terminalreporter")
+    if reporter is not None and (skipped := reporter.stats.get("skipped")):
+        reasons = [report.longrepr[2].removeprefix("Skipped: ") for report in skipped]
+        reporter.write_line(summarize_skips(reasons))
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Fail a skipped test where CI is set."""
@@ -88,8 +85,6 @@ def _fail_if_skipped_in_ci(report: pytest.TestReport | pytest.CollectReport) -> 
     """Turn a skip into a failure: in CI everything a test needs is at hand, or the set-up broke."""
     if not (report.skipped and os.environ.get("CI")) or hasattr(report, "wasxfail"):
         return
-    if any(report.nodeid.startswith(start) for start, _reason in SKIPS_ALLOWED_IN_CI):
-        return
     report.outcome = "failed"
     report.longrepr = f"skipped in CI, where skips fail: {report.longrepr}"
 
@@ -103,11 +98,7 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Honour EXTENDED=no, exempt tests from `--reruns`, and skip what needs root for others."""
-    if os.environ.get("EXTENDED") == "no":
-        extended = {item for item in items if item.get_closest_marker("extended") is not None}
-        config.hook.pytest_deselected(items=list(extended))
-        items[:] = [item for item in items if item not in extended]
+    """Exempt tests from `--reruns`, and skip what needs root for others."""
     for item in items:
         if item.nodeid.startswith(NEVER_RERUN) and item.config.pluginmanager.has_plugin(
             "rerunfailures"

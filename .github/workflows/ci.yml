@@ -1,4 +1,4 @@
-# The make targets of .ci/run, one job each. `make lint-workflows` checks this file.
+# The parts of `make test-all`, one job each. `make lint-workflows` checks this file.
 name: CI
 
 on:
@@ -17,43 +17,53 @@ defaults:
   run:
     shell: bash
 
-env:
-  PYTEST_ADDOPTS: --reruns 1 --max-suite-reruns 3 --rerun-show-tracebacks
-
 jobs:
   debian:
-    name: ${{ matrix.command }} (Python ${{ matrix.python }})
+    name: ${{ matrix.part }} (Python ${{ matrix.python }})
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
+        python: ["3.11"]
+        part:
+          - static
+          - quick
+          - slow
+          - end-to-end
+          - hostile
+          - alone
+          - containers
+          - release
+          - stories
+          - package
+          - newest-python
+          - extended
+          - extended-containers
+          - extended-release
+          - new-docker
+          - new-etcd
+          - inputs
+          - random
+          - readme
         include:
-          - {python: "3.11", command: make lint type lint-workflows}
-          - {python: "3.11", command: make test}
-          - {python: "3.12", command: make test}
-          - {python: "3.13", command: make test}
-          - {python: "3.14", command: make test}
-          - {python: "3.11", command: make test-slow}
-          - {python: "3.11", command: make test-release}
-          - {python: "3.11", command: make test-wheel}
-          - {python: "3.11", command: make test-containers}
-          - {python: "3.11", command: make test-fresh}
-          - {python: "3.11", command: make test-install}
-          - {python: "3.11", command: make property}
-          - {python: "3.11", command: make stories SEED=1}
-          - {python: "3.11", command: make fuzz SECONDS_EACH=1}
-          - {python: "3.11", command: make test-client}
+          - {python: "3.12", part: quick}
+          - {python: "3.13", part: quick}
+          - {python: "3.14", part: quick}
     container:
       image: python:${{ matrix.python }}-bookworm
       # The tests mount, create namespaces and run a container engine.
       options: --privileged --init
+      # The container's root is an overlay, on which the tests' engine cannot keep its layers.
+      volumes: [/var/tmp]
+    env:
+      PYTHON: python3 # the image's, not Debian's
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # earlier releases are unpacked from the history
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2 # for conda-forge's cosign, actionlint and Python
+      - uses: mamba-org/setup-micromamba@v3 # for conda-forge's cosign, actionlint and Python
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -61,7 +71,15 @@ jobs:
         run: chown -R 0:0 .
       - run: tools/install_test_packages.sh
       - run: make test-tools
-      - run: ${{ matrix.command }}
+      - name: Download the etcd releases that Debian does not package
+        if: matrix.part == 'new-etcd'
+        run: |
+          for version in 3.6.14 3.7.1; do
+            name=etcd-v$version-linux-amd64
+            curl -fsSL "https://github.com/etcd-io/etcd/releases/download/v$version/$name.tar.gz" | tar -xz -C /opt
+            echo "STRONGROOM_TEST_ETCD_3${version:2:1}=/opt/$name/etcd" >>"$GITHUB_ENV"
+          done
+      - run: make test-all PARTS=${{ matrix.part }}
 
   ubuntu:
     name: the lab and the chain on Ubuntu

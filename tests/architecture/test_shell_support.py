@@ -47,7 +47,7 @@ def test_bash_completes(root: Path, words: str, some: set[str], never: set[str])
     assert not never & found
 
 
-@pytest.mark.skipif(shutil.which("zsh") is None, reason="zsh is not installed")
+@pytest.mark.skipif(shutil.which("zsh") is None, reason="no zsh")
 @pytest.mark.parametrize(("words", "some", "never"), TRIED)
 def test_zsh_completes(root: Path, words: str, some: set[str], never: set[str]) -> None:
     """Of what it is given the shell itself leaves out what does not begin with the word."""
@@ -58,7 +58,7 @@ def test_zsh_completes(root: Path, words: str, some: set[str], never: set[str]) 
         assert not never & found
 
 
-@pytest.mark.skipif(shutil.which("fish") is None, reason="fish is not installed")
+@pytest.mark.skipif(shutil.which("fish") is None, reason="no fish")
 @pytest.mark.parametrize(("words", "some", "never"), TRIED)
 def test_fish_completes(root: Path, words: str, some: set[str], never: set[str]) -> None:
     file = root / "packaging" / "completion" / "strongroom.fish"
@@ -101,7 +101,7 @@ def test_every_command_has_a_manual_page(root: Path) -> None:
         assert f'.SS "{command}"'.replace("-", "\\-") in text, command
 
 
-@pytest.mark.skipif(shutil.which("groff") is None, reason="groff is not installed")
+@pytest.mark.skipif(shutil.which("groff") is None, reason="no groff")
 def test_roff_takes_every_page_without_a_warning(root: Path) -> None:
     pages = sorted(map(str, (root / "packaging" / "man").glob("*.1")))
     for page in pages:

@@ -12,8 +12,8 @@ import pytest
 from tests.support.preloaded import MODULES
 
 SKIPS = {
-    "call": "import pytest\ndef test_it() -> None:\n    pytest.skip('why')\n",
-    "mark": "import pytest\n@pytest.mark.skip(reason='why')\ndef test_it() -> None: ...\n",
+    "call": "import pytest\ndef test_it() -> None:\n    pytest.skip('no zsh; get it')\n",
+    "mark": "import pytest\n@pytest.mark.skip('needs root')\ndef test_it() -> None: ...\n",
     "module": "import pytest\npytest.skip('why', allow_module_level=True)\n",
 }
 OTHERS = {
@@ -21,7 +21,6 @@ OTHERS = {
         "import pytest\n@pytest.mark.xfail(reason='why')\n"
         "def test_it() -> None:\n    assert False\n"
     ),
-    "extended": "import pytest\n@pytest.mark.extended\ndef test_it() -> None: ...\n",
     "draw": (
         "def test_it(entropy) -> None:\n"
         "    print('drew', entropy.token(8).hex(), entropy.uniform(0, 1))\n"
@@ -33,7 +32,7 @@ def run(root: Path, directory: Path, **environment: str) -> tuple[int, str]:
     """Run a file for each of them under our conftest; return pytest's exit code and output."""
     for name, source in {**SKIPS, **OTHERS}.items():
         (directory / f"test_{name}.py").write_text(source)
-    ours = {"CI", "EXTENDED", "SEED", "PYTEST_ADDOPTS"}
+    ours = {"CI", "SEED", "PYTEST_ADDOPTS"}
     inherited = {name: value for name, value in os.environ.items() if name not in ours}
     result = subprocess.run(
         [
@@ -56,7 +55,7 @@ def by_person(root: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[int
 
 @pytest.fixture(scope="module")
 def in_ci(root: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[int, str]:
-    return run(root, tmp_path_factory.mktemp("ci"), SEED="7", CI="true", EXTENDED="no")
+    return run(root, tmp_path_factory.mktemp("ci"), SEED="7", CI="true")
 
 
 def outcomes(output: str, name: str) -> set[str]:
@@ -80,11 +79,11 @@ def test_expected_failure_is_no_skip(in_ci: tuple[int, str]) -> None:
     assert outcomes(in_ci[1], "expected") == {"XFAIL"}, in_ci[1]
 
 
-def test_extended_tests_run_unless_they_are_left_out(
-    by_person: tuple[int, str], in_ci: tuple[int, str]
-) -> None:
-    assert outcomes(by_person[1], "extended") == {"PASSED"}, by_person[1]
-    assert outcomes(in_ci[1], "extended") == set(), in_ci[1]
+def test_last_line_names_what_skipped_tests_lack(by_person: tuple[int, str]) -> None:
+    assert by_person[1].splitlines()[-1] == (
+        "3 skipped: root is needed (run with sudo); why; missing zsh; "
+        "to install on Debian, run: sudo tools/install_test_packages.sh && make test-tools"
+    )
 
 
 def test_seed_replays_the_draws(
@@ -104,7 +103,7 @@ def test_failure_names_its_seed(in_ci: tuple[int, str]) -> None:
 
 def test_ci_reruns_only_tests_of_real_processes(root: Path, tmp_path: Path) -> None:
     """With the options of `.ci/run`, on tests that fail only the first time."""
-    (options,) = re.findall(r'PYTEST_ADDOPTS="(.*)"', (root / ".ci/run").read_text())
+    (options,) = re.findall(r'reruns="(.*)"', (root / ".ci/steps.sh").read_text())
     expected = {"unit": "FAILED", "property": "FAILED", "fuzz": "FAILED", "e2e": "PASSED"}
     for suite in expected:
         (tmp_path / "tests" / suite).mkdir(parents=True)

@@ -19,9 +19,7 @@ NAMESPACED = re.compile(
     r"|MountFlags|ProcSubset|RuntimeDirectory|DynamicUser)=",
     re.MULTILINE,
 )
-systemd = pytest.mark.skipif(
-    shutil.which("systemd-analyze") is None, reason="systemd is not installed"
-)
+systemd = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd")
 
 
 def unit(root: Path, name: str) -> str:

@@ -9,7 +9,8 @@ from pathlib import Path
 OUTSIDE_CLUSTER = {"agent": "agent", "lab": "lab", "tools": "tools", "bench": "tests/bench"}
 WITHOUT_A_MODULE = {
     "tests/unit/bench/test_counts.py": "counts the work of whole requests",
-    "tests/unit/tools/test_workflow.py": "compares the hosted workflow with .ci/run",
+    "tests/unit/tools/test_workflow.py": "compares the hosted workflow with tests/parts.mk",
+    "tests/unit/tools/test_ci_run.py": "runs .ci/run and tools/test_all.sh",
 }
 
 

@@ -153,9 +153,12 @@ SELF_CHECKS: Final = frozenset(
         # They use the checkout, but bring their own violation.
         "test_bad_file_is_named",
         "test_ci_reruns_only_tests_of_real_processes",
+        "test_ci_runs_every_test_that_is_not_exempt",
         "test_every_check_has_a_violation",
+        "test_every_test_is_in_a_part",
         "test_long_module_is_named",
         "test_missing_file_and_missing_symbol_are_seen",
+        "test_pytest_collects_every_test_function",
         "test_seed_replays_the_draws",
     }
 )

@@ -231,7 +231,7 @@ def test_nothing_is_left_when_the_terminal_closes(user):
     assert user.find_leftovers() == []
 
 
-@pytest.mark.skipif(shutil.which("zsh") is None, reason="zsh is not installed")
+@pytest.mark.skipif(shutil.which("zsh") is None, reason="no zsh")
 def test_callers_shell_has_its_terminal_after_dev_is_killed(user):
     (user.home / ".zshrc").write_text("zshexit() { sleep 1 }")  # it ends after the caller resumes
     terminal = Terminal(user, "bash", "--norc", env=user.environment | {"PS1": "outer> "})

@@ -111,6 +111,7 @@ def test_no_minor_version_is_skipped_and_none_is_undone() -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.new_etcd
 @pytest.mark.needs_root
 def test_three_managers_go_from_3_4_to_3_6() -> None:
     """A node receives a rotation after each restart. One manager is down for a while."""
@@ -159,6 +160,7 @@ def test_three_managers_go_from_3_4_to_3_6() -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.new_etcd
 def test_an_untested_version_runs_with_the_flag() -> None:
     tested, untested = need_etcd_of("3.6"), need_etcd_of("3.7")
     flags = ("--allow-untested-etcd", "3.7")

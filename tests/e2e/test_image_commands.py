@@ -191,7 +191,7 @@ def test_policies_are_set_shown_and_removed(shell):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not (COSIGN.exists() and REGISTRY.exists()), reason="tools/setup_cosign.sh")
+@pytest.mark.skipif(not (COSIGN.exists() and REGISTRY.exists()), reason="no cosign or registry")
 def test_cosign_signs_as_the_page_says_and_nothing_else_of_it_counts(shell):
     with running_registry(shell.home) as address:
         signed, scanned = (push_image(address, "db", author) for author in ("signed", "scanned"))

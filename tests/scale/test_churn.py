@@ -16,7 +16,7 @@ SIZE = "--agents 50 --secrets 500 --services 20 --minutes 0.3 --seed 11 --behind
 def test_files_are_what_the_records_want_after_churn(tmp_path: Path) -> None:
     """Rotations, updates, agents that leave and return and drains, at a size for CI."""
     if os.geteuid() != 0:
-        pytest.skip("a fleet mounts a tmpfs")
+        pytest.skip("needs root: a fleet mounts a tmpfs")
     argv = [sys.executable, "-m", "tests.scale", *SIZE.split(), "--output", str(tmp_path)]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr[-20_000:]

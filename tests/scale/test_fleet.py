@@ -24,7 +24,7 @@ UID = 20_001
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
     if os.geteuid() != 0:
-        pytest.skip("a fleet mounts a tmpfs")
+        pytest.skip("needs root: a fleet mounts a tmpfs")
     with running_cluster() as running:
         running.create_secret(SECRET, b"first")
         running.create_service(SERVICE, UID, SECRET, **{"global": True})

@@ -113,7 +113,7 @@ def chromium_tab(profile: Path) -> Iterator[Tab]:
     """Give a tab of a browser of its own; skip the test where there is no Chromium."""
     program = shutil.which("chromium")
     if program is None:
-        pytest.skip("needs Debian's package chromium")
+        pytest.skip("no chromium; install Debian's package")
     # Chromium refuses its sandbox to root, who runs the tests in CI. It opens our own page only.
     flags = ["--no-sandbox"] if os.geteuid() == 0 else []
     flags += ["--headless=new", "--disable-gpu", "--remote-debugging-port=0"]

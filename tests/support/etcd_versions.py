@@ -24,7 +24,7 @@ def need_etcd_of(minor: str) -> Path:
         printed = subprocess.run([program, "--version"], capture_output=True, check=True).stdout
         if f"etcd Version: {minor}.".encode() in printed:
             return program
-    pytest.skip(f"no etcd {minor}; set {variable} to its path")
+    pytest.skip(f"etcd {minor} is needed (set {variable} to its path)")
 
 
 def etcd_reporting(version: str, path: Path) -> Path:

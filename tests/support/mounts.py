@@ -19,7 +19,7 @@ MEMORY_ONLY = "size=256k,nr_inodes=64,noswap,nosuid,nodev,noexec"
 def require_mounting() -> None:
     """Skip (in CI: fail) where this process may not mount."""
     if not memory.has_capability(linux.CAP_SYS_ADMIN):
-        pytest.skip("needs CAP_SYS_ADMIN to mount a tmpfs")
+        pytest.skip("needs root's CAP_SYS_ADMIN to mount a tmpfs")
 
 
 @contextmanager

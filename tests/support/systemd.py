@@ -122,7 +122,7 @@ def environment(base: Path) -> dict[str, str]:
 def user_systemd(base: Path, variables: dict[str, str] | None = None) -> Iterator[UserSystemd]:
     """Run an instance over `base`, or skip with the reason."""
     if not PROGRAM.exists() or shutil.which("systemd-run") is None:
-        pytest.skip("systemd is not installed")
+        pytest.skip("no systemd")
     variables = variables or {}
     (base / "run").mkdir(mode=0o700)
     (base / "config" / "systemd" / "user").mkdir(parents=True)
@@ -141,7 +141,7 @@ def user_systemd(base: Path, variables: dict[str, str] | None = None) -> Iterato
         )
         instance = UserSystemd(base, child.pid, variables)
         if child.poll() is not None or instance.run("systemctl", "--user", "show").returncode:
-            pytest.skip(f"no user's systemd runs here: {log.read_text()[-200:]}")
+            pytest.skip(f"a user's systemd does not run here: {log.read_text()[-200:]}")
         yield instance
     finally:
         if child.poll() is None:

@@ -21,11 +21,11 @@ def software_tpm(state: Path) -> Iterator[str]:
     """
     for program, package in (("swtpm", "swtpm"), ("systemd-creds", "systemd")):
         if shutil.which(program) is None:
-            pytest.skip(f"{program} is missing: apt-get install {package}")
+            pytest.skip(f"no {program}: apt-get install {package}")
     try:
         ctypes.CDLL("libtss2-tcti-swtpm.so.0")
     except OSError:
-        pytest.skip("systemd has no driver for swtpm: apt-get install libtss2-tcti-swtpm0")
+        pytest.skip("no driver for swtpm: apt-get install libtss2-tcti-swtpm0")
     port = lab_ports()  # the driver looks for the control port right after the other
     state.mkdir(mode=0o700, exist_ok=True)
     ready = state / "pid"

@@ -42,7 +42,7 @@ function fish_prompt; printf 'own> '; end
 @pytest.mark.parametrize("shell", START_FILES)
 def test_shell_reads_the_users_start_files_and_still_uses_the_dev_cluster(shell, tmp_path):
     if shutil.which(shell) is None:
-        pytest.skip(f"{shell} is not installed")
+        pytest.skip(f"no {shell}")
     for name, content in START_FILES[shell].items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(content)

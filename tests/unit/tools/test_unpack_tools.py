@@ -79,7 +79,7 @@ class System:
     def link_programs(self, *names):
         for name in names:
             if (found := shutil.which(name)) is None:
-                pytest.skip(f"{name} is not installed")
+                pytest.skip(f"no {name}")
             (self.bin / name).symlink_to(found)
 
     def offer_etcd(self, version="3.5.16"):

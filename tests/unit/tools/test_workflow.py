@@ -1,4 +1,4 @@
-"""The hosted CI calls the make targets of `.ci/run`, and may only read the repository."""
+"""The hosted CI runs every part of `make test-all`, and may only read the repository."""
 
 import re
 from pathlib import Path
@@ -8,9 +8,8 @@ import yaml
 ROOT = Path(__file__).parents[3]
 WORKFLOW = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
 STEPS = [step for job in WORKFLOW["jobs"].values() for step in job["steps"]]
-COMMANDS = [step["run"] for step in STEPS if "run" in step] + [
-    entry["command"] for entry in WORKFLOW["jobs"]["debian"]["strategy"]["matrix"]["include"]
-]
+COMMANDS = [step["run"] for step in STEPS if "run" in step]
+MATRIX = WORKFLOW["jobs"]["debian"]["strategy"]["matrix"]
 
 
 def find_targets(lines):
@@ -26,22 +25,26 @@ def test_targets_are_found_in_commands_but_not_in_comments():
 
 def test_every_target_and_script_of_the_workflow_exists():
     existing = set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
-    assert {"test", "lint"} < find_targets(COMMANDS) <= existing
+    assert {"test", "test-all"} < find_targets(COMMANDS) <= existing
     scripts = re.findall(r"\btools/\S+", " ".join(COMMANDS))
     assert scripts
     assert [script for script in scripts if not (ROOT / script).is_file()] == []
 
 
-def test_workflow_calls_every_target_of_the_local_ci():
-    local = find_targets((ROOT / ".ci/run").read_text().splitlines())
-    assert "test-slow" in local
-    prerequisites = {"venv", "tools"}
-    assert local - prerequisites - find_targets(COMMANDS) == set(), "add them to ci.yml"
+def test_workflow_runs_every_part():
+    parts = re.findall(r"^part-([a-z-]+):", (ROOT / "tests/parts.mk").read_text(), re.MULTILINE)
+    assert MATRIX["part"] == parts
+
+
+def test_container_engine_gets_a_file_system_that_is_no_overlay():
+    (place,) = re.findall(
+        r"work=\S*mktemp -d (/\S+)/", (ROOT / "tools/container_engine.sh").read_text()
+    )
+    assert place in WORKFLOW["jobs"]["debian"]["container"]["volumes"]
 
 
 def test_workflow_tests_every_python_of_the_classifiers():
-    matrix = WORKFLOW["jobs"]["debian"]["strategy"]["matrix"]["include"]
-    tested = {entry["python"] for entry in matrix if entry["command"] == "make test"}
+    tested = {*MATRIX["python"], *(entry["python"] for entry in MATRIX["include"])}
     assert tested == set(re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text()))
 
 

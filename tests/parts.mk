@@ -1,0 +1,76 @@
+# The parts of `make test-all`. Each can be run singly: `make test-all PARTS="release stories"`.
+# tests/architecture/test_parts.py fails if a test is in none of them.
+
+# These also run in .ci/run.
+
+part-static: ## Lint and types
+	@$(MAKE) lint lint-workflows type
+
+part-quick: ## The tests of `make test`
+	@$(MAKE) test
+
+part-slow: ## The slow tests beside them, most with a real etcd, database or directory
+	@$(MAKE) test-slow ARGS="-m 'slow and not extended' $(QUICK)"
+
+OTHERS := -m 'not (alone or extended)' $(addprefix --ignore ,$(QUICK))
+
+part-end-to-end: ## Real managers, agents and counterparts
+	@$(MAKE) test-slow ARGS="$(PARALLEL_SLOW) $(OTHERS) tests/e2e"
+
+part-hostile: ## Attacks, noise for the decoders, a short fault run on three managers, and a small scale run
+	@$(MAKE) test-slow ARGS="$(OTHERS) tests/adversarial tests/faults tests/fuzz tests/scale tests/stories"
+
+part-alone: ## Tests that need the machine for themselves
+	@$(MAKE) test-slow ARGS="-m alone tests/adversarial/test_floods.py"
+
+part-containers: ## The lab, a user's compose file, the small cluster and `compose adopt`, in Docker 20.10
+	@$(MAKE) test-containers ARGS="-m 'not (extended or new_docker)'"
+
+part-release: ## Every earlier release beside this checkout
+	@$(MAKE) test-release ARGS="-m 'not extended'"
+
+part-stories: ## Four stories with a fixed seed
+	@$(MAKE) stories SEED=1 ARGS="--stories 4 --patience 90 --shrink 8"
+
+# One decoder of each package is fuzzed: that fails if the fuzzer instruments none of their code.
+part-package: ## The wheel, the fuzzer's view of the code, and a client generated from the OpenAPI file
+	@$(MAKE) test-wheel ARGS="tests/unit/protocol tests/unit/pki tests/unit/seal"
+	@$(MAKE) fuzz SECONDS_EACH=1 ARGS="dotenv local-answer"
+	@$(MAKE) test-client
+
+ON_NEWEST_PYTHON := tests/e2e/test_chain.py tests/unit/cli tests/unit/agent/cli \
+	--ignore tests/unit/cli/adopt/test_planning_with_compose.py
+
+part-newest-python: ## In a minimal root with Python 3.14: the lab, the chain, the commands, the installed package
+	@SUITE=forky tools/keep_ownership.sh tools/test_fresh.sh \
+		"make lab && make test ARGS='$(ON_NEWEST_PYTHON)' && tools/test_install.sh"
+
+# These do not run in .ci/run.
+
+part-extended: ## Long variants of the slow tests, every scenario's page and every task
+	@$(MAKE) test-slow ARGS="$(PARALLEL_SLOW) -m 'extended and not new_etcd' tests/e2e tests/faults"
+
+part-extended-containers: ## Long variants in containers, with upgrades from the older releases
+	@$(MAKE) test-containers ARGS="-m 'extended and not new_docker'"
+
+part-extended-release: ## Long variants with the older releases
+	@$(MAKE) test-release ARGS="-m 'extended and not new_etcd'"
+
+part-new-docker: ## What needs Docker 26 or later
+	@ENGINE_SUITE=forky $(MAKE) test-containers ARGS="-m new_docker"
+
+part-new-etcd: ## What needs etcd 3.6 and 3.7; set STRONGROOM_TEST_ETCD_36 and _37 to their paths
+	@$(MAKE) test-slow ARGS="-m new_etcd tests/e2e/test_etcd_upgrade.py"
+	@$(MAKE) test-release ARGS="-m new_etcd"
+
+part-inputs: ## More inputs for every property, decoder and route
+	@$(MAKE) property
+	@$(MAKE) fuzz SECONDS_EACH=1
+	@$(MAKE) fuzz-api
+
+part-random: ## Three minutes each of stories and of faults, with fresh seeds
+	@$(MAKE) stories faults SEED=$$RANDOM
+
+# The root has no servers, so tests are skipped there.
+part-readme: ## `make lab` and `make test` in a minimal root
+	@env -u CI $(MAKE) test-fresh

@@ -1,0 +1,25 @@
+"""The last line of a run with skipped tests: what they lack, and the command that installs it.
+
+A reason to skip reads "no THING; advice", or starts with "needs root".
+"""
+
+import re
+
+INSTALL = "sudo tools/install_test_packages.sh && make test-tools"
+
+
+def summarize_skips(reasons):
+    """Return one line about the skipped tests, given the reason of each."""
+    missing, others = set(), set()
+    for reason in reasons:
+        if reason.startswith("needs root"):
+            others.add("root is needed (run with sudo)")
+        elif found := re.match(r"no ([^;:]+)", reason):
+            missing.add(found[1])
+        else:
+            others.add(reason.partition("\n")[0])
+    causes = sorted(others)
+    if missing:
+        names = ", ".join(sorted(missing, key=str.lower))
+        causes.append(f"missing {names}; to install on Debian, run: {INSTALL}")
+    return f"{len(reasons)} skipped: {'; '.join(causes)}"

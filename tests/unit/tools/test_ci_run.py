@@ -1,0 +1,86 @@
+"""`.ci/run` and `make test-all`, in a copy whose make targets are a line of shell each."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+
+
+@pytest.fixture
+def run(tmp_path):
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    for name in ("tools/test_all.sh", "tests/parts.mk"):
+        (tmp_path / name).parent.mkdir()
+        shutil.copy(ROOT / name, tmp_path / name)
+    (tmp_path / "tools/install_test_packages.sh").touch(0o755)
+    (tmp_path / "begun").touch()
+
+    def run(command, recipes):
+        """Return the exit code, the last line, and the targets that were begun."""
+        rules = {"%": "true", **recipes}
+        (tmp_path / "Makefile").write_text(
+            "Makefile: ;\n"
+            + "".join(f"{name}:\n\t@echo $@ >>begun; {line}\n" for name, line in rules.items())
+        )
+        done = subprocess.run(
+            command.split(), cwd=tmp_path, env={"PATH": os.environ["PATH"]}, text=True,
+            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False, timeout=120,
+        )  # fmt: skip
+        begun = (tmp_path / "begun").read_text().split()
+        return done.returncode, done.stdout.splitlines()[-1], begun
+
+    return run
+
+
+def summary(words):
+    return f"echo '===== {words} in 61.20s (0:01:01) ====='"
+
+
+def test_last_line_counts_the_tests_of_all_steps(run):
+    recipes = {
+        "test": summary("70 passed, 3 deselected"),
+        "part-end-to-end": summary("5 passed, 1 xfailed"),
+    }
+    assert run(".ci/run", recipes)[:2] == (0, "75 passed, 0 failed")
+
+
+def test_failed_unit_test_is_reported_before_any_slow_part_begins(run):
+    code, last, begun = run(".ci/run", {"test": summary("2 failed, 7 passed, 1 error") + "; false"})
+    assert (code, last) == (2, "7 passed, 3 failed")
+    assert [target for target in begun if target.startswith("part-")] == ["part-static"]
+
+
+def test_first_failure_interrupts_the_other_lanes(run, tmp_path):
+    endless = "trap 'touch $@.cleaned; exit' INT; touch $@.runs; while :; do sleep 0.1; done"
+    failing = (
+        "until test -e part-end-to-end.runs -a -e part-containers.runs; do sleep 0.1; done; false"
+    )
+    recipes = {"part-end-to-end": endless, "part-containers": endless, "part-release": failing}
+    code, last, begun = run(".ci/run", recipes)
+    assert (code, last) == (2, "0 passed, 1 failed")
+    assert {path.stem for path in tmp_path.glob("*.cleaned")} == {
+        "part-end-to-end",
+        "part-containers",
+    }
+    assert "part-stories" not in begun
+
+
+def test_all_parts_run_also_after_one_has_failed(run):
+    recipes = {"part-static": "false", "part-readme": summary("4 passed")}
+    code, last, begun = run("tools/test_all.sh", recipes)
+    assert (code, last) == (1, "4 passed, 1 failed")
+    assert len(set(begun)) == (ROOT / "tests/parts.mk").read_text().count("\npart-")
+
+
+def test_parts_run_singly(run):
+    assert run("tools/test_all.sh release", {}) == (0, "0 passed, 0 failed", ["part-release"])
+
+
+def test_unknown_part_is_refused_before_any_runs(run):
+    code, last, begun = run("tools/test_all.sh release relase", {})
+    assert (code, begun) == (2, [])
+    assert last.startswith("there is no part relase; the parts are: static quick ")
