@@ -47,6 +47,7 @@ services:
     image: shop-web:adopt
     environment:
       - DATABASE_URL=postgres://postgres:URL_PASSWORD@db/postgres  # the same password
+    env_file: web.env
     healthcheck:
       test: psql "$$DATABASE_URL" -wc 'select 1'
       interval: 1s
@@ -56,7 +57,6 @@ services:
     image: shop-web:adopt
     entrypoint: [sleep, infinity]
     secrets: [token]
-    env_file: worker.env
   legacy:
     image: no-shell:adopt
     command: [none]
@@ -122,7 +122,7 @@ def shop(machine):
         "compose.yaml": COMPOSE,
         ".env": ENV,
         "token.txt": TOKEN,
-        "worker.env": f"QUEUE_KEY={QUEUE}",
+        "web.env": f"QUEUE_KEY={QUEUE}",
     }
     for name, text in files.items():
         (made.directory / name).write_text(text)
@@ -166,10 +166,9 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
         "compose.yaml",
         ".env",
         "token.txt",
-        "worker.env",
+        "web.env",
         "shop-db-1",
         "shop-web-1",
-        "shop-worker-1",
     }
 
     shop.ok(f"{ADOPT} --apply --secret-name web.DATABASE_URL=shop-postgres-password")
@@ -193,7 +192,7 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
     left = [(one["where"], one["secrets"]) for one in removed["on_disk"] if one["secrets"]]
     assert left == [(".env", ["legacy.API_KEY"])]
     files = shop.files()
-    assert sorted(files) == [".env", "compose.override.yaml", "compose.yaml", "worker.env"]
+    assert sorted(files) == [".env", "compose.override.yaml", "compose.yaml", "web.env"]
     assert files[".env"] == f"POSTGRES_PASSWORD=moved-to-strongroom # old\nLEGACY_KEY={LEGACY}\n"
     unguarded = files["compose.yaml"].replace(f'    volumes: ["{GUARD}:/run/secrets"]\n', "")
     assert unguarded == COMPOSE.replace(quote(PASSWORD, safe=""), "moved-to-strongroom")
