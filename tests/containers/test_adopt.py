@@ -3,10 +3,13 @@
 import json
 import os
 import shlex
+import subprocess
 from urllib.parse import quote
 
 import pytest
 
+from strongroom.cluster.cli.adopt.guard import add_guards
+from strongroom.cluster.cli.adopt.moves import Move
 from tests.support.etcd_cluster import TOOLS
 from tests.support.running import wait_until
 
@@ -15,7 +18,7 @@ TOKEN = "token-0815-of-the-worker"
 QUEUE = "key-of-the-env-file"
 LEGACY = "stays-with-the-legacy-service"
 ADOPT = "strongroom compose adopt"
-GUARD = "passwords-are-in-strongroom--start-with-its-override-file"
+GUARD = "_passwords-are-in-strongroom--start-with-its-override-file"
 
 # The official image's rules: the variable or its file, never both; an empty variable is not set;
 # only a new database takes the password.
@@ -207,3 +210,15 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
         assert json.loads(shop.ok(f"{again} --json"))["result"] == "unchanged"
     assert shop.files() == files
     _change_the_password_as_advised(shop)
+
+
+@pytest.mark.parametrize("compose", ["docker-compose", "compose/usr/bin/docker-compose"])
+def test_the_guard_stops_a_service_of_a_profile_that_is_started_by_name(compose):
+    program = str(TOOLS.resolve() / compose) if "/" in compose else compose
+    job = {"image": os.environ["BASE_IMAGE"], "command": "true", "network_mode": "none"}
+    text = json.dumps({"services": {"job": {**job, "profiles": ["rare"]}}})
+    guarded = add_guards(text, [Move("job", "rare-job", "/run/secrets")])
+    for start in ("up", "run"):
+        command = ["on-host", program, "-p", "rare", "-f", "-", start, "-d", "job"]
+        done = subprocess.run(command, input=guarded, capture_output=True, text=True, check=False)
+        assert (done.returncode != 0, GUARD in done.stderr) == (True, True), done.stderr

@@ -21,7 +21,9 @@ from strongroom.cluster.cli.adopt.yaml_text import (
     set_entry,
 )
 
-GUARD_VOLUME: Final = "passwords-are-in-strongroom--start-with-its-override-file"
+GUARD_VOLUME: Final = "_passwords-are-in-strongroom--start-with-its-override-file"
+"""Compose does not check a profile's service that is started by name. Docker then refuses to create
+the volume, because of the `_`."""
 
 
 def guard_of(move: Move) -> str:

@@ -354,6 +354,12 @@ def test_without_the_override_compose_refuses_each_service(tmp_path, monkeypatch
 
 @pytest.mark.control("T-181", without="cluster/cli/adopt/guard.py::add_guards")
 def test_without_guards_a_service_gets_the_placeholder(tmp_path, monkeypatch):
+    monkeypatch.setenv("COMPOSE_PROFILES", "inserted")
+    (tmp_path / "guarded").mkdir()
+    guarded = Adopted(tmp_path / "guarded", SOURCES)
+    guarded.remove_originals()
+    assert GUARD_VOLUME in guarded.without_override("inserted").stderr
+
     monkeypatch.setattr(removal, "add_guards", lambda text, _: text)
     monkeypatch.setattr(removal, "_require_guards", lambda *_: None)
     shop = Adopted(tmp_path, SOURCES)
