@@ -1,8 +1,8 @@
-"""Make a backup, to be kept for later releases: `python -m tests.vectors.make_backup 2`.
+"""Make a backup, to be kept for later releases: `python -m tests.vectors.make_backup 0.3.0`.
 
-Run once for each format, and never again for it. The content is that of `make_data_dir`; the unlock
-key and the recovery key beside it open it. Format 2 is an increment; the file that it continues is
-beside it.
+Run once for each release with a new format of stores or backups, and never again for it. The
+content is that of `make_data_dir`; the unlock key and the recovery key beside it open it. The file
+is an increment, and the whole backup that it continues is beside it.
 """
 
 import asyncio
@@ -69,16 +69,14 @@ async def make(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
 
 
 def main() -> None:
-    """Write the backup and its keys, under the number of the format."""
-    (number,) = sys.argv[1:]
+    """Write the backup and its keys, under the name of the version."""
+    (version,) = sys.argv[1:]
+    name = f"backup_v{version.replace('.', '_')}"
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:
         whole, increment, known = asyncio.run(make(Path(directory)))
-    if number == "1":
-        (HERE / "backup_v1.bin").write_bytes(whole)
-    else:
-        (HERE / f"backup_v{number}_whole.bin").write_bytes(whole)
-        (HERE / f"backup_v{number}.bin").write_bytes(increment)
-    (HERE / f"backup_v{number}.json").write_text(json.dumps(known, indent=2) + "\n")
+    (HERE / f"{name}_whole.bin").write_bytes(whole)
+    (HERE / f"{name}.bin").write_bytes(increment)
+    (HERE / f"{name}.json").write_text(json.dumps(known, indent=2) + "\n")
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records import VersionState
 from strongroom.cluster.store.start_check import summarize_chains
 from strongroom.cluster.system import Entropy
+from tests.release.releases import RELEASED
 from tests.support.running import ManagerProcess, RunningCluster, credential_of, empty_cluster
 from tests.vectors.make_data_dir import at_rest, counted
 
@@ -36,8 +37,8 @@ def _unpack(version: str, data_dir: Path) -> None:
         path.chmod(0o700 if path.is_dir() else 0o600)
 
 
-def test_there_is_a_directory_of_the_first_version() -> None:
-    assert VERSIONS[0] == "data_dir_v0_1_0"
+def test_there_is_a_directory_of_every_release() -> None:
+    assert {_known(one)["version"] for one in VERSIONS} >= {one.name for one in RELEASED}
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -61,6 +62,7 @@ async def test_every_record_and_value_opens(tmp_path: Path, version: str) -> Non
         assert opened == known["values"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_manager_starts_on_it_and_rotates(version: str) -> None:
     """It unlocks with the old key, gives its operator a certificate again, shows what it holds, and

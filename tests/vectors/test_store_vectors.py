@@ -52,6 +52,20 @@ def test_increments_of_format_2_open() -> None:
     assert verification.links == 17
 
 
+def test_backups_of_a_store_of_format_3_open() -> None:
+    known = json.loads((HERE / "backup_v0_3_0.json").read_text())
+    key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
+    backup = OpenBackup.open(HERE / "backup_v0_3_0_whole.bin", key, HERE / "backup_v0_3_0.bin")
+    list(Verification(backup).run())
+    assert backup.keyring.format == 3
+    values = {
+        decode(Kind.SECRET_VALUE, backup.open_entry(sealed).plaintext).value
+        for sealed in backup.entries()
+        if sealed.kind == Kind.SECRET_VALUE
+    }
+    assert values == {b"first", b"second", b"later", b"listen = 8080\n"}
+
+
 def test_audit_exports_of_format_1_open(tmp_path: Path) -> None:
     vector = json.loads((HERE / "audit_export_v1.json").read_text())
     path = tmp_path / "export.links"

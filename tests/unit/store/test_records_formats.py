@@ -1,14 +1,15 @@
 """Every field of every record belongs to a format of the store.
 
 `tests/vectors/record_fields.json` lists the fields that the released formats introduced: format 1
-with 0.1.0, format 2 with 0.2.0. It changes only when a further format is released.
+with 0.1.0, format 2 with 0.2.0, format 3 with 0.3.0. It changes only when a further format is
+released.
 """
 
 import json
 from collections.abc import Iterable
 from pathlib import Path
 
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3, NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
 from strongroom.cluster.store.records import RECORD_TYPES, AuditRecord
 from strongroom.cluster.store.records.codec import INTRODUCED
 from tests.support.declared_fields import list_fields
@@ -22,6 +23,7 @@ RELEASED = {
     for name in names.split()
 }
 """The format that introduced each field."""
+NEXT_FORMAT = max(RELEASED.values()) + 1
 FIELDS = [
     *(one for kind, record in RECORD_TYPES.items() for one in list_fields(record, kind.value)),
     *list_fields(AuditRecord, "audit"),
@@ -44,7 +46,7 @@ def test_every_field_is_declared_for_the_format_that_introduced_it() -> None:
     wrong = [
         f"{one.path} belongs in NEW_IN_{needed} (store/records/codec.py)"
         for one in FIELDS
-        if _declared_format(one.path) != (needed := RELEASED.get(one.path, NEWEST_FORMAT))
+        if _declared_format(one.path) != (needed := RELEASED.get(one.path, NEXT_FORMAT))
     ]
     assert not wrong, "\n".join(wrong)
 
