@@ -7,7 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from tests.release.releases import NEW, V1, V2, Release, Site
+from tests.release.releases import NEW, V1, V2, V3, Release, Site
 from tests.release.story import Told, tell
 from tests.release.third_party import CredentialServer
 from tests.support.running import RunningCluster, empty_cluster
@@ -21,11 +21,15 @@ _STORIES = {
     (V1, NEW, "sqlite"): (V1,),
     (NEW, V2, "sqlite"): (V1, V2),
     (V2, NEW, "sqlite"): (V1, V2),
+    (NEW, V3, "sqlite"): (V1, V2, V3),
+    (V3, NEW, "sqlite"): (V1, V2, V3),
     (V2, V2, "sqlite"): (V1, V2),
-    (NEW, NEW, "sqlite"): (V1, V2),
+    (V3, V3, "sqlite"): (V1, V2, V3),
+    (NEW, NEW, "sqlite"): (V1, V2, V3),
     (V1, V1, "sqlite"): (V1,),
     (V1, V1, "etcd"): (V1,),
     (V2, V2, "etcd"): (V2,),
+    (V3, V3, "etcd"): (V2, V3),
 }
 
 
@@ -34,8 +38,8 @@ def told(request: pytest.FixtureRequest) -> Iterator[Tellings]:
     """Give what a manager of one release told the commands of another, and the cluster, which has
     an agent of the commands' release.
 
-    The first test that asks has all of them made, three at a time: a command mostly waits. With
-    `-k`, only those that tests ask for are made.
+    The first test that asks has all on its engine made, three at a time: a command mostly waits.
+    With `-k`, only those that tests ask for are made.
     """
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(3) as pool:
 
@@ -44,9 +48,14 @@ def told(request: pytest.FixtureRequest) -> Iterator[Tellings]:
             cluster = stack.enter_context(empty_cluster(engine))
             return pool.submit(_fill, cluster, manager, commands)
 
-        for one in () if request.config.option.keyword else _STORIES:
-            start(*one)
-        yield lambda manager, commands, engine="sqlite": start(manager, commands, engine).result()
+        def get(manager: Release, commands: Release, engine: str = "sqlite") -> Telling:
+            wanted = start(manager, commands, engine)
+            for one in () if request.config.option.keyword else _STORIES:
+                if one[2] == engine:
+                    start(*one)
+            return wanted.result()
+
+        yield get
         pool.shutdown(cancel_futures=True)
 
 
@@ -60,4 +69,4 @@ def _fill(cluster: RunningCluster, manager: Release, commands: Release) -> Telli
     site.add_agent(commands)
     if founder is not manager:
         site.restart(cluster.managers[0], manager)
-    return site, tell(site, *stories)
+    return site, tell(site, *stories, only_changes=cluster.engine == "etcd")

@@ -3,7 +3,7 @@
 import json
 from typing import Final
 
-from tests.release.releases import V1, V2, Release, Site
+from tests.release.releases import V1, V2, V3, Release, Site
 from tests.support.running import wait_until
 
 _QUESTIONS_1: Final = (
@@ -19,7 +19,13 @@ _QUESTIONS_2: Final = (
     "service names", "team ls", "team inspect blue", "project ls", "operator ls", "token ls",
     "key unlock ls", "backup key ls", "node exposure n1", "audit query",
 )  # fmt: skip
-_QUESTIONS: Final = {V1: _QUESTIONS_1, V2: _QUESTIONS_2}
+_QUESTIONS_3: Final = (
+    "secret ls", "secret inspect confined", "secret inspect deploy-key", "secret access blue-db",
+    "service inspect signed", "service ps confined", "node inspect reserved", "project ls",
+    "image ls", "image policies", "operator signing-key ls", "operator leftovers", "token ls",
+    "audit query",
+)  # fmt: skip
+_QUESTIONS: Final = {V1: _QUESTIONS_1, V2: _QUESTIONS_2, V3: _QUESTIONS_3}
 """By the release whose story created the objects."""
 
 OF_THE_MOMENT: Final = frozenset(
@@ -27,13 +33,23 @@ OF_THE_MOMENT: Final = frozenset(
 )
 """Fields that a restart changes: they tell how the cluster is, not what it keeps."""
 
+_ASK: Final = r"""
+import importlib.metadata, sys
+main = importlib.metadata.distribution("strongroom").entry_points["strongroom"].load()
+for question in sys.argv[1:]:
+    if main([*question.split(), "--format", "json"]):
+        sys.exit(question + " failed")
+    print(end="\0", flush=True)
+"""
+"""Runs a release's commands in one process: the start is most of what each of them costs."""
+
 
 def everything(site: Site, *stories: Release) -> dict[str, object]:
     """Return every answer about what `stories` created, by the command that was typed for it."""
-    # Each story starts a new key epoch: what the old one sealed of the audit moves to a file.
+    # The stories start a new key epoch: what the old one sealed of the audit moves to a file.
     archives = wait_until(lambda: _archives(site), "the audit under the old key is exported")
     questions = dict.fromkeys(one for story in stories for one in _QUESTIONS[story])
-    return {"audit archives": archives, **{one: _asked(site, one) for one in questions}}
+    return {"audit archives": archives, **_ask(site, list(questions))}
 
 
 def _archives(site: Site) -> object:
@@ -41,8 +57,15 @@ def _archives(site: Site) -> object:
     return site.admin.json("audit", "archives", "--admin-socket", socket)
 
 
-def _asked(site: Site, question: str) -> object:
-    said = site.admin.ok(*question.split(), "--format", "json")
+def _ask(site: Site, questions: list[str]) -> dict[str, object]:
+    python = site.admin.release.program("python")
+    done = site.admin.run_program(python, "-I", "-c", _ASK, *questions)
+    assert done.code == 0, done.stderr
+    responses = zip(questions, done.stdout.split("\0")[:-1], strict=True)
+    return {question: _parse(question, text) for question, text in responses}
+
+
+def _parse(question: str, text: str) -> object:
     if question.startswith("audit"):
-        return [json.loads(line) for line in said.splitlines()]
-    return json.loads(said)
+        return [json.loads(line) for line in text.splitlines()]
+    return json.loads(text)

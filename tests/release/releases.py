@@ -53,7 +53,12 @@ V1: Final = Release("0.1.0", REPOSITORY / "build" / "release-0.1.0", 1)
 V2: Final = Release("0.2.0", REPOSITORY / "build" / "release-0.2.0", 2)
 V3: Final = Release("0.3.0", REPOSITORY / "build" / "release-0.3.0", 3)
 NEW: Final = Release("today", REPOSITORY, 3)
-RELEASED: Final = (V1, V2)
+RELEASED: Final = (V1, V2, V3)
+
+
+def up_to(release: Release) -> tuple[Release, ...]:
+    """Return a release and those before it, the oldest first."""
+    return RELEASED[: RELEASED.index(release) + 1]
 
 
 class Shell(CommandLine):

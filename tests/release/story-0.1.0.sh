@@ -49,7 +49,7 @@ strongroom config label app.toml --add tier=1
 printf x | strongroom config create short-lived
 strongroom config rm short-lived
 
-# services; nine clusters stay up, and a health check each second would take a tenth of a core in each
+# services; many clusters stay up, and a health check each second would take a tenth of a core in each
 strongroom service create web --secret db-password --config app.toml --uid 23100 --gid 23100 \
     --label app=web
 strongroom service create api --secret source=api-token,target=token,mode=0400 --secret made \

@@ -1,11 +1,18 @@
 """What operators typed (`story-VERSION.sh`), command by command, and what each was told."""
 
+import json
+import re
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
 from tests.release.releases import Release, Site
 from tests.support.command_line import RUN_TIMEOUT_S
+
+_ONLY_READS = re.compile(
+    r"strongroom [\w -]*? (ls|inspect|ps|show|versions|where|rotation|verify|check)( [^|>]*)?"
+)
+_SIGNED = json.loads((Path(__file__).parents[1] / "vectors/image_signatures.json").read_text())
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,16 +31,27 @@ def lines(release: Release) -> list[str]:
     return [line for line in text.splitlines() if line and not line.startswith("#")]
 
 
-def tell(site: Site, *stories: Release) -> list[Told]:
-    """Type the stories of some releases in the admin's shell."""
+def tell(site: Site, *stories: Release, only_changes: bool = False) -> list[Told]:
+    """Type the stories of some releases in the admin's shell.
+
+    `only_changes`: leave out commands that only read, where no test compares their output.
+    """
     shell, manager = site.admin, site.cluster.managers[0]
     env = {
         **shell.env,
         "PATH": f"{shell.release.scripts}:{shell.env['PATH']}",
         "JOIN": manager.join,
         "SOCKET": str(manager.admin_socket),
+        "DIGEST": _SIGNED["digest"],
     }
-    return [_type(line, env, shell.home) for story in stories for line in lines(story)]
+    for name, part in (("signing.pub", "public_key"), ("image.sig", "document")):
+        (shell.home / name).write_text(_SIGNED["ssh"]["ed25519"][part])
+    return [
+        _type(line, env, shell.home)
+        for story in stories
+        for line in lines(story)
+        if not (only_changes and _ONLY_READS.fullmatch(line))
+    ]
 
 
 def _type(line: str, env: dict[str, str], home: Path) -> Told:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.release.conftest import Tellings
-from tests.release.releases import NEW, V1, V2, Release, Site
+from tests.release.releases import NEW, RELEASED, V1, V2, V3, Release, Site
 from tests.support.running import AgentProcess, Credential, empty_cluster, wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.needs_root]
@@ -17,7 +17,7 @@ UID = 23_201
 
 
 @pytest.mark.parametrize(
-    ("manager", "agent"), [(NEW, V1), (V1, NEW), (NEW, V2), (V2, NEW)], ids=str
+    ("manager", "agent"), [pair for one in RELEASED for pair in ((NEW, one), (one, NEW))], ids=str
 )
 def test_a_service_gets_its_files_and_their_changes(
     told: Tellings, manager: Release, agent: Release
@@ -85,7 +85,9 @@ def _inside(node: AgentProcess, *words: str) -> bytes:
     return done.stdout
 
 
-@pytest.mark.parametrize(("manager", "agent"), [(NEW, V2), (V2, NEW)], ids=str)
+@pytest.mark.parametrize(
+    ("manager", "agent"), [(NEW, V2), (V2, NEW), (NEW, V3), (V3, NEW)], ids=str
+)
 def test_a_template_is_rendered_again_at_a_rotation(
     told: Tellings, manager: Release, agent: Release
 ) -> None:
@@ -94,6 +96,21 @@ def test_a_template_is_rendered_again_at_a_rotation(
     assert node.read("blue-web", "blue-conf") == b'password = "it is \\"blue\\""\n'
     site.admin.ok("--context", "alice", "secret", "rotate", "blue-db", "-", stdin=b"a\\b")
     assert node.read("blue-web", "blue-conf") == b'password = "a\\\\b"\n'
+
+
+@pytest.mark.parametrize(("manager", "agent"), [(NEW, V3), (V3, NEW)], ids=str)
+def test_restrictions_of_format_3_decide_what_a_node_has(
+    told: Tellings, manager: Release, agent: Release
+) -> None:
+    site, _ = told(manager, agent)
+    (node,) = site.cluster.agents
+    rendered = b'A="it\'s confined"\n'
+    assert node.read("confined", "confined.toml") == rendered
+    assert node.read("signed", "for-signed") is None, "this agent checks no images"
+    site.admin.ok("secret", "update", "confined", "--confine", "node.labels.env==prod", "--yes")
+    wait_until(lambda: node.read("confined", "confined.toml") is None, "the file is removed")
+    site.admin.ok("node", "update", "n1", "--label-add", "env=prod")
+    wait_until(lambda: node.read("confined", "confined.toml") == rendered, "the file is back")
 
 
 def test_an_agent_of_0_1_0_never_writes_the_text_of_a_template() -> None:

@@ -1,4 +1,4 @@
-"""Backups that 0.2.0 created are verified and restored by today's release."""
+"""Backups that earlier releases created are verified and restored by today's release."""
 
 import tempfile
 from pathlib import Path
@@ -7,7 +7,7 @@ import pytest
 
 from tests.release.comparison import lost
 from tests.release.conftest import Tellings
-from tests.release.releases import NEW, V2, Shell, Site
+from tests.release.releases import NEW, V2, V3, Release, Shell, Site
 from tests.support.printed_commands import run_commands
 from tests.support.running import empty_cluster
 
@@ -24,15 +24,18 @@ CASES = {
 }  # fmt: skip
 
 
+@pytest.mark.parametrize("earlier", [V2, V3], ids=str)
 @pytest.mark.parametrize(("files", "key", "value"), CASES.values(), ids=CASES)
-def test_a_backup_of_0_2_0_is_restored_with_the_same_bytes(
-    told: Tellings, files: list[str], key: str, value: bytes
+def test_a_backup_is_restored_with_the_same_bytes(
+    told: Tellings, earlier: Release, files: list[str], key: str, value: bytes
 ) -> None:
     """Given, generated and rendered values reach a new node, and the upgrade can be finished."""
-    source, _ = told(V2, V2)
+    source, _ = told(earlier, earlier)
     (source_agent,) = source.cluster.agents
     home = source.admin.home
-    promised, given = (Shell(home, one).json("backup", "verify", *files, key) for one in (V2, NEW))
+    promised, given = (
+        Shell(home, one).json("backup", "verify", *files, key) for one in (earlier, NEW)
+    )
     assert list(lost(promised, given)) == []
 
     with empty_cluster() as cluster:
@@ -63,18 +66,20 @@ def test_a_backup_of_0_2_0_is_restored_with_the_same_bytes(
         members = admin.json("team", "inspect", "blue")["members"]
         assert members.keys() <= {one["name"] for one in admin.json("operator", "ls")}
         assert members
-        assert len(admin.json("backup", "key", "ls")) == 1
+        assert admin.json("backup", "key", "ls") == source.admin.json("backup", "key", "ls") != []
         assert admin.json("audit", "verify")["whole"]
 
-        assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": True}
+        is_older = earlier.store_format < NEW.store_format
+        assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": is_older}
         manager.stop()
         site.start(manager, NEW)
         admin.ok("secret", "rotate", "backed-up", "-", "--timeout", "60s", stdin=b"and on")
         assert agent.read("restored", "backed-up") == b"and on"
 
 
-def test_a_backup_of_0_2_0_is_exported_and_gets_new_authorities(told: Tellings) -> None:
-    source, _ = told(V2, V2)
+@pytest.mark.parametrize("earlier", [V2, V3], ids=str)
+def test_a_backup_is_exported_and_gets_new_authorities(told: Tellings, earlier: Release) -> None:
+    source, _ = told(earlier, earlier)
     files, key, value = CASES["incremental, by the recovery key"]
     with empty_cluster() as cluster, tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
         admin = Shell(cluster.base / "admin", NEW)
@@ -92,6 +97,37 @@ def test_a_backup_of_0_2_0_is_exported_and_gets_new_authorities(told: Tellings) 
         assert marks == {path.name: True for path in Path(memory).glob("[!.]*")}
         assert admin.json("audit", "verify")["whole"]
         assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
+
+
+@pytest.mark.parametrize(("creator", "restorer"), [(V3, NEW), (NEW, V3)], ids=str)
+def test_restrictions_and_signatures_of_format_3_are_restored(
+    told: Tellings, creator: Release, restorer: Release
+) -> None:
+    source, _ = told(creator, creator)
+    with empty_cluster() as cluster:
+        admin = Shell(cluster.base / "admin", restorer)
+        manager = Site(cluster, admin, source.key_file).add_manager(restorer)
+        printed = admin.ok(
+            "backup", "restore", str(source.admin.home / "format-3.backup"), "--engine", "sqlite",
+            "--unlock-key-file", str(source.key_file), "--admin-socket", str(manager.admin_socket),
+        )  # fmt: skip
+        kinds = {right["kind"] for right in admin.json("backup", "rights", "ls")}
+        assert kinds >= {"team", "recovery-key", "unlock-key", "signing-key", "signatures"}
+        run_commands(admin, printed, without=("node admit",))
+        for question in (
+            "team ls",
+            "project ls",
+            "image ls",
+            "image policies",
+            "operator signing-key ls",
+        ):
+            before, now = (shell.json(*question.split()) for shell in (source.admin, admin))
+            assert before
+            assert list(lost(before, now) if restorer is NEW else lost(now, before)) == []
+            assert len(now) == len(before)
+        assert admin.json("secret", "inspect", "confined")["confined_to"] == ["node.name==n1"]
+        reserved = admin.json("node", "inspect", "reserved")["reserved_for"]
+        assert reserved == ["team=blue", "team=green"]
 
 
 def _copy_private(source: Path, target: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from tests.release.comparison import COUNTS, WORDS, lost, without_own
 from tests.release.conftest import Tellings
-from tests.release.releases import NEW, RELEASED, V1, V2, Release
+from tests.release.releases import NEW, RELEASED, V1, V2, V3, Release
 from tests.release.story import Told, lines
 
 pytestmark = pytest.mark.release
@@ -46,6 +46,17 @@ def test_the_story_of_0_2_0_is_refused_only_where_it_means_to_be(told: Tellings)
         ("sign-on show --format json", 1),
         ("backup verify increment.backup --unlock-key-file bob.key", 1),
         ("--context nightly secret ls", 3),
+    ], refused
+
+
+def test_the_story_of_0_3_0_is_refused_only_where_it_means_to_be(told: Tellings) -> None:
+    _, promised = told(V3, V3)
+    refused = [one for one in promised[-len(lines(V3)) :] if one.code]
+    assert [(one.line.removeprefix("strongroom "), one.code) for one in refused] == [
+        ("--context alice node update reserved --reserve team=blue --yes", 3),
+        ("secret update confined --confine node.labels.env==prod", 1),
+        ("image check $DIGEST --service signed", 1),
+        ("backup rights admit team/blue", 1),
     ], refused
 
 

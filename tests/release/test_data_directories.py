@@ -9,7 +9,7 @@ from strongroom.cluster.manager.engine_start import SQLITE_FILE
 from tests.release.comparison import lost
 from tests.release.conftest import Tellings
 from tests.release.everything import OF_THE_MOMENT, everything
-from tests.release.releases import NEW, RELEASED, V1, V2, Release, of_release
+from tests.release.releases import NEW, RELEASED, V1, V2, V3, Release, Site, of_release, up_to
 from tests.release.third_party import CredentialServer
 from tests.support.running import ManagerProcess, wait_until
 
@@ -19,10 +19,10 @@ pytestmark = [pytest.mark.release, pytest.mark.needs_root]
 @pytest.mark.parametrize("earlier", RELEASED, ids=str)
 def test_a_store_on_sqlite_is_taken_over(told: Tellings, earlier: Release) -> None:
     """Every field is as the earlier release told it, the audit is whole, and manager and agent go
-    on, the agent after its upgrade too. Once the upgrade is finished, the earlier release neither
-    serves the store nor writes a record."""
+    on, the agent after its upgrade too. Once the upgrade is finished, a release of an older format
+    neither serves the store nor writes a record."""
     site, _ = told(earlier, earlier)
-    stories = RELEASED[: RELEASED.index(earlier) + 1]
+    stories = up_to(earlier)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
     # 0.1.0 gives it uid 65534, which no new service gets.
     admin.ok("service", "create", "nobody", "--secret", "db-password")
@@ -43,6 +43,21 @@ def test_a_store_on_sqlite_is_taken_over(told: Tellings, earlier: Release) -> No
     admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"both")
     assert agent.read("web", "db-password") == b"both"
 
+    if earlier.store_format < NEW.store_format:
+        _finish_and_shut_out(site, earlier)
+    else:
+        assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
+        site.restart(manager, earlier)
+        site.restart(manager, NEW)
+    admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"and on")
+    assert [agent.read(name, "db-password") for name in ("web", "nobody")] == [b"and on"] * 2
+    if earlier is not V1:  # An urgent rotation also ends the overlap that the story began.
+        admin.ok("secret", "rotate", "hooked", "--generate", "--overlap", "0s", "--timeout", "90s")
+        assert CredentialServer(site.cluster.base).accepted() == {agent.read("hooked", "hooked")}
+
+
+def _finish_and_shut_out(site: Site, earlier: Release) -> None:
+    admin, (manager,) = site.admin, site.cluster.managers
     before = everything(site, earlier)
     admin.release = NEW
     assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": True}
@@ -59,23 +74,19 @@ def test_a_store_on_sqlite_is_taken_over(told: Tellings, earlier: Release) -> No
     manager.stop()
     assert _records(manager) == held
     site.start(manager, NEW)
-    admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"and on")
-    assert [agent.read(name, "db-password") for name in ("web", "nobody")] == [b"and on"] * 2
-    if earlier is V2:  # An urgent rotation also ends the overlap that 0.2.0 began.
-        admin.ok("secret", "rotate", "hooked", "--generate", "--overlap", "0s", "--timeout", "90s")
-        assert CredentialServer(site.cluster.base).accepted() == {agent.read("hooked", "hooked")}
 
 
-def test_0_2_0_reads_what_today_wrote_before_the_upgrade_is_finished(told: Tellings) -> None:
-    """Today's manager has served both stories on a store of format 2. Then each release retires a
+@pytest.mark.parametrize("earlier", [V2, V3], ids=str)
+def test_a_release_reads_what_today_wrote_in_its_format(told: Tellings, earlier: Release) -> None:
+    """Today's manager has served the stories on such a store. Then each release retires a
     credential whose overlap the other one began, and leaves the longer overlap alone."""
-    site, _ = told(NEW, V2)
+    site, _ = told(NEW, earlier)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
     party = CredentialServer(site.cluster.base)
     in_overlap = {b"initial", agent.read("hooked", "hooked")}
-    before = everything(site, V1, V2)
-    site.restart(manager, V2)
-    now = everything(site, V1, V2)
+    before = everything(site, *up_to(earlier))
+    site.restart(manager, earlier)
+    now = everything(site, *up_to(earlier))
     assert list(lost(now, before, OF_THE_MOMENT | {"audit query"})) == []
     assert admin.json("audit", "verify")["whole"]
 
@@ -84,7 +95,7 @@ def test_0_2_0_reads_what_today_wrote_before_the_upgrade_is_finished(told: Telli
         "--hook", "party", "--overlap", "5s", stdin=b"brief",
     )  # fmt: skip
     admin.ok("service", "create", "brief", "--secret", "brief")
-    for following in (NEW, V2):
+    for following in (NEW, earlier):
         admin.ok("secret", "rotate", "brief", "--generate")
         site.restart(manager, following)
         wanted = in_overlap | {agent.read("brief", "brief")}

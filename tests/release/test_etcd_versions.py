@@ -37,7 +37,7 @@ def test_a_cluster_that_0_1_0_created_on_3_6_is_taken_over(monkeypatch: pytest.M
     with empty_cluster("etcd") as cluster:
         site = Site.found(cluster, V1, V1)
         agent = site.add_agent(V1)
-        tell(site, V1)
+        tell(site, V1, only_changes=True)
         site.join_manager(V1)
         site.join_manager(V1)
         before = everything(site, V1)

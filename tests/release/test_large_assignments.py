@@ -1,8 +1,8 @@
-"""Large services with an agent or a manager of a release, which knows no parts."""
+"""Large services with an agent or a manager of a release. Before 0.3.0 they know no parts."""
 
 import pytest
 
-from tests.release.releases import NEW, V1, V2, Site
+from tests.release.releases import NEW, V1, V2, V3, Site
 from tests.support import large_services as large
 from tests.support.running import empty_cluster, wait_until
 
@@ -31,7 +31,7 @@ def test_a_released_agent_keeps_and_gets_assignments_larger_than_its_message() -
         assert not any(large.error_of(cluster, name) for name in names)
 
 
-@pytest.mark.parametrize(("manager", "release"), [(NEW, V1), (V2, NEW)], ids=str)
+@pytest.mark.parametrize(("manager", "release"), [(NEW, V1), (V2, NEW), (NEW, V3)], ids=str)
 def test_values_of_several_rounds_arrive_after_a_reboot(manager, release) -> None:
     """And a service that is larger than its mount fails alone."""
     with empty_cluster() as cluster:

@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from tests.release.offered import OFFERED, Offered
-from tests.release.releases import V1, V2
+from tests.release.releases import RELEASED, V1
 
 pytestmark = pytest.mark.release
 
@@ -41,9 +41,10 @@ def test_what_0_1_0_did_not_ask_for_may_be_left_out(page: str) -> None:
     assert {one for one in now - before if one.place in places} == set()
 
 
-@pytest.fixture(scope="module")
-def offered_by_0_2_0() -> dict[str, dict[Offered, bool]]:
-    """What `offered.py` of that release finds in its code, with whether it has to be given."""
+@pytest.fixture(scope="module", params=RELEASED[1:], ids=str)
+def offered(request: pytest.FixtureRequest) -> dict[str, dict[Offered, bool]]:
+    """What `offered.py` of a release finds in its code, with whether it has to be given."""
+    release = request.param
     program = (
         # It imports pytest, which only today's environment has; the release's packages come first.
         f"import sys; sys.path.append({str(Path(pytest.__file__).parents[1])!r}); "
@@ -51,23 +52,32 @@ def offered_by_0_2_0() -> dict[str, dict[Offered, bool]]:
         "print(json.dumps([strongroom.__file__, {k: list(f()) for k, f in OFFERED.items()}]))"
     )
     done = subprocess.run(
-        [V2.program("python"), "-c", program], cwd=V2.source, capture_output=True, check=True
+        [release.program("python"), "-c", program],
+        cwd=release.source,
+        capture_output=True,
+        check=True,
     )
     source, pages = json.loads(done.stdout)
-    assert source.startswith(str(V2.source))
+    assert source.startswith(str(release.source))
     return {page: {Offered(*one): needed for one, needed in rows} for page, rows in pages.items()}
 
 
 @pytest.mark.parametrize("page", OFFERED)
-def test_nothing_of_0_2_0_is_gone_and_nothing_more_is_required(
-    offered_by_0_2_0: dict[str, dict[Offered, bool]], page: str
+def test_nothing_of_a_release_is_gone_and_nothing_more_is_required(
+    offered: dict[str, dict[Offered, bool]], page: str
 ) -> None:
-    before, now = offered_by_0_2_0[page], dict(OFFERED[page]())
+    before, now = offered[page], dict(OFFERED[page]())
     places = {one.place for one in before}
     assert before
     assert before.keys() - now.keys() == set()
     required = {one for one, needed in now.items() if needed and one.place in places}
     assert {one for one in required if not before.get(one)} == set()
+
+
+def test_the_api_is_compared_with_that_of_the_last_release() -> None:
+    """`tests/unit/tools/test_api_compatibility.py` reads the copy, so that it needs no history."""
+    released = RELEASED[-1].source / "docs" / "reference" / "openapi.json"
+    assert Path(__file__).with_name("openapi.json").read_bytes() == released.read_bytes()
 
 
 def _listed(page: str, word: str = "") -> Iterator[Offered]:

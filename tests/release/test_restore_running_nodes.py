@@ -3,7 +3,7 @@
 import pytest
 
 from tests.e2e.test_restore_running_nodes import admit, restore, type_on_node
-from tests.release.releases import NEW, V1, V2, Release, Shell, Site
+from tests.release.releases import NEW, V1, V2, V3, Release, Shell, Site
 from tests.support.running import empty_cluster, wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.needs_root]
@@ -41,3 +41,22 @@ def test_released_agent_gets_no_assignment_until_all_is_decided(release: Release
         assert agent.read("late", "key") is None
         admin.ok("service", "create", "late", "--secret", "key")
         assert agent.read("late", "key") == b"\xff only here"
+
+
+def test_an_agent_of_0_3_0_retains_only_the_file_that_is_not_decided() -> None:
+    with empty_cluster() as cluster:
+        site = Site.found(cluster, NEW, NEW)
+        agent = site.add_agent(V3)
+        for name in ("db", "other"):
+            cluster.create_secret(name, b"old")
+        site.admin.ok("service", "create", "web", "--secret", "db", "--secret", "other")
+        site.admin.ok("backup", "create", "b")
+        cluster.rotate("db", b"only here")
+
+        admin = restore(site, site.admin.home / "b", "restored")
+        admit(admin)
+        admin.ok("secret", "rotate", "other", "-", "--detach", stdin=b"fresh")
+        wait_until(lambda: agent.read("web", "other") == b"fresh", "the other file changes")
+        assert agent.read("web", "db") == b"only here"
+        admin.ok("backup", "lost", "--discard", "db")
+        wait_until(lambda: agent.read("web", "db") == b"old", "the store's value is in place")

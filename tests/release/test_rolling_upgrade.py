@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.errors import Unavailable
 from tests.release.comparison import lost
 from tests.release.conftest import Tellings
 from tests.release.everything import OF_THE_MOMENT, everything
-from tests.release.releases import NEW, RELEASED, V2, Release, Shell, Site, of_release
+from tests.release.releases import NEW, RELEASED, V1, Release, Shell, Site, of_release
 from tests.release.third_party import CredentialServer
 from tests.support.running import wait_until
 
@@ -28,12 +28,12 @@ def earlier(request: pytest.FixtureRequest) -> Release:
 def site(told: Tellings, earlier: Release) -> Iterator[Site]:
     """One manager of the earlier release, filled, with an agent of its release."""
     site, _ = told(earlier, earlier, "etcd")
-    if earlier is V2:  # Its story alone has filled this cluster.
+    if earlier is not V1:  # The first story was not typed here.
         site.cluster.create_secret("db-password", b"first")
         site.admin.ok("service", "create", "web", "--secret", "db-password")
     yield site
-    for manager in site.cluster.managers:
-        manager.kill()
+    for process in (*site.cluster.agents, *site.cluster.managers):
+        process.kill()
 
 
 def test_a_store_on_etcd_is_taken_over_and_given_back(site: Site, earlier: Release) -> None:
@@ -59,12 +59,12 @@ def test_managers_of_both_releases_serve_one_cluster(site: Site, earlier: Releas
     first.stop()
     site.start(first, NEW)
     _work_together(site, "new-new-old")
-    if earlier is V2:
-        _use_format_2(site, "mixed")
+    if earlier is not V1:
+        _use_format_2(site, earlier, "mixed")
 
 
 def test_the_upgrade_is_finished_once_every_manager_is_new(site: Site, earlier: Release) -> None:
-    """Until then it is refused with the name of the one that is not."""
+    """Until then a new format is refused with the name of the one that is not."""
     first, second, last = site.cluster.managers
     site.admin.release = NEW
 
@@ -72,37 +72,44 @@ def test_the_upgrade_is_finished_once_every_manager_is_new(site: Site, earlier: 
         said = site.admin.refused(1, "upgrade", "finish")
         return {one.name for one in (first, second, last) if f" {one.name}" in said}
 
-    # What the first one showed before its upgrade stands for some seconds after its restart.
-    wait_until(lambda: named() == {last.name}, "the last one alone is named")
-    last.stop()
-    assert last.name in site.admin.refused(1, "upgrade", "finish")
+    if earlier.store_format < NEW.store_format:
+        # What the first one showed before its upgrade stands for some seconds after its restart.
+        wait_until(lambda: named() == {last.name}, "the last one alone is named")
+        last.stop()
+        assert last.name in site.admin.refused(1, "upgrade", "finish")
+    else:
+        last.stop()
     site.start(last, NEW)
     wait_until(lambda: site.admin.run("upgrade", "finish").code == 0, "the upgrade is finished")
     assert site.admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
     _work_together(site, "finished")
-    if earlier is V2:
-        _use_format_2(site, "finished")
+    if earlier is not V1:
+        _use_format_2(site, earlier, "finished")
 
 
-def test_a_manager_that_returns_as_the_earlier_release_does_not_serve(
+def test_a_manager_that_returns_as_the_earlier_release_serves_only_its_format(
     site: Site, earlier: Release
 ) -> None:
-    """It would tell too little: it refuses to open the store, and the others go on."""
+    """Of a newer one it would tell too little: it refuses to open it, and the others go on."""
     last = site.cluster.managers[-1]
     last.stop()
     of_release(last, earlier)
     last.start()
-    assert site.unlock(last, earlier).code != 0
-    with pytest.raises(Unavailable):
-        site.cluster.call("GET", "/v1/secrets", managers=[last])
-    site.cluster.rotate("db-password", b"without it")
+    if earlier.store_format < NEW.store_format:
+        assert site.unlock(last, earlier).code != 0
+        with pytest.raises(Unavailable):
+            site.cluster.call("GET", "/v1/secrets", managers=[last])
+        site.cluster.rotate("db-password", b"without it")
+    else:
+        assert site.unlock(last, earlier).code == 0
+        _work_together(site, "downgraded")
     last.kill()
     site.start(last, NEW)
     _work_together(site, "returned")
     assert site.admin.json("audit", "verify")["whole"]
 
 
-def _use_format_2(site: Site, stage: str) -> None:
+def _use_format_2(site: Site, earlier: Release, stage: str) -> None:
     """Use the features of format 2 on the first manager, and read the result on every manager."""
     admin, cluster = site.admin, site.cluster
     first, (agent,) = cluster.managers[0], cluster.agents
@@ -133,8 +140,8 @@ def _use_format_2(site: Site, stage: str) -> None:
     admin.ok("backup", "create", f"{stage}.backup")
     for key in (f"--unlock-key-file={stage}.key", f"--recovery-key-file={stage}-recovery.key"):
         admin.ok("backup", "verify", f"{stage}.backup", key)
-    readable = Shell(admin.home, V2).run("backup", "verify", f"{stage}.backup", key).code == 0
-    assert readable == (stage == "mixed"), "0.2.0 reads backups until the upgrade is finished"
+    readable = Shell(admin.home, earlier).run("backup", "verify", f"{stage}.backup", key).code == 0
+    assert readable == (stage == "mixed" or earlier.store_format == NEW.store_format)
 
     cluster.create_secret(f"{stage}-last", b"x")  # Later requests wait for its revision.
     for path in (f"/v1/teams/{stage}", f"/v1/configs/{stage}.conf", f"/v1/services/{stage}"):
