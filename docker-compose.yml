@@ -78,23 +78,23 @@ services:
     build: {context: ., target: manager, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}"}}
     command: [strongroom, manager, run, --name, m1, --advertise, m1, --unlock-key-file, /run/unlock/key]
     volumes:
-      - {type: volume, source: m1-data, target: /var/lib/strongroom}
-      - {type: volume, source: m1-run, target: /run/strongroom, volume: {nocopy: true}}
-      - {type: volume, source: unlock, target: /run/unlock, read_only: true, volume: {nocopy: true}}
+      - lab-m1-data:/var/lib/strongroom
+      - lab-m1-run:/run/strongroom:nocopy
+      - lab-unlock:/run/unlock:ro,nocopy
   m2:
     <<: *manager
     command: [strongroom, manager, run, --name, m2, --advertise, m2, --unlock-key-file, /run/unlock/key]
     volumes:
-      - {type: volume, source: m2-data, target: /var/lib/strongroom}
-      - {type: volume, source: m2-run, target: /run/strongroom, volume: {nocopy: true}}
-      - {type: volume, source: unlock, target: /run/unlock, read_only: true, volume: {nocopy: true}}
+      - lab-m2-data:/var/lib/strongroom
+      - lab-m2-run:/run/strongroom:nocopy
+      - lab-unlock:/run/unlock:ro,nocopy
   m3:
     <<: *manager
     command: [strongroom, manager, run, --name, m3, --advertise, m3, --unlock-key-file, /run/unlock/key]
     volumes:
-      - {type: volume, source: m3-data, target: /var/lib/strongroom}
-      - {type: volume, source: m3-run, target: /run/strongroom, volume: {nocopy: true}}
-      - {type: volume, source: unlock, target: /run/unlock, read_only: true, volume: {nocopy: true}}
+      - lab-m3-data:/var/lib/strongroom
+      - lab-m3-run:/run/strongroom:nocopy
+      - lab-unlock:/run/unlock:ro,nocopy
 
   # Founds the cluster and lets managers and nodes in, once. Over existing data it does nothing.
   bootstrap:
@@ -106,13 +106,13 @@ services:
     group_add: ["64000"]
     tmpfs: ["/tmp:size=1m,mode=0700,uid=64010,gid=64010"]
     volumes:
-      - {type: volume, source: m1-run, target: /run/managers/m1, volume: {nocopy: true}}
-      - {type: volume, source: m2-run, target: /run/managers/m2, volume: {nocopy: true}}
-      - {type: volume, source: m3-run, target: /run/managers/m3, volume: {nocopy: true}}
-      - {type: volume, source: unlock, target: /run/unlock, volume: {nocopy: true}}
-      - {type: volume, source: node1-join, target: /run/join/node1, volume: {nocopy: true}}
-      - {type: volume, source: node2-join, target: /run/join/node2, volume: {nocopy: true}}
-      - {type: volume, source: operator, target: /var/lib/strongroom-operator}
+      - lab-m1-run:/run/managers/m1:nocopy
+      - lab-m2-run:/run/managers/m2:nocopy
+      - lab-m3-run:/run/managers/m3:nocopy
+      - lab-unlock:/run/unlock:nocopy
+      - lab-node1-join:/run/join/node1:nocopy
+      - lab-node2-join:/run/join/node2:nocopy
+      - lab-operator:/var/lib/strongroom-operator
 
   # Where the operator types: docker-compose exec operator strongroom status
   operator:
@@ -124,7 +124,7 @@ services:
     stop_grace_period: 0s
     tmpfs: ["/tmp:size=256m,mode=0700,uid=64010,gid=64010"]
     volumes:
-      - {type: volume, source: operator, target: /var/lib/strongroom-operator}
+      - lab-operator:/var/lib/strongroom-operator
 
   # The operator's web page, while somebody looks at it: docker-compose up page
   page:
@@ -138,27 +138,27 @@ services:
     command: [strongroom, ui, --picture, --listen, published, --port, "${STRONGROOM_PAGE:-8000}"]
     tmpfs: ["/tmp:size=1m,mode=0700,uid=64010,gid=64010"]
     volumes:
-      - {type: volume, source: operator, target: /var/lib/strongroom-operator}
+      - lab-operator:/var/lib/strongroom-operator
 
   node1:
     <<: *agent
     build: {context: ., target: agent, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}"}}
     command: [join-and-run, node1, /run/join/token, "m1:7444,m2:7444,m3:7444", --mounts, given, --given-root, /run/volumes, --socket-root, /run/sockets]
     volumes:
-      - {type: volume, source: node1-data, target: /var/lib/strongroom-agent}
-      - {type: volume, source: node1-join, target: /run/join, volume: {nocopy: true}}
-      - {type: volume, source: red-secrets, target: /run/volumes/red, volume: {nocopy: true}}
-      - {type: volume, source: red-socket, target: /run/sockets/red, volume: {nocopy: true}}
-      - {type: volume, source: blue-secrets, target: /run/volumes/blue, volume: {nocopy: true}}
-      - {type: volume, source: blue-socket, target: /run/sockets/blue, volume: {nocopy: true}}
+      - lab-node1-data:/var/lib/strongroom-agent
+      - lab-node1-join:/run/join:nocopy
+      - lab-red-secrets:/run/volumes/red:nocopy
+      - lab-red-socket:/run/sockets/red:nocopy
+      - lab-blue-secrets:/run/volumes/blue:nocopy
+      - lab-blue-socket:/run/sockets/blue:nocopy
   node2:
     <<: *agent
     command: [join-and-run, node2, /run/join/token, "m1:7444,m2:7444,m3:7444", --mounts, given, --given-root, /run/volumes, --socket-root, /run/sockets]
     volumes:
-      - {type: volume, source: node2-data, target: /var/lib/strongroom-agent}
-      - {type: volume, source: node2-join, target: /run/join, volume: {nocopy: true}}
-      - {type: volume, source: twitter-secrets, target: /run/volumes/twitter, volume: {nocopy: true}}
-      - {type: volume, source: twitter-socket, target: /run/sockets/twitter, volume: {nocopy: true}}
+      - lab-node2-data:/var/lib/strongroom-agent
+      - lab-node2-join:/run/join:nocopy
+      - lab-twitter-secrets:/run/volumes/twitter:nocopy
+      - lab-twitter-socket:/run/sockets/twitter:nocopy
 
   red:
     <<: *app
@@ -168,8 +168,8 @@ services:
     depends_on: [node1]
     command: [when_ready.sh, /run/secrets/red-password, python3, -I, /app/red.py, /run/secrets/red-password]
     volumes:
-      - {type: volume, source: red-secrets, target: /run/secrets, read_only: true, volume: {nocopy: true}}
-      - {type: volume, source: red-socket, target: /run/strongroom, read_only: true, volume: {nocopy: true}}
+      - lab-red-secrets:/run/secrets:ro,nocopy
+      - lab-red-socket:/run/strongroom:ro,nocopy
   blue:
     <<: *app
     user: "24102:24102"
@@ -177,8 +177,8 @@ services:
     depends_on: [node1]
     command: [when_ready.sh, /run/secrets/password, python3, -I, /app/blue.py, /run/secrets/password]
     volumes:
-      - {type: volume, source: blue-secrets, target: /run/secrets, read_only: true, volume: {nocopy: true}}
-      - {type: volume, source: blue-socket, target: /run/strongroom, read_only: true, volume: {nocopy: true}}
+      - lab-blue-secrets:/run/secrets:ro,nocopy
+      - lab-blue-socket:/run/strongroom:ro,nocopy
   twitter:
     <<: *app
     user: "24103:24103"
@@ -186,8 +186,8 @@ services:
     depends_on: [node2, third-party]
     command: [when_ready.sh, /run/secrets/api-credential, python3, -I, /app/twitter.py, /run/secrets/api-credential, "http://third-party:8080"]
     volumes:
-      - {type: volume, source: twitter-secrets, target: /run/secrets, read_only: true, volume: {nocopy: true}}
-      - {type: volume, source: twitter-socket, target: /run/strongroom, read_only: true, volume: {nocopy: true}}
+      - lab-twitter-secrets:/run/secrets:ro,nocopy
+      - lab-twitter-socket:/run/strongroom:ro,nocopy
 
   # Somebody else's API: it issues credentials and revokes them.
   third-party:
@@ -242,32 +242,36 @@ networks:
   board: *published
   class: {}
 
+# `down --volumes` deletes these, and a small cluster can have the same project name: no name may be one of
+# docs/examples/compose/strongroom.yml. Services mount them in the short syntax, because with the long one
+# docker-compose 1.29 gives a container the volumes of the one that it replaces, whatever this file says.
+# A volume whose options change needs a new name: compose refuses the existing one, or keeps its old options.
 volumes:
   # On disk: sealed stores, identities, the operator's key.
-  m1-data: {}
-  m2-data: {}
-  m3-data: {}
-  node1-data: {}
-  node2-data: {}
-  operator: {}
+  lab-m1-data: {}
+  lab-m2-data: {}
+  lab-m3-data: {}
+  lab-node1-data: {}
+  lab-node2-data: {}
+  lab-operator: {}
   # Of a class: a student's key; the trainer's key and the results.
   student: {}
   trainer: {}
   # In memory, while a container that uses them runs: sockets, the unlock key, join tokens, secrets.
-  m1-run: &private
+  lab-m1-run: &private
     driver_opts: {type: tmpfs, device: strongroom, o: "size=4m,mode=0700,uid=64010,gid=64010,nosuid,nodev,noexec${STRONGROOM_NOSWAP-,noswap}"}
-  m2-run: *private
-  m3-run: *private
-  unlock: *private
-  node1-join: &join
+  lab-m2-run: *private
+  lab-m3-run: *private
+  lab-unlock: *private
+  lab-node1-join: &join
     driver_opts: {type: tmpfs, device: strongroom, o: "size=64k,mode=2770,uid=64010,gid=64000,nosuid,nodev,noexec${STRONGROOM_NOSWAP-,noswap}"}
-  node2-join: *join
-  red-secrets: &red
+  lab-node2-join: *join
+  lab-red-secrets: &red
     driver_opts: {type: tmpfs, device: strongroom, o: "size=4m,nr_inodes=1024,mode=2750,uid=64000,gid=24101,nosuid,nodev,noexec${STRONGROOM_NOSWAP-,noswap}"}
-  red-socket: *red
-  blue-secrets: &blue
+  lab-red-socket: *red
+  lab-blue-secrets: &blue
     driver_opts: {type: tmpfs, device: strongroom, o: "size=4m,nr_inodes=1024,mode=2750,uid=64000,gid=24102,nosuid,nodev,noexec${STRONGROOM_NOSWAP-,noswap}"}
-  blue-socket: *blue
-  twitter-secrets: &twitter
+  lab-blue-socket: *blue
+  lab-twitter-secrets: &twitter
     driver_opts: {type: tmpfs, device: strongroom, o: "size=4m,nr_inodes=1024,mode=2750,uid=64000,gid=24103,nosuid,nodev,noexec${STRONGROOM_NOSWAP-,noswap}"}
-  twitter-socket: *twitter
+  lab-twitter-socket: *twitter

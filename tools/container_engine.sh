@@ -23,7 +23,7 @@ suite=${SUITE:-bookworm}
 engine_suite=${ENGINE_SUITE:-$suite}
 cache=build/cache
 max_age_days=7
-lab=/srv/strongroom
+lab=/srv/strongroom # as a clone is named: compose takes the project's name from it
 # What a container may lock into memory. An engine without CAP_SYS_RESOURCE cannot raise its own limit.
 memlock=$(ulimit -Hl)
 if [[ $memlock == unlimited ]]; then memlock=-1; else memlock=$((memlock * 1024)); fi
@@ -253,7 +253,7 @@ write_programs() { # commands that act inside the engine's namespaces
 exec $network --target \$(cat $work/pid) --mount --ipc --uts --pid --root -- \\
     env -i -C "$lab/\${STRONGROOM_DIRECTORY:-.}" PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LANG=C.UTF-8 \\
     BASE_IMAGE="\${BASE_IMAGE:-}" STRONGROOM_NOSWAP="\${STRONGROOM_NOSWAP-,noswap}" STRONGROOM_MEMLOCK="\${STRONGROOM_MEMLOCK:-$memlock}" \\
-    COMPOSE_PROJECT_NAME="\${COMPOSE_PROJECT_NAME:-strongroom}" COMPOSE_FILE="\${COMPOSE_FILE:-docker-compose.yml}" \\
+    \${COMPOSE_PROJECT_NAME:+"COMPOSE_PROJECT_NAME=\$COMPOSE_PROJECT_NAME"} \${COMPOSE_FILE:+"COMPOSE_FILE=\$COMPOSE_FILE"} \\
     DOCKER_BUILDKIT="\${DOCKER_BUILDKIT:-0}" COMPOSE_DOCKER_CLI_BUILD=0 $name "\$@"
 PROGRAM
         chmod 0755 "$work/bin/$name"

@@ -128,7 +128,7 @@ class ContainerLab(Lab):
 
     def control(self, *words: str) -> Done:
         """Return what root does in a container with red's volume and with the right to mount."""
-        volume = "type=volume,source=strongroom_red-secrets,target=/run/secrets,readonly"
+        volume = "type=volume,source=strongroom_lab-red-secrets,target=/run/secrets,readonly"
         rights = ["--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined"]
         rights += ["--security-opt", "apparmor=unconfined", "--user", "0", "--network", "none"]
         rights += ["--mount", volume]

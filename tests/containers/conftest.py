@@ -40,6 +40,13 @@ def lab(images: None) -> ContainerLab:
 
 
 @pytest.fixture(scope="module")
+def without_lab() -> None:
+    """Free the name of the lab's project. The files that use `lab` have run by now."""
+    words = ("down", "--volumes", "--remove-orphans", "--timeout", "0")
+    Engine(os.environ, REPOSITORY).run("docker-compose", *words)
+
+
+@pytest.fixture(scope="module")
 def machine() -> Machine:
     """Return the engine's machine with a new cluster on it, and no container."""
     made = Machine()

@@ -12,14 +12,15 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.containers.machine import Machine
 from tests.e2e.how_to_pages import commands_of
 
 EXAMPLE = "docs/examples/compose"
 ROOT = Path(os.environ.get("STRONGROOM_ENGINE_ROOT", ""))
 LAB = Path(os.environ.get("STRONGROOM_LAB", ""))
 IMAGE = "application"
-PROJECT = "example"
-CLUSTER = "small"
+PROJECT = "compose"
+CLUSTER = "strongroom-small"
 SECRET = "/run/secrets/db-password"
 PATIENCE_S = 180
 READER = 1234
@@ -37,28 +38,42 @@ AS_READER = (
 )
 
 
-def command_line(script: str, *, as_root: bool = False) -> list[str]:
-    """Return what runs lines in a shell that sits in the example's directory."""
+def engine_settings() -> tuple[str, ...]:
+    """Return the variables that the compose files need on this engine."""
+    (memlock,) = re.findall(r"MEMLOCK:-(-?\d+)", Path(shutil.which("docker")).read_text())
+    return (
+        f"BASE_IMAGE={os.environ['BASE_IMAGE']}",
+        f"STRONGROOM_MEMLOCK={memlock}",
+        f"STRONGROOM_NOSWAP={os.environ.get('STRONGROOM_NOSWAP', ',noswap')}",
+    )
+
+
+def command_line(
+    script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE
+) -> list[str]:
+    """Return what runs lines in a shell. No project is renamed: that would hide a shared name."""
     for typed_as, here in (
         ("docker compose", "docker-compose"),
-        ("-p strongroom", f"-p {CLUSTER}"),  # beside the lab
         ("cd docs/", "# cd docs/"),
         (" /mnt/", f" {HOME}/mnt/"),
     ):
         script = script.replace(typed_as, here)
     settings = (
-        *(f"HOME={HOME}", f"STRONGROOM_PROJECT={CLUSTER}", f"COMPOSE_PROJECT_NAME={PROJECT}"),
+        f"HOME={HOME}",
+        *(() if directory == LAB / EXAMPLE else engine_settings()),  # the example has them in .env
         *("DOCKER_BUILDKIT=0", "COMPOSE_DOCKER_CLI_BUILD=0"),  # the lab's layers are reused
     )
     path = "" if as_root else f"PATH=$PWD:{HOME}/bin:/usr/sbin:/usr/bin:/sbin:/bin\n"
     shell = (*(() if as_root else AS_READER), "bash", "-o", "pipefail", "-ec", path + script)
-    return ["on-host", "env", "-C", f"/{LAB.relative_to(ROOT)}/{EXAMPLE}", *settings, *shell]
+    return ["on-host", "env", "-C", f"/{directory.relative_to(ROOT)}", *settings, *shell]
 
 
-def enter(script: str, *, as_root: bool = False) -> subprocess.CompletedProcess[str]:
+def enter(
+    script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE
+) -> subprocess.CompletedProcess[str]:
     """Type lines. Root has this checkout's programs installed; the reader has only Docker."""
     return subprocess.run(
-        command_line(script, as_root=as_root),
+        command_line(script, as_root=as_root, directory=directory),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -67,8 +82,8 @@ def enter(script: str, *, as_root: bool = False) -> subprocess.CompletedProcess[
     )
 
 
-def ok(script: str, *, as_root: bool = False) -> str:
-    done = enter(script, as_root=as_root)
+def ok(script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE) -> str:
+    done = enter(script, as_root=as_root, directory=directory)
     assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
     return done.stdout
 
@@ -127,12 +142,8 @@ def prepare() -> None:
     for name in ("docker", "docker-compose"):
         (home / "bin" / name).write_text(CLIENT.format(name=name))
         (home / "bin" / name).chmod(0o755)
-    (memlock,) = re.findall(r"MEMLOCK:-(-?\d+)", Path(shutil.which("docker")).read_text())
-    (LAB / EXAMPLE / ".env").write_text(
-        f"DB_IMAGE={IMAGE}\nWEB_IMAGE={IMAGE}\nBASE_IMAGE={os.environ['BASE_IMAGE']}\n"
-        f"STRONGROOM_MEMLOCK={memlock}\n"
-        f"STRONGROOM_NOSWAP={os.environ.get('STRONGROOM_NOSWAP', ',noswap')}\n"
-    )
+    settings = (f"DB_IMAGE={IMAGE}", f"WEB_IMAGE={IMAGE}", *engine_settings())
+    (LAB / EXAMPLE / ".env").write_text("\n".join(settings) + "\n")
     # Programs on the machine have a /var/lib of their own, on the same disk as the engine's.
     ok(f"mkdir -p /var/lib/docker; chown -R {READER}:{READER} {HOME} .", as_root=True)
 
@@ -148,11 +159,9 @@ def begin() -> None:
 
 
 def remove_cluster() -> None:
-    """Leave a machine without cluster and application, whose engine has forgotten the plugin."""
-    ok("docker compose down --volumes --timeout 0; rm -rf ~/.config")
-    ok("./small-cluster compose down --volumes --timeout 2")
-    subprocess.run(["power-cut"], timeout=30, check=False)
-    wait_until(lambda: enter("docker ps").returncode == 0, "the engine is back")
+    """Leave a machine without containers and volumes, whose engine has forgotten the plugin."""
+    ok("rm -rf ~/.config")
+    Machine().remove()
 
 
 def end() -> None:

@@ -1,39 +1,28 @@
-"""Volumes that the images of each release wrote, with etcd 3.4, open in the images of today."""
+"""docs/how-to/containers.md#upgrade: the lab of each release keeps its data in today's checkout."""
 
-import functools
 import json
 import os
-import re
-import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
+from tests.containers.example import EXAMPLE, LAB, enter, ok
+from tests.containers.machine import Machine
+from tests.containers.releases import RELEASES, REPOSITORY, WITH_ETCD_3_4, unpack_release
+from tests.e2e.how_to_pages import commands_of
 from tests.support.running import wait_until
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-RELEASES = dict(
-    re.findall(
-        r"^set_up_release (\S+) (\w+)$",
-        (REPOSITORY / "tools" / "setup_release.sh").read_text(),
-        re.MULTILINE,
-    )
-)
 MANAGERS = ("m1", "m2", "m3")
-
-pytestmark = pytest.mark.extended
+*OLDER, NEWEST = RELEASES
 
 
 def compose(*words: str, release: str = "", stdin: str = "", check: bool = True) -> str:
     """Run docker-compose in today's checkout, or in that of a release."""
-    place = {
-        "COMPOSE_PROJECT_NAME": "upgraded",
-        "STRONGROOM_DIRECTORY": f"../release-{release}" if release else ".",
-    }
+    checkout = unpack_release(release) if release else LAB
+    place = {"STRONGROOM_DIRECTORY": os.path.relpath(checkout, LAB)}
     done = subprocess.run(
         ["docker-compose", *words],
         input=stdin,
@@ -68,80 +57,91 @@ def wait_until_ready(manager: str) -> dict[str, Any]:
 
 
 def read_delivered(service: str, name: str) -> str:
-    return compose("exec", "-T", "node1", "cat", f"/run/volumes/{service}/{name}")
+    return compose("exec", "-T", service, "cat", f"/run/secrets/{name}", check=False)
 
 
-@functools.cache
-def build_release(release: str) -> None:
-    """Build the images of a release from its own Dockerfile, under other names."""
-    today = Path(os.environ["STRONGROOM_LAB"])
-    tree = today.with_name(f"release-{release}")
-    shutil.rmtree(tree, ignore_errors=True)
-    tree.mkdir()
-    git = ["git", "-C", REPOSITORY, "archive", RELEASES[release]]
-    archive = subprocess.run(git, capture_output=True, check=True).stdout
-    subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
-    etcd = Path(".tools/etcd-bookworm/usr/bin/etcd")
-    (tree / etcd).parent.mkdir(parents=True)
-    shutil.copy(REPOSITORY / etcd, tree / etcd)
-    shutil.copytree(today / ".wheels", tree / ".wheels")
-    # The few that today's lock has in another version; they are pure Python.
-    have = {"==".join(wheel.name.split("-")[:2]) for wheel in (tree / ".wheels").iterdir()}
-    pins = re.findall(r"^[\w-]+==\S+", (tree / "requirements.lock").read_text(), re.MULTILINE)
-    if missing := [pin for pin in pins if pin.replace("-", "_") not in have]:
-        pip = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps"]
-        subprocess.run([*pip, "--dest", tree / ".wheels", *missing], check=True)
-    file = tree / "docker-compose.yml"
-    file.write_text(file.read_text().replace("image: strongroom-", f"image: release-{release}-"))
-    for service in ("m1", "bootstrap", "node1"):
-        compose("build", "--quiet", service, release=release)
+def unlock_if_locked(manager: str, key: str) -> None:
+    def settled() -> set[str]:
+        return {fetch_status(manager).get("state")} & {"locked", "serving"}
+
+    if wait_until(settled, f"{manager} has found its store", 180) == {"locked"}:
+        compose("exec", "-T", manager, "strongroom", "unlock", "--detach", stdin=key)
 
 
-@pytest.fixture(params=RELEASES)
-def release(request: pytest.FixtureRequest, images: None) -> Iterator[str]:
+def replace_manager(manager: str, key: str, release: str = "") -> str:
+    """Return the version of its etcd once it is ready."""
+    compose("up", "--detach", "--no-build", "--no-deps", manager, release=release)
+    unlock_if_locked(manager, key)
+    return wait_until_ready(manager)["engine"]["version"]
+
+
+def start_lab(release: str = "") -> None:
+    compose("up", "--detach", "--no-build", release=release)
+    bootstrap = compose("ps", "--all", "--quiet", "bootstrap").strip()
+    waited = subprocess.check_output(["docker", "wait", bootstrap], timeout=600)
+    assert waited.strip() == b"0", compose("logs", "bootstrap")
+
+
+@pytest.fixture(params=[NEWEST, *(pytest.param(old, marks=pytest.mark.extended) for old in OLDER)])
+def release(request: pytest.FixtureRequest, images: None, without_lab: None) -> Iterator[str]:
     """Return a release whose lab runs."""
-    build_release(request.param)
-    services = (*MANAGERS, "bootstrap", "operator", "node1", "node2")
+    for service in ("m1", "bootstrap", "node1", "red"):
+        compose("build", "--quiet", service, release=request.param)
     try:
-        compose("up", "--detach", "--no-build", *services, release=request.param)
-        bootstrap = compose("ps", "--all", "--quiet", "bootstrap").strip()
-        waited = subprocess.check_output(["docker", "wait", bootstrap], timeout=600)
-        assert waited.strip() == b"0", compose("logs", "bootstrap")
+        start_lab(request.param)
         yield request.param
     finally:
-        compose("down", "--volumes", "--timeout", "0", release=request.param)
+        (LAB / ".env").unlink(missing_ok=True)
+        Machine().remove()
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_no_volume_of_a_release_has_other_options_today(version: str) -> None:
+    """Compose would refuse the existing volume, or keep its old options."""
+    git = ["git", "-C", REPOSITORY]
+    files = ["docker-compose.yml", f"{EXAMPLE}/strongroom.yml"]
+    listing = [*git, "ls-tree", "--name-only", RELEASES[version], *files]
+    for file in subprocess.check_output(listing, text=True).split():
+        released = subprocess.check_output([*git, "show", f"{RELEASES[version]}:{file}"])
+        then = yaml.safe_load(released)["volumes"]
+        now = yaml.safe_load((REPOSITORY / file).read_text())["volumes"]
+        assert [name for name in then.keys() & now.keys() if then[name] != now[name]] == []
 
 
 def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
-    assert wait_until_ready("m1")["engine"]["version"].startswith("3.4.")
+    old_etcd = "3.4." if release in WITH_ETCD_3_4 else "3.5."
+    assert wait_until_ready("m1")["engine"]["version"].startswith(old_etcd)
+    key = compose("exec", "-T", "m1", "cat", "/run/unlock/key")
+    # This lab has a volume strongroom_m1-data, and still is not taken for a small cluster.
+    containers = "./small-cluster compose ps --quiet"
+    assert ok(containers, as_root=True).strip() == ""
+    assert "is the lab" in enter(f"STRONGROOM_PROJECT=strongroom {containers}", as_root=True).stderr
     strongroom("secret", "create", "waiting", stdin="stored by the release")
     strongroom("secret", "create", "rotating", stdin="first")
     on_node1 = ("--constraint", "node.name==node1")
     strongroom("service", "create", "red", "--secret", "rotating", *on_node1)
     audit = strongroom("audit", "query", "--action", "secret.create", "--format", "json")
 
+    ok("\n".join(commands_of("containers#upgrade")), as_root=True, directory=LAB)
     for manager in MANAGERS:
-        compose("up", "--detach", "--no-build", "--no-deps", manager)
-        assert wait_until_ready(manager)["engine"]["version"].startswith("3.5.")
+        assert replace_manager(manager, key).startswith("3.5.")
         strongroom("secret", "rotate", "rotating", stdin=f"after {manager}")
         assert read_delivered("red", "rotating") == f"after {manager}"
-        if manager == MANAGERS[0]:  # while another one has 3.4, there is a way back
-            compose("up", "--detach", "--no-build", "--no-deps", manager, release=release)
-            assert wait_until_ready(manager)["engine"]["version"].startswith("3.4.")
-            compose("up", "--detach", "--no-build", "--no-deps", manager)
-            wait_until_ready(manager)
+        if manager == MANAGERS[0]:  # while another one runs the release, there is a way back
+            assert replace_manager(manager, key, release).startswith(old_etcd)
+            replace_manager(manager, key)
 
     assert strongroom("audit", "query", "--action", "secret.create", "--format", "json") == audit
     assert "waiting" in audit
-    compose("up", "--detach", "--no-build", "--no-deps", "operator")
+    start_lab()
+    wait_until(lambda: read_delivered("red", "rotating") == "after m3", "red has its file", 180)
     strongroom("upgrade", "finish")
-    # From the disks alone: no manager has the store in its memory then.
-    key = compose("exec", "-T", "m1", "cat", "/run/unlock/key")
-    compose("stop", *MANAGERS)
-    compose("start", *MANAGERS)
+    # From the release's volumes alone, which the lab's clean-up leaves.
+    compose("down", "--volumes")
+    start_lab()
     for manager in MANAGERS:
-        wait_until(functools.partial(fetch_status, manager), f"{manager} is up", 180)
-        compose("exec", "-T", manager, "strongroom", "unlock", "--detach", stdin=key)
+        unlock_if_locked(manager, key)
+    wait_until(lambda: read_delivered("red", "rotating") == "after m3", "red has its file", 180)
     for manager in MANAGERS:
         findings = [one["why"] for one in wait_until_ready(manager)["findings"]]
         assert [why for why in findings if "etcd" in why] == []

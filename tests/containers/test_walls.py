@@ -55,7 +55,11 @@ def test_no_image_puts_files_into_memory(lab: ContainerLab, name: str) -> None:
 
 
 def _volumes_in_memory(lab: ContainerLab, name: str) -> list[dict[str, Any]]:
-    mounts = lab.engine.inspect(name)["HostConfig"].get("Mounts") or []
+    host = lab.engine.inspect(name)["HostConfig"]
+    mounts = host.get("Mounts") or []
+    for bind in host.get("Binds") or []:  # how docker-compose 1.29 passes the short syntax
+        source, _, options = bind.split(":")
+        mounts.append({"Source": source, "VolumeOptions": {"NoCopy": "nocopy" in options}})
     return [one for one in mounts if one["Source"].endswith(IN_MEMORY)]
 
 

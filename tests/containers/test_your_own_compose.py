@@ -1,6 +1,6 @@
 """docs/how-to/small-cluster.md in a real engine, and what happens to the volumes of any container.
 
-The tests share one cluster, and run in their order.
+The tests share one cluster, and run in their order. The lab's tutorial is typed beside it.
 
 Comes after the tests of the lab: its power cut ends the lab's containers too.
 """
@@ -10,7 +10,6 @@ import os
 import pty
 import re
 import select
-import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.containers import tutorial
 from tests.containers.example import (
     CLUSTER,
     EXAMPLE,
@@ -43,10 +43,13 @@ from tests.containers.example import (
     typed,
     wait_until,
 )  # fmt: skip
+from tests.containers.releases import unpack_release
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.usefixtures("without_lab")
 
 START = "./small-cluster start --key"
+SHARED = "strongroom"
+"""The project of the lab, and of the small clusters of releases up to 0.3.0."""
 HERE = ROOT / HOME.lstrip("/")
 
 
@@ -86,6 +89,36 @@ def example() -> Iterator[None]:
     end()
 
 
+def containers_of(project: str) -> set[str]:
+    return set(ok(f"docker ps -q --filter label=com.docker.compose.project={project}").split())
+
+
+def assert_rotation_arrives(value: str) -> None:
+    ok(f"printf {value} | strongroom secret rotate admin-password")
+    assert inside("web", "cat /run/secrets/admin-password") == value
+
+
+def test_cluster_starts_beside_the_lab_and_outlives_its_clean_up(request) -> None:
+    prepare()
+    tutorial.follow_section("start")
+    lab = containers_of(SHARED)
+    request.getfixturevalue("example")
+    assert containers_of(SHARED) == lab != set()
+    tutorial.follow_section("create-secrets")
+    assert "red-password" not in strongroom("secret ls -q")
+    tutorial.follow_section("clean-up")
+    assert f"{SHARED}_" not in ok("docker volume ls -q")
+    assert_rotation_arrives("lab-first")
+
+
+@pytest.mark.usefixtures("example")
+def test_tutorial_does_what_it_says_and_leaves_the_cluster_alone() -> None:
+    before = containers_of(CLUSTER), ok("docker volume ls -q")
+    tutorial.follow_page()
+    assert (containers_of(CLUSTER), ok("docker volume ls -q")) == before
+    assert_rotation_arrives("cluster-first")
+
+
 @pytest.mark.usefixtures("example")
 def test_application_reads_its_password_and_a_rotation_reaches_it() -> None:
     wait_until(connected, "the web service reads the password that the database was made with")
@@ -106,7 +139,7 @@ def test_application_reads_its_password_and_a_rotation_reaches_it() -> None:
 @pytest.mark.usefixtures("example")
 def test_container_without_root_and_rights_reads_its_file() -> None:
     rights = "--user nobody --cap-drop ALL --security-opt no-new-privileges --read-only"
-    volume = "-v example_db-secrets:/run/secrets"
+    volume = "-v compose_db-secrets:/run/secrets"
     read = f"docker run --rm {rights} {volume} --entrypoint cat {IMAGE} {SECRET}\n"
     assert ok(read) == inside("db", f"cat {SECRET}") != ""
 
@@ -125,9 +158,9 @@ def test_agents_container_takes_a_new_key_while_containers_read_on() -> None:
 @pytest.mark.usefixtures("example")
 def test_containers_read_on_without_the_agent_and_wait_for_it() -> None:
     old = inside("web", f"cat {SECRET}")
-    ok("docker compose -p strongroom -f strongroom.yml kill agent\n")
+    ok("./small-cluster compose kill agent\n")
     assert inside("web", f"cat {SECRET}") == old != ""
-    ok("docker compose -p strongroom -f strongroom.yml start agent\n")
+    ok("./small-cluster compose start agent\n")
     ok("docker compose restart web\n")
     assert inside("web", f"cat {SECRET}") == old
 
@@ -149,7 +182,7 @@ def test_everything_comes_back_after_a_power_cut() -> None:
 def test_removed_service_takes_the_file_from_a_running_container() -> None:
     strongroom("service rm web")
     assert inside("web", f"cat {SECRET}") == ""
-    assert "`strongroom service ps web`" in ok("docker volume inspect example_web-secrets\n")
+    assert "`strongroom service ps web`" in ok("docker volume inspect compose_web-secrets\n")
     strongroom("service create web --secret db-password --secret admin-password")
     assert inside("web", f"cat {SECRET}") != ""
 
@@ -205,7 +238,7 @@ def test_mistake_in_the_file_is_told_at_once() -> None:
     done = enter("docker volume create -d strongroom -o service=db -o mode=256 wrong\n")
     assert done.returncode != 0
     assert "mode takes four octal digits in quotes" in done.stderr
-    assert json.loads(ok("docker volume inspect example_db-secrets\n"))[0]["Driver"] == "strongroom"
+    assert json.loads(ok("docker volume inspect compose_db-secrets\n"))[0]["Driver"] == "strongroom"
 
 
 @pytest.mark.usefixtures("example")
@@ -236,7 +269,7 @@ services:
 @pytest.mark.usefixtures("example")
 def test_volume_that_containers_would_not_see_is_refused() -> None:
     """They would start with an empty directory that they can write to."""
-    project = "docker compose -p strongroom -f strongroom.yml"
+    project = "./small-cluster compose"
     (LAB / EXAMPLE / "private.yml").write_text(WITHOUT_PROPAGATION)
     ok(f"{project} -f private.yml up -d --no-deps agent\n")
     ok("docker volume create -d strongroom -o service=db unseen\n")
@@ -349,6 +382,8 @@ def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
     strongroom("node update node1 --label-add room=cellar")
     assert re.search(r"verified:? +(yes|true)", follow("backup"), re.IGNORECASE)
     assert owner_and_mode(KEY.with_name("recovery.key")) == (READER, 0o600)
+    ok("./small-cluster compose down --volumes --timeout 2")
+    assert list((ROOT / "var/lib/docker/volumes").glob(f"{CLUSTER}_*")) == []
     remove_cluster()
     key = KEY.read_text()
     assert "never overwritten" in refused(f"{START} /mnt/usb/unlock.key")
@@ -376,45 +411,82 @@ def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files() -> 
     wait_until(lambda: inside("web", admin) == "upgraded", "the node has the backup's value")
 
 
-def unpack_release(commit: str) -> str:
-    """Put a release's checkout beside today's; return its example as the machine names it."""
-    release = LAB.with_name(f"release-{commit}")
-    release.mkdir()
-    archive = subprocess.run(["git", "archive", commit], capture_output=True, check=True).stdout
-    subprocess.run(["tar", "-x", "-C", release], input=archive, check=True)
-    shutil.copytree(LAB / ".wheels", release / ".wheels")
-    etcd = ".tools/etcd-bookworm/usr/bin"
-    shutil.copytree(etcd, release / etcd)
-    shutil.copy(LAB / EXAMPLE / ".env", release / EXAMPLE)
-    return f"/{(release / EXAMPLE).relative_to(ROOT)}"
+@pytest.fixture(scope="module")
+def cluster_of_0_3_0(example: None) -> None:
+    """Replace the cluster by one with the lab's project name; the container `kept` reads a file."""
+    remove_cluster()
+    ok(
+        f"""{START} ~/earlier.key
+        printf old | strongroom secret create old; strongroom service create old --secret old
+        docker volume create -d strongroom old
+        docker run -d --name kept -v old:/files --entrypoint sleep {IMAGE} infinity""",
+        directory=unpack_release("0.3.0") / EXAMPLE,
+    )
 
 
+def assert_start_repairs(value: str) -> None:
+    assert ok("docker exec kept cat /files/old") not in {"", value}
+    ok(f"{START} ~/earlier.key; printf {value} | strongroom secret rotate old")
+    assert ok("docker exec kept cat /files/old") == value
+    assert f"{CLUSTER}_" not in ok("docker volume ls -q")
+
+
+@pytest.mark.usefixtures("cluster_of_0_3_0")
+def test_start_repairs_the_manager_that_the_lab_of_0_3_0_replaced() -> None:
+    manager = container("m1", SHARED)
+    ok("docker-compose build --quiet; docker-compose up -d", directory=unpack_release("0.3.0"))
+    assert container("m1", SHARED) not in {manager, ""}
+    assert_start_repairs("upgraded")
+    assert strongroom("status --admin-socket --quiet") == "serving\n"
+
+
+@pytest.mark.usefixtures("cluster_of_0_3_0")
+def test_start_repairs_the_manager_that_the_lab_replaced() -> None:
+    tutorial.follow_section("start")
+    assert ok(f"docker ps -aq --filter volume={SHARED}_m1-data") == ""
+    assert_start_repairs("repaired")
+
+
+@pytest.mark.usefixtures("cluster_of_0_3_0")
+def test_store_with_the_labs_project_name_outlives_its_clean_up() -> None:
+    # While the agent uses their network, docker-compose 1.29 stops before it deletes volumes.
+    ok("./small-cluster compose stop agent")
+    tutorial.follow_section("clean-up")
+    assert container("m1", SHARED) == ""
+    assert_start_repairs("cleaned")
+    assert f"{SHARED}_lab-" not in ok("docker volume ls -q")
+
+
+@pytest.mark.extended
 @pytest.mark.usefixtures("example")
 def test_cluster_of_the_images_of_0_2_0_is_upgraded_with_its_present_key() -> None:
     remove_cluster()
-    compose = f"cd {unpack_release('402e434')}; docker compose -p strongroom -f strongroom.yml"
-    ok(f"{compose} build --quiet; {compose} up -d; docker wait $({compose} ps -aq bootstrap)")
-    operator = f"docker exec -i {container('operator', CLUSTER)} strongroom"
+    compose = "docker compose -p strongroom -f strongroom.yml"
+    ok(
+        f"{compose} build --quiet; {compose} up -d; docker wait $({compose} ps -aq bootstrap)",
+        directory=unpack_release("0.2.0") / EXAMPLE,
+    )
+    operator = f"docker exec -i {container('operator', SHARED)} strongroom"
     assert "0.1.0" in ok(f"{operator} --version")  # as 0.2.0 calls itself
     ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")
     ok("docker volume create -d strongroom old")
     ok(f"docker run -d --name kept -v old:/files --entrypoint sleep {IMAGE} 600")
     ok(f"{operator} key unlock rotate first --output /tmp/key")
-    ok(f"umask 077; docker exec {container('operator', CLUSTER)} cat /tmp/key >~/present.key")
+    ok(f"umask 077; docker exec {container('operator', SHARED)} cat /tmp/key >~/present.key")
 
-    manager, done = container("m1", CLUSTER), enter(f"{START} ~/first.key")
+    manager, done = container("m1", SHARED), enter(f"{START} ~/first.key")
     assert "if that key was replaced" in done.stderr
     assert "is saved" not in done.stdout
-    assert (done.returncode, container("m1", CLUSTER)) == (1, manager)
+    assert (done.returncode, container("m1", SHARED)) == (1, manager)
 
     ok("\n".join(typed("upgrade")).replace("/mnt/usb/unlock.key", "~/present.key"))
     assert json.loads(strongroom("status --format json"))["format"] == 3
     assert ok("docker exec kept cat /files/old") == "old"
     ok("printf new | strongroom secret rotate old")
     assert ok("docker exec kept cat /files/old") == "new"
-    ok("docker rm -f kept; docker volume rm old")
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("example")
 def test_cluster_that_compose_alone_founded_gets_its_key_saved_and_an_agent_on_the_host() -> None:
     """With the commands of release 0.2.0."""
@@ -429,7 +501,7 @@ def test_cluster_that_compose_alone_founded_gets_its_key_saved_and_an_agent_on_t
     *as_reader, join = typed("the-agent-on-the-host")
     ok("\n".join(as_reader))
     assert (KEY.read_text(), owner_and_mode(KEY)) == (key, (READER, 0o600))
-    assert container("agent", CLUSTER) == ""
+    assert container("agent", SHARED) == ""
     read = f"docker run --rm -v old:/run/secrets --entrypoint cat {IMAGE} /run/secrets/old"
     on_the_host = f"""
         {join} >&2

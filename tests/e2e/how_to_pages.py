@@ -40,6 +40,7 @@ ELSEWHERE: Final = {
     ("install#systemd", "strongroom-agent join"): "tests/e2e/test_systemd.py",
     ("dev", ""): "tests/e2e/test_dev.py",
     ("compose", ""): "tests/containers/test_your_own_compose.py",
+    ("containers#upgrade", ""): "tests/containers/test_upgrade.py",
     ("lab-image", ""): "tests/containers/test_lab_image.py",
     ("teach-a-class", ""): "tests/containers/test_lab_image.py",
     ("small-cluster", ""): "tests/containers/test_your_own_compose.py",
