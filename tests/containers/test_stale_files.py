@@ -3,6 +3,8 @@
 import os
 import subprocess
 
+import pytest
+
 from tests.support.running import wait_until
 
 IMAGE = os.environ["BASE_IMAGE"]
@@ -90,6 +92,8 @@ def test_file_of_composes_own_secrets_is_reported_and_causes_no_restart_loop(mac
     machine.ok("docker-compose -p shop down --volumes")
 
 
+@pytest.mark.new_docker
+@pytest.mark.skipif("engine_version() < 26", reason="no subpath; set ENGINE_SUITE=forky")
 def test_single_file_is_reported_or_restarted_and_comes_up_after_a_power_cut(machine):
     machine.ok("strongroom secret create key -", "first")
     machine.ok("strongroom service create web --secret key")
@@ -132,9 +136,3 @@ def test_single_file_is_reported_or_restarted_and_comes_up_after_a_power_cut(mac
     machine.ok("strongroom service rm web")
     wait_until(lambda: machine.run("docker exec manual test -s /etc/app.key").returncode, "a wipe")
     assert machine.ok("docker exec manual cat /etc/app.key") == ""
-
-
-# Engines before 26 have no subpath, and CI counts a skip as a failure.
-test_single_file_is_reported_or_restarted_and_comes_up_after_a_power_cut.__test__ = (
-    engine_version() >= 26
-)
