@@ -32,7 +32,8 @@ import json, pathlib, sys, pytest
 class Listing:
     def pytest_collection_finish(self, session):
         marks = {item.nodeid: [mark.name for mark in item.iter_markers()] for item in session.items}
-        pathlib.Path(sys.argv[1]).write_text(json.dumps(marks))
+        functions = [(item.location[0], item.originalname) for item in session.items]
+        pathlib.Path(sys.argv[1]).write_text(json.dumps({"marks": marks, "functions": functions}))
 
 sys.exit(pytest.main(["--collect-only", "-qq"], [Listing()]))
 """
@@ -52,11 +53,11 @@ def run(root, *argv, **variables):
 
 
 @pytest.fixture(scope="module")
-def collected(root, tmp_path_factory):
-    """Return the marks of every test by its id, with those that need a container engine."""
-    listing = tmp_path_factory.mktemp("parts") / "tests.json"
-    run(root, sys.executable, "-c", COLLECT, listing, **dict.fromkeys(ENGINE_VARIABLES, "/none"))
-    return json.loads(listing.read_text())
+def listing(root, tmp_path_factory):
+    """Return each test's marks by its id, and where its function is, also for container tests."""
+    file = tmp_path_factory.mktemp("parts") / "tests.json"
+    run(root, sys.executable, "-c", COLLECT, file, **dict.fromkeys(ENGINE_VARIABLES, "/none"))
+    return json.loads(file.read_text())
 
 
 def select_tests(command, collected):
@@ -104,24 +105,23 @@ def list_defined_tests(root):
     }
 
 
-def test_pytest_collects_every_test_function(root, collected):
+def test_pytest_collects_every_test_function(root, listing):
     planted = ("tests/architecture/test_parts.py", "test_every_test_is_in_a_part")
-    ids = [test.partition("[")[0].split("::") for test in collected]
-    found = {(names[0], names[-1]) for names in ids} - {planted}
+    found = set(map(tuple, listing["functions"])) - {planted}
     assert list_defined_tests(root) - found == {planted}
 
 
-def test_every_test_is_in_a_part(root, collected):
+def test_every_test_is_in_a_part(root, listing):
     planted = {"tests/planted/test_planted.py::test_in_a_new_folder": []}
-    tests = collected | planted
+    tests = listing["marks"] | planted
     parts = re.findall(r"^(part-[a-z-]+):", (root / "tests/parts.mk").read_text(), re.MULTILINE)
     in_no_part = set(tests) - list_tests_of(root, parts, tests)
     assert in_no_part == set(planted), "change their marks, or a part in tests/parts.mk"
 
 
-def test_ci_runs_every_test_that_is_not_exempt(root, collected):
+def test_ci_runs_every_test_that_is_not_exempt(root, listing):
     planted = {"tests/e2e/test_planted.py::test_in_another_file": ["slow", "alone"]}
-    tests = collected | planted
+    tests = listing["marks"] | planted
     targets = re.findall(r'"make ([a-z-]+)"', (root / ".ci/run").read_text())
     in_ci = list_tests_of(root, targets, tests)
     expected = {test for test, marks in tests.items() if NOT_IN_CI.isdisjoint(marks)}

@@ -93,7 +93,7 @@ def test_file_of_composes_own_secrets_is_reported_and_causes_no_restart_loop(mac
 
 
 @pytest.mark.new_docker
-@pytest.mark.skipif("engine_version() < 26", reason="no subpath; set ENGINE_SUITE=forky")
+@pytest.mark.skipif("engine_version() < 26", reason="subpath needs ENGINE_SUITE=forky")
 def test_single_file_is_reported_or_restarted_and_comes_up_after_a_power_cut(machine):
     machine.ok("strongroom secret create key -", "first")
     machine.ok("strongroom service create web --secret key")

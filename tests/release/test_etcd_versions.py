@@ -32,6 +32,7 @@ def test_a_skipped_version_is_refused_on_data_of_a_release(
 
 
 @pytest.mark.extended
+@pytest.mark.new_etcd
 def test_a_cluster_that_0_1_0_created_on_3_6_is_taken_over(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.release.releases.need_etcd", lambda: need_etcd_of("3.6"))
     with empty_cluster("etcd") as cluster:

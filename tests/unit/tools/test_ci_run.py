@@ -81,6 +81,6 @@ def test_parts_run_singly(run):
 
 
 def test_unknown_part_is_refused_before_any_runs(run):
-    code, last, begun = run("tools/test_all.sh release relase", {})
+    code, last, begun = run("tools/test_all.sh release older", {})
     assert (code, begun) == (2, [])
-    assert last.startswith("there is no part relase; the parts are: static quick ")
+    assert last.startswith("there is no part older; the parts are: static quick ")
