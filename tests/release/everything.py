@@ -3,6 +3,7 @@
 import json
 from typing import Final
 
+from strongroom.cluster.control.rules.rollouts import KEPT_ROLLOUTS
 from tests.release.releases import V1, V2, V3, Release, Site
 from tests.support.running import wait_until
 
@@ -68,4 +69,9 @@ def _ask(site: Site, questions: list[str]) -> dict[str, object]:
 def _parse(question: str, text: str) -> object:
     if question.startswith("audit"):
         return [json.loads(line) for line in text.splitlines()]
+    if question == "rollout ls":
+        # The next sweep removes older finished ones, and the time of an open one keeps running.
+        rollouts = json.loads(text)
+        finished = [one for one in rollouts if one["done"]][:KEPT_ROLLOUTS]
+        return [*finished, *(one | {"elapsed_s": 0} for one in rollouts if not one["done"])]
     return json.loads(text)

@@ -46,6 +46,8 @@ def test_values_of_several_rounds_arrive_after_a_reboot(manager, release) -> Non
         agent.start()
         for name in names:
             large.await_file(agent, name, f"{name}-3", large.value_of(f"{name}-3"))
-        wait_until(lambda: "is full" in large.error_of(cluster, "huge"), "huge fails")
+        # Where both ends know the size of a mount, the manager refuses the service.
+        reason = "its files need" if release is V3 else "is full"
+        wait_until(lambda: reason in large.error_of(cluster, "huge"), "huge fails")
         large.rotate_bystander(cluster, agent, b"second")
         assert not any(large.error_of(cluster, name) for name in names)
