@@ -58,10 +58,12 @@ test-slow: test-tools ## Run the tests marked slow
 	@$(PYTEST) $(if $(ARGS),-m slow $(ARGS),$(PARALLEL_SLOW) -m "slow and not alone")
 	@$(if $(ARGS),,$(PYTEST) -m "slow and alone")
 
+RELEASE_TESTS ?= tests/release
+
 .PHONY: test-release
 test-release: test-tools ## Run every earlier release beside this checkout: its commands, agents and data keep working
 	@tools/keep_ownership.sh tools/setup_release.sh "$(PYTHON)"
-	@$(PYTEST) tests/release $(ARGS)
+	@$(PYTEST) $(RELEASE_TESTS) $(ARGS)
 
 EXAMPLES ?= 200
 

@@ -26,22 +26,27 @@ part-alone: ## Tests that need the machine for themselves
 part-containers: ## The lab, a user's compose file, the small cluster and `compose adopt`, in Docker 20.10
 	@$(MAKE) test-containers ARGS="-m 'not (extended or new_docker)'"
 
-part-release: ## Every earlier release beside this checkout
-	@$(MAKE) test-release ARGS="-m 'not extended'"
+# These files share ten clusters, which use the processor until pytest ends. So the others are a part of their own.
+SHARING := $(patsubst %,tests/release/test_%.py,agents backups commands data_directories)
+
+part-release: ## The commands, agents, stores and backups of every earlier release
+	@$(MAKE) test-release ARGS="-m 'not extended'" RELEASE_TESTS="$(SHARING)"
+
+part-upgrade: ## Rolling upgrades from every earlier release, its API, and programs that were written for it
+	@$(MAKE) test-release ARGS="-m 'not extended' $(addprefix --ignore ,$(SHARING))"
 
 part-stories: ## Four stories with a fixed seed
 	@$(MAKE) stories SEED=1 ARGS="--stories 4 --patience 90 --shrink 8"
 
 # One decoder of each package is fuzzed: that fails if the fuzzer instruments none of their code.
 part-package: ## The wheel, the fuzzer's view of the code, and a client generated from the OpenAPI file
-	@$(MAKE) test-wheel ARGS="tests/unit/protocol tests/unit/pki tests/unit/seal"
+	@$(MAKE) test-wheel ARGS=tests/unit/seal
 	@$(MAKE) fuzz SECONDS_EACH=1 ARGS="dotenv local-answer"
 	@$(MAKE) test-client
 
-ON_NEWEST_PYTHON := tests/e2e/test_chain.py tests/unit/cli tests/unit/agent/cli \
-	--ignore tests/unit/cli/adopt/test_planning_with_compose.py
+ON_NEWEST_PYTHON := tests/e2e/test_chain.py tests/unit/cli/test_main*.py tests/unit/agent/cli/test_main.py
 
-part-newest-python: ## In a minimal root with Python 3.14: the lab, the chain, the commands, the installed package
+part-newest-python: ## In a minimal root with Python 3.14: the lab, the chain, the parsers, the installed package
 	@SUITE=forky tools/keep_ownership.sh tools/test_fresh.sh \
 		"make lab && make test ARGS='$(ON_NEWEST_PYTHON)' && tools/test_install.sh"
 

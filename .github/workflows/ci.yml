@@ -35,6 +35,7 @@ jobs:
           - alone
           - containers
           - release
+          - upgrade
           - stories
           - package
           - newest-python
