@@ -97,9 +97,20 @@ def shop(tmp_path):
         yield Shop(cluster, tmp_path)
 
 
+def assert_failed_repair_advises_no_start(shop):
+    docker = shop.directory.parent / "docker"
+    docker.write_text("#!/bin/sh\nexit 1\n")  # it has no image
+    failed = shop.run(NEW.program("strongroom"), "compose", "adopt", "--apply")
+    docker.write_text(DOCKER)
+    assert (failed.returncode, "cannot be repaired" in failed.stderr) == (1, True)
+    assert "up -d" not in failed.stdout
+    assert "--remove-originals" not in failed.stdout
+
+
 @pytest.mark.threat("T-181")
 def test_what_0_3_0_wrote_is_repaired_and_the_users_edits_stay(shop):
     shop.adopt(V3, "--apply")
+    assert_failed_repair_advises_no_start(shop)
     shop.ok(V3.program("python"), "-c", REMOVE)
     own = '  "worker":\n    command: [AUTHENTIK_BOOTSTRAP_PASSWORD]  # mine\n'
     shop.edit("compose.override.yaml", '  "worker":\n', own)
@@ -120,7 +131,9 @@ def test_what_0_3_0_wrote_is_repaired_and_the_users_edits_stay(shop):
         "shop-authentik-bootstrap-password",
     ]
 
-    assert shop.adopt(NEW, "--apply")["notes"] == plan["notes"]
+    applied = shop.adopt(NEW, "--apply")
+    assert applied["notes"] == plan["notes"]
+    assert any("-f compose.override.yaml` as the last" in step for step in applied["next_steps"])
     assert shop.start("worker") == "first $admin\n"
     assert shop.start("blog") == "key-of-the-blog\ntoken-of-the-blog\n"
     refused = shop.run(*without_override)

@@ -130,7 +130,7 @@ class _Run:
                 changed += [f"{self._project.display_path(path)} edited" for path in edited]
             except InvalidRequest as error:
                 repair.obstacles.append(error.message)
-        steps = [*self._later_steps(), *(self._change_steps() if repair.findings else ())]
+        steps = self._steps_after_repair() if repair.findings else self._later_steps()
         code = self._report("applied" if changed else "unchanged", changed, steps)
         return complain(repair.obstacles[0]) if repair.obstacles else code
 
@@ -163,10 +163,7 @@ class _Run:
         changed = [f"{self._project.display_path(path)} edited" for path in edited]
         changed += [f"{self._project.display_path(path)} deleted" for path in deleted]
         steps = [
-            (
-                f"add `-f {self._project.display_path(self._project.override)}` to every script "
-                "and unit that runs compose with -f: the project no longer starts without it"
-            ),
+            self._script_step(),
             "old disk blocks, snapshots and backups may have the values, until you change them",
             *self._change_steps(),
         ]
@@ -192,6 +189,21 @@ class _Run:
                 "override from a copy, or write the real values into your files and delete the "
                 f"mount of {GUARD_VOLUME} there"
             )
+
+    def _steps_after_repair(self) -> list[str]:
+        steps = [self._script_step()] if self._repair.unguarded else []
+        if self._repair.obstacles:
+            return [
+                *steps,
+                "correct what the notes name, and run this command again before a start",
+            ]
+        return [*steps, *self._later_steps(), *self._change_steps()]
+
+    def _script_step(self) -> str:
+        return (
+            f"add `-f {self._project.display_path(self._project.override)}` as the last file to "
+            "every script and unit that runs compose with -f: compose now refuses to run without it"
+        )
 
     def _change_steps(self) -> list[str]:
         originals = [original for found in self._originals.values() for original in found]

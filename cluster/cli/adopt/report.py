@@ -92,7 +92,8 @@ def list_change_steps(originals: Sequence[Original], compose: str) -> Iterator[s
     yield (
         "to change a password, first change it where it is checked (a database or an admin account "
         "reads its variable only once), then give `strongroom secret rotate` the same value for "
-        f"every secret that holds it, and run `{compose} restart`"
+        "every secret that holds it (the password in a client's URL can be a separate one), and "
+        f"run `{compose} restart`"
     )
     for secrets in _group_by_value(originals).values():
         if len(secrets) > 1:
