@@ -42,16 +42,18 @@ lab: venv ## Run `strongroom lab` (ARGS=--list names its scenarios, ARGS=--help 
 # Of the tests that start a cluster, only two are here: the main job, and the search for a value that leaked.
 QUICK := tests/adversarial/test_canary.py tests/e2e/test_chain.py \
 	tests/architecture tests/property tests/simulation tests/unit tests/vectors
+# These unit tests start etcd, databases, directories or other programs. They are the part `servers`.
+WITH_SERVERS := $(addprefix tests/unit/,manager engine hook agent/programs sign_on)
 
 .PHONY: test
 test: venv tools ## Run the quick tests; with ARGS="PATH ...", those below PATH that are not marked slow
-	@$(PYTEST) $(if $(ARGS),,$(PARALLEL) $(QUICK)) -m "not slow and not release" $(ARGS)
+	@$(PYTEST) $(if $(ARGS),,$(PARALLEL) $(QUICK) $(WITH_SERVERS:%=--ignore %)) -m "not slow and not release" $(ARGS)
 
 .PHONY: test-all
 test-all: ## Run every test, in the parts listed below (PARTS="release stories" for some; needs root)
 	@tools/test_all.sh $(PARTS)
 
-include tests/parts.mk
+include $(dir $(lastword $(MAKEFILE_LIST)))tests/parts.mk
 
 .PHONY: test-slow
 test-slow: test-tools ## Run the tests marked slow

@@ -9,7 +9,10 @@ part-static: ## Lint and types
 part-quick: ## The tests of `make test`
 	@$(MAKE) test
 
-part-slow: ## The slow tests beside them, most with a real etcd, database or directory
+part-servers: ## Unit tests with a real etcd, database, directory or program
+	@$(MAKE) test ARGS="$(PARALLEL) $(WITH_SERVERS)"
+
+part-slow: ## The tests marked slow in the folders of the two parts above
 	@$(MAKE) test-slow ARGS="-m 'slow and not extended' $(QUICK)"
 
 OTHERS := -m 'not (alone or extended)' $(addprefix --ignore ,$(QUICK))

@@ -29,6 +29,7 @@ jobs:
         part:
           - static
           - quick
+          - servers
           - slow
           - end-to-end
           - hostile
@@ -48,9 +49,9 @@ jobs:
           - random
           - readme
         include:
-          - {python: "3.12", part: quick}
-          - {python: "3.13", part: quick}
-          - {python: "3.14", part: quick}
+          - {python: "3.12", part: quick servers end-to-end hostile}
+          - {python: "3.13", part: quick servers end-to-end hostile}
+          - {python: "3.14", part: quick servers end-to-end hostile}
     container:
       image: python:${{ matrix.python }}-bookworm
       # The tests mount, create namespaces and run a container engine.
@@ -80,7 +81,7 @@ jobs:
             curl -fsSL "https://github.com/etcd-io/etcd/releases/download/v$version/$name.tar.gz" | tar -xz -C /opt
             echo "STRONGROOM_TEST_ETCD_3${version:2:1}=/opt/$name/etcd" >>"$GITHUB_ENV"
           done
-      - run: make test-all PARTS=${{ matrix.part }}
+      - run: make test-all PARTS="${{ matrix.part }}"
 
   ubuntu:
     name: the lab and the chain on Ubuntu
