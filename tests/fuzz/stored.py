@@ -26,6 +26,7 @@ from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.client import context_files
 from strongroom.cluster.client.context_files import Settings
 from strongroom.cluster.client.output import ExitCode
+from strongroom.cluster.control.rules.parked_rights import ParkedKeys, decode_parked
 from strongroom.cluster.hook.directory import read_description
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import OpenFailed
@@ -37,7 +38,7 @@ from strongroom.cluster.seal.envelope import open_record, seal_record
 from strongroom.cluster.seal.keyring import STREAM_KEY_SIZE, Keyring, new_keyring
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.audit_export import ExportReader
-from strongroom.cluster.store.records import AuditRecord, Kind, codec
+from strongroom.cluster.store.records import AuditRecord, Kind, NameRecord, codec
 from tests.fuzz.messages import filled
 from tests.fuzz.networked import AUTHORITY, KEY, NODE
 from tests.fuzz.target import CANARY, Target
@@ -106,6 +107,10 @@ def _records(data: bytes) -> None:
         with contextlib.suppress(OpenFailed):
             codec.decode(kind, data)
     codec.decode_audit(data)
+
+
+def _parked_keys(data: bytes) -> None:
+    decode_parked(NameRecord(id="parked", owner=data.decode(errors="replace")), ParkedKeys)
 
 
 def _unlock_key(data: bytes) -> None:
@@ -280,6 +285,10 @@ TARGETS: Final = (
         "export-piece",
         _export_piece,
         (msgspec.msgpack.encode(ExportPiece(f"{1:020}-{'a' * 26}.links", 1.0, CANARY)),),
+    ),
+    Target(
+        "parked-keys", _parked_keys,
+        (msgspec.json.encode(msgspec.msgpack.decode(filled(ParkedKeys), type=ParkedKeys)),),
     ),
     Target("audit-export", on_file(_audit_export), (bytes.fromhex(EXPORT["file"]),)),
     Target("manifest", _manifest, (filled(wire.ServiceAssignment),)),
