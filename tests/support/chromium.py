@@ -84,7 +84,15 @@ class Tab:
 
     def wait_for(self, expression: str) -> None:
         """Wait until an expression is true; the page may be replaced meanwhile."""
-        wait_until(lambda: self.evaluate(expression) is True, f"the page has {expression}")
+        wait_until(lambda: self._is_true(expression), f"the page has {expression}")
+
+    def _is_true(self, expression: str) -> bool:
+        try:
+            return self.evaluate(expression) is True
+        except AssertionError as error:
+            if "target navigated" not in str(error):
+                raise
+            return False
 
     def _call(self, method: str, **params: object) -> dict[str, Any]:
         self._number += 1
