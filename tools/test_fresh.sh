@@ -78,8 +78,8 @@ environment() { # the assignments that `env -i` gets, one a line
     done
 }
 
-readme_commands() { # the commands a reader types in the checkout: the README's lines that start with make
-    grep -oE '^ *(\$ )?make (lab|test)\b' README.md | sed -E 's/^ *(\$ )?//' | awk '!seen[$0]++'
+readme_commands() { # the commands a reader types in the checkout: in the README's code blocks or backquotes
+    grep -oP '(^ *(\$ )?|`)\Kmake (lab|test)(?![\w-])' README.md | awk '!seen[$0]++'
 }
 
 run_inside() {
