@@ -196,7 +196,8 @@ class Backups:
         """
         self._requests.check(principal, action, _STORE)
         if base is not None:
-            await self._check_base(base)
+            await self._requests.store.catch_up(base.revision)
+            self._check_base(base)
         await self._exports.catch_up()
         now = self._requests.clock.now()
         entry = authorize(principal, action, _STORE, now)
@@ -226,8 +227,7 @@ class Backups:
         await due.record_backup(store, keys, (msgspec.structs.replace(entry, detail="stored"),))
         return due.list_changed_keys(store)
 
-    async def _check_base(self, base: Base) -> None:
-        await self._requests.store.catch_up(base.revision)
+    def _check_base(self, base: Base) -> None:
         if base.revision.incarnation != self._requests.store.incarnation:
             raise Conflict(
                 "the store began a new incarnation after that backup, by a restore, a recovery "
@@ -251,6 +251,9 @@ class Backups:
     ) -> AsyncGenerator[bytes, None]:
         """Take the state, and with it the keys that open it; return the file's parts."""
         store = self._requests.store
+        if base is not None:
+            # Again, with no wait before the snapshot: the root key may have been replaced since.
+            self._check_base(base)
         snapshot = _Snapshot.of(store)
         cluster, root_key = store.cluster, store.root_key
         keys, is_due = due.digest_keys(store), bool(due.list_changed_keys(store))

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from strongroom.cluster.backup.creating import Base
-from strongroom.cluster.backup.reading import digest_of, read_cover
+from strongroom.cluster.backup.reading import OpenBackup, digest_of, read_cover
 from strongroom.cluster.control.duties.audit import AuditDuty
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.operations.audit import AuditArchives
@@ -224,6 +224,29 @@ async def test_every_manager_gets_the_new_key_before_it_is_used(
     secrets = hpke_open(joining.private_key, JOIN_PURPOSE, joining.public_key, sealed).reveal()
     assert new.reveal() in secrets
     assert old.reveal() not in secrets
+
+
+async def test_increment_is_refused_if_the_key_is_replaced_while_it_waits(
+    founded, tmp_path, monkeypatch
+):
+    """Its key would not open the files before it."""
+    lab = BackupLab(founded, tmp_path)
+    manager = Manager.of(founded.config.seal_file, founded.unlock_key, founded.store, founded.cases)
+    whole = await lab.create("whole.backup")
+    await founded.cases.root_key.rotate(lab.context(), again=False)
+    catch_up = type(lab.exports).catch_up
+
+    async def catch_up_slowly(exports):
+        await settle(manager)
+        await catch_up(exports)
+
+    async def create_and_open():
+        increment = await lab.create_increment(whole, "increment.backup")
+        OpenBackup.open(whole, founded.unlock_key, increment)
+
+    monkeypatch.setattr(type(lab.exports), "catch_up", catch_up_slowly)
+    with pytest.raises(Conflict, match="create a full backup"):
+        await create_and_open()
 
 
 async def test_the_new_key_may_be_lost_with_the_manager_that_made_it(
