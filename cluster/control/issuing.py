@@ -188,7 +188,7 @@ def bundle_response(bundle: TrustBundle) -> Bundle:
 
 
 def newest_two(known: tuple[str, ...], new: str) -> tuple[str, ...]:
-    """Return the newest serial (or key) and the one before it: only these two are accepted."""
+    """Return the newest serial and the one before it, which may still be in use."""
     return (new, *known[:1])
 
 

@@ -29,7 +29,6 @@ from strongroom.cluster.control.issuing import (
     Request,
     enrolment_reply,
     get_cluster,
-    newest_two,
     trust_bundle,
     workload_anchors,
 )
@@ -100,6 +99,8 @@ REPLY_KEPT: Final = timedelta(hours=1)
 """For how long a repeated join gets the first reply again."""
 
 _NOT_BACK: Final = f"this node cannot return with its old key; {trust_advice('NAME')}"
+REPEATS_KEPT: Final = 3
+"""Earlier certificates of one key that stay valid when its request is repeated."""
 RECONNECT_S: Final = 2.5
 """A refused agent connects again within this time."""
 _POLL_S: Final = 0.1
@@ -278,7 +279,7 @@ class Enrolment:
         """Give a node whose certificate expired a new one, if it still has the old key.
 
         `certificate`: the old leaf (DER); `signature`: over `csr`, by the old key. The serial must
-        be one of the two newest on record, the node not evicted, and the grace period not over.
+        be on record, the node not evicted, and the grace period not over.
         Raises Evicted, PermissionDenied.
         """
         request = Request.of(csr)
@@ -376,18 +377,24 @@ def _with_certificate(
 ) -> NodeRecord:
     """Return the node with its next certificate.
 
-    A repeated request under the same key means that the agent did not receive the last certificate:
-    that one is replaced, and the one in use stays valid. `presented`: the serial in use; None means
-    the newest.
+    Certificates of two keys stay valid: the requested key and the one in use. An agent repeats its
+    request until a certificate arrives, and a slow manager can complete an abandoned request after
+    that. So the agent may have any of the last certificates of a key. `presented`: the serial in
+    use, if it is known.
     """
-    repeated = len(node.public_keys) > 1 and node.public_keys[0] == digest
-    kept = 1 if repeated else 0
-    if presented is not None and presented in node.serials:
-        kept = node.serials.index(presented)
+    keys = dict(zip(node.serials, node.public_keys, strict=True))
+    other_keys = (key for key in keys.values() if key != digest)
+    key_in_use = keys.get(presented or "") or next(other_keys, None)
+    repeats = [serial for serial, key in keys.items() if key == digest][:REPEATS_KEPT]
+    valid = {issued.serial: digest} | {
+        serial: key
+        for serial, key in keys.items()
+        if serial in (presented, *repeats) or (key == key_in_use and key != digest)
+    }
     return msgspec.structs.replace(
         node,
-        serials=newest_two(node.serials[kept:], issued.serial),
-        public_keys=newest_two(node.public_keys[kept:], digest),
+        serials=tuple(valid),
+        public_keys=tuple(valid.values()),
         not_after=issued.not_after_s,
         renewed_in=issued.renewed_in,
         join=None,

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.callers import LOCAL_ROOT, anonymous
+from strongroom.cluster.control.callers import LOCAL_ROOT, anonymous, serial_text
 from strongroom.cluster.control.issuing import Issued, Issuer, Request, enrolment_reply, newest_two
 from strongroom.cluster.control.operations.contents import check_name_free
 from strongroom.cluster.control.operations.enrolment import pending_join, same_join
@@ -232,7 +232,8 @@ class Operators:
             check_renewable(stored.record)
             issued = self._issuer.operator(view, name, request)
             reply = _reply(view, stored.record, issued)
-            after = _certified(stored.record, issued)
+            in_use = serial_text(principal.caller.serial) if principal.caller else None
+            after = _certified(stored.record, issued, in_use)
             return Decision([Replace(stored, after), Require(issued.signer)], reply)
 
         resource = Resource(Kind.OPERATOR.value, name, owner=name)
@@ -280,10 +281,14 @@ def check_renewable(operator: OperatorRecord) -> None:
         )
 
 
-def _certified(operator: OperatorRecord, issued: Issued) -> OperatorRecord:
+def _certified(
+    operator: OperatorRecord, issued: Issued, in_use: str | None = None
+) -> OperatorRecord:
+    """Return the operator with a new certificate. `in_use` stays valid: responses can be lost."""
+    older = (serial for serial in operator.serials[1:] if serial == in_use)
     return msgspec.structs.replace(
         operator,
-        serials=newest_two(operator.serials, issued.serial),
+        serials=(*newest_two(operator.serials, issued.serial), *older),
         not_after=issued.not_after_s,
         renewed_in=issued.renewed_in,
         enrolment=None,

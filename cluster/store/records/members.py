@@ -31,8 +31,8 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Set by `node rm`; afterwards the node gets no session or renewal, and cannot return."""
     created_at: float
     serials: tuple[str, ...] = ()
-    """Serial numbers, in hex, of the newest certificate and the previous one; only these are
-    accepted. None after a restore, until the node is admitted."""
+    """Serial numbers, in hex, of the certificates of the last two keys, newest first; only these
+    are accepted. None after a restore, until the node is admitted."""
     public_keys: tuple[str, ...] = ()
     """SPKI digests of the certificates in `serials`."""
     not_after: float = 0.0

@@ -194,6 +194,46 @@ async def test_renewal_repeated_under_one_key_keeps_the_certificate_in_use(
     lab.principal(Kind.NODE, node_id, newest)
 
 
+async def test_late_renewal_at_a_slow_manager_keeps_the_certificate_that_arrived(
+    lab: ControlLab,
+) -> None:
+    """The agent gave up on one manager, and got its certificate from the next."""
+
+    async def renew(request):
+        return _serial((await lab.enrolment.renew_node(node_id, request)).chain)
+
+    node_id = await lab.join("n1")
+    request = csr.make_csr(csr.new_key())
+    for _ in range(20):
+        arrived = await renew(request)
+    late = await renew(request)
+    lab.principal(Kind.NODE, node_id, arrived)
+    assert len(lab.view.nodes[node_id].record.serials) <= 5
+
+    await renew(csr.make_csr(csr.new_key()))  # its response may be lost
+    lab.principal(Kind.NODE, node_id, arrived)
+    await renew(csr.make_csr(csr.new_key()))
+    for serial in (arrived, late):
+        with pytest.raises(Unauthenticated):
+            lab.principal(Kind.NODE, node_id, serial)
+
+
+async def test_operator_whose_renewals_were_lost_keeps_their_certificate(lab: ControlLab) -> None:
+    async def renew(serial):
+        principal = lab.principal(Kind.OPERATOR, "eve", serial)
+        reply = await lab.operators.renew(principal, csr.make_csr(csr.new_key()))
+        return _serial(reply["certificate_chain"])
+
+    await lab.operators.add(lab.context(), "eve", OperatorRole.ADMIN, {})
+    first = await lab.operators.renew_as_root("eve", csr.make_csr(csr.new_key()))
+    in_use = _serial(first["certificate_chain"])
+    for _ in range(4):
+        arrived = await renew(in_use)
+    await renew(arrived)
+    with pytest.raises(Unauthenticated):
+        lab.principal(Kind.OPERATOR, "eve", in_use)
+
+
 async def test_removed_node_is_told_so_and_never_renewed(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     stored = lab.view.nodes.get(node_id)
