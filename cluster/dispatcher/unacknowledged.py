@@ -85,7 +85,9 @@ class AckWatch:
         for node_id in self._waits.keys() | self._acked:
             if self._decide(self.store.view, node_id) is not None:
                 await self.store.update(lambda view, i=node_id: self._decide(view, i))  # type: ignore[misc]  # mypy cannot infer a lambda with a default
-            self._acked.discard(node_id)
+            # An ack that arrived during that write is left for the next one.
+            if self._decide(self.store.view, node_id) is None:
+                self._acked.discard(node_id)
 
     def _is_down(self, node_id: NodeId) -> bool:
         stored = self.store.view.node_statuses.get(node_id)

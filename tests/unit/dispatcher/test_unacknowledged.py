@@ -1,5 +1,7 @@
 """Nodes that are ready but acknowledge nothing are named by every manager, until they do."""
 
+import asyncio
+
 import pytest
 
 from strongroom.cluster.dispatcher.unacknowledged import OVERDUE_S, findings
@@ -56,6 +58,20 @@ async def test_new_sessions_do_not_hide_it_and_an_ack_to_any_manager_ends_it(
         assert await found(other, lab) == [True, True]
         await talk.carry_out(snapshot)
         assert await found(other, lab) == [False, False]
+        assert await found(lab, other) == [False, False]
+
+
+async def test_an_ack_during_the_write_of_the_finding_ends_it(lab: DispatchLab) -> None:
+    node_id, other = await lab.running("db"), await second_manager(lab)
+    async with lab.talk(node_id) as talk:
+        await talk.link.next(wire.Snapshot)
+        lab.clock.advance(OVERDUE_S)
+        writing = asyncio.create_task(found(lab))
+        while not (writing.done() or lab.view.node_statuses[node_id].record.unacknowledged_since):  # noqa: ASYNC110  # one turn of the loop matters
+            await asyncio.sleep(0)
+        assert not writing.done()
+        lab.presence.acks.note_ack(node_id, is_last=True)
+        await writing
         assert await found(lab, other) == [False, False]
 
 
