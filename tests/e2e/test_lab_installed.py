@@ -7,7 +7,8 @@ import stat
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -37,6 +38,16 @@ def programs() -> Iterator[Path]:
         yield found
 
 
+def list_shared_memory() -> set[Path]:
+    """Return what the ordinary account has in /dev/shm, where other tests' files come and go."""
+    found = set()
+    for entry in Path("/dev/shm").iterdir():
+        with suppress(FileNotFoundError):
+            if entry.lstat().st_uid == ORDINARY:
+                found.add(entry)
+    return found
+
+
 @dataclass(frozen=True)
 class Account:
     """Somebody with an empty home, whose PATH has the installation and no etcd."""
@@ -44,6 +55,8 @@ class Account:
     uid: int
     place: Place
     programs: Path
+    memory_before: set[Path] = field(default_factory=list_shared_memory)
+    """What an interrupted run left on this machine."""
 
     @property
     def home(self) -> Path:
@@ -69,7 +82,7 @@ class Account:
         """Return all but the logs that a finished lab has left."""
         state = self.home / ".local/state/strongroom-lab"
         files = {one.name for one in state.iterdir()} - {"logs", ".strongroom-lab"}
-        memory = [one for one in Path("/dev/shm").iterdir() if one.lstat().st_uid == ORDINARY]
+        memory = list_shared_memory() - self.memory_before
         return [*self.place.left_behind(), *files, *map(str, memory)]
 
 
