@@ -12,7 +12,7 @@ import sys
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
-from urllib.parse import urlencode
+from urllib.parse import unquote, urlencode
 
 import hypothesis
 
@@ -103,7 +103,9 @@ class Judge:
         if not isinstance(said.get("code"), str):
             self.wrong.append(f"{what}: no code in {body!r:.200}")
         sent = texts([case.query, case.body])
-        shown = [one for one in sent if one in said["message"] and one not in self._described]
+        # A message may name the object in the path, and the same text may be drawn for the body.
+        public = self._described + unquote(case.formatted_path)
+        shown = [one for one in sent if one in said["message"] and one not in public]
         if shown:
             self.wrong.append(f"{what}: repeats {shown[0]!r} in {said['message']!r}")
 
