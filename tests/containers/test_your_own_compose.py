@@ -79,7 +79,7 @@ def test_wrong_place_for_the_key_is_refused_before_anything_exists() -> None:
         ("''", "name the file"),
     ):
         assert reason in refused(f"{START} {place}"), place
-    assert f"{CLUSTER}_" not in ok("docker volume ls -q")
+    assert not re.search(r"(?m)_m1-data$", ok("docker volume ls -q"))
 
 
 @pytest.fixture(scope="module")
@@ -385,8 +385,11 @@ def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
     ok("./small-cluster compose down --volumes --timeout 2")
     assert list((ROOT / "var/lib/docker/volumes").glob(f"{CLUSTER}_*")) == []
     remove_cluster()
+    ok("./small-cluster compose up --no-start m1")  # the default name is that of 0.3.0
+    assert f"{SHARED}_m1-data" in ok("docker volume ls -q")
+    ok("./small-cluster compose down --volumes")
     key = KEY.read_text()
-    assert "never overwritten" in refused(f"{START} /mnt/usb/unlock.key")
+    assert "never overwritten" in refused(f"{START} /mnt/usb/unlock.key --own-project")
     said = ok("{\n" + "\n".join(typed("restore")[:2]) + "\n} 2>&1")
     (admit_key,) = re.findall(r"(?m)^  (strongroom backup rights admit recovery-key/.*)$", said)
     ok(admit_key)
@@ -426,7 +429,7 @@ def cluster_of_0_3_0(example: None) -> None:
 
 def assert_start_repairs(value: str) -> None:
     assert ok("docker exec kept cat /files/old") not in {"", value}
-    ok(f"{START} ~/earlier.key; printf {value} | strongroom secret rotate old")
+    ok(f"{START} ~/earlier.key --own-project; printf {value} | strongroom secret rotate old")
     assert ok("docker exec kept cat /files/old") == value
     assert f"{CLUSTER}_" not in ok("docker volume ls -q")
 
