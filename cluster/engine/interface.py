@@ -314,3 +314,36 @@ def prefix_end(prefix: bytes) -> bytes | None:
     """Return the smallest key after all keys under `prefix`; None if there is none."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
+
+
+class EngineMembership(Protocol):
+    """The members of a replicated engine. Every method raises Unavailable."""
+
+    async def members(self) -> tuple[EngineMember, ...]:
+        """Return the members known to this one."""
+        ...
+
+    async def add_learner(self, peer_address: str) -> tuple[EngineMember, ...]:
+        """Add a learner at host:port, unless it is a member already; return all members."""
+        ...
+
+    async def promote(self, member_id: int) -> tuple[EngineMember, ...]:
+        """Make a learner a voter once it has caught up; return all members."""
+        ...
+
+    async def move(self, old: str, new: str) -> None:
+        """Record that the member at `old` (host:port) is now at `new`; may be repeated."""
+        ...
+
+    async def remove_member(self, member_id: int) -> tuple[EngineMember, ...]:
+        """Remove a member; return the others."""
+        ...
+
+
+class ReplicatedEngine(Engine, Protocol):
+    """An engine that further managers can join."""
+
+    @property
+    def membership(self) -> EngineMembership:
+        """Its members."""
+        ...

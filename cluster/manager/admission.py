@@ -31,8 +31,6 @@ from strongroom.cluster.control.operations.managers import (
 from strongroom.cluster.control.operations.upgrade import live_managers
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext, Result
-from strongroom.cluster.engine.etcd import EtcdEngine
-from strongroom.cluster.engine.etcd_membership import EtcdMembership
 from strongroom.cluster.engine.etcd_version import (
     UPGRADE_PAGE,
     Minor,
@@ -40,7 +38,7 @@ from strongroom.cluster.engine.etcd_version import (
     next_minor,
     parse_version,
 )
-from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.engine.interface import Engine, EngineMembership, ReplicatedEngine
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.api.enrolment import ManagerEnrolment, ManagerJoinRequest
@@ -91,7 +89,7 @@ class ManagerAdmission:
 
     store: SealedStore
     managers: Managers
-    engine: EtcdEngine
+    engine: ReplicatedEngine
     contents: SealFileContents
     load_cluster_version: Callable[[], Awaitable[Minor | None]]
 
@@ -271,7 +269,7 @@ class MemberRemoval:
 
     store: SealedStore
     engine: Engine
-    membership: EtcdMembership | None
+    membership: EngineMembership | None
     """None on SQLite, whose only manager cannot be removed."""
     removal: ManagerRemoval
     own: Principal
@@ -319,7 +317,7 @@ class MemberRemoval:
         if failure is not None:
             raise failure
 
-    async def _remove_member(self, membership: EtcdMembership, record: ManagerRecord) -> None:
+    async def _remove_member(self, membership: EngineMembership, record: ManagerRecord) -> None:
         if not self._has_successor(record):
             for member in await membership.members():
                 if member.peer_address == record.peer_address:

@@ -27,7 +27,7 @@ from strongroom.cluster.control.operations.authority_renewal import renew_author
 from strongroom.cluster.control.operations.managers import ManagerAddresses, Managers
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.rules.authorities import CONTROL, step_mark
-from strongroom.cluster.engine.etcd_membership import EtcdMembership
+from strongroom.cluster.engine.interface import EngineMembership
 from strongroom.cluster.manager.unlocking import KeySource, SealFile, key_source
 from strongroom.cluster.pki.audit_statement import AuditStatement, sign
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
@@ -65,7 +65,7 @@ class ManagerCertificate:
     principal: Principal
     clock: Clock
     entropy: Entropy
-    membership: EtcdMembership | None = None
+    membership: EngineMembership | None = None
     """The engine's members, of which this manager's own has an address too. None on SQLite."""
     api_context: LiveContext = field(init=False)
     """Requires a client certificate of the control authorities."""

@@ -1,0 +1,49 @@
+"""Which member is at each end of a TCP connection, so that a member can be isolated.
+
+Isolation is a black hole: no data and no end of a connection arrive, and nobody gets an error.
+What was sent meanwhile arrives afterwards, as TCP would send it again.
+"""
+
+import contextlib
+import socket
+from collections.abc import Iterator
+from contextvars import ContextVar
+
+MEMBER = ContextVar("member", default="test")
+
+
+@contextlib.contextmanager
+def acting_as(member: str) -> Iterator[None]:
+    """Tasks that begin here log and connect under this name."""
+    token = MEMBER.set(member)
+    try:
+        yield
+    finally:
+        MEMBER.reset(token)
+
+
+class Network:
+    def __init__(self) -> None:
+        self.isolated: set[str] = set()
+        self.listeners: dict[int, str] = {}
+        """Members by port."""
+        self._callers: dict[tuple[int, int], str] = {}
+        self._sockets: dict[int, tuple[socket.socket, tuple[int, int]]] = {}
+        """By descriptor, with the ports of the caller and the listener."""
+
+    def note_call(self, connection: socket.socket, port: int) -> None:
+        ports = connection.getsockname()[1], port
+        self._callers[ports] = MEMBER.get()
+        self._sockets[connection.fileno()] = connection, ports
+
+    def note_accepted(self, connection: socket.socket) -> None:
+        with contextlib.suppress(OSError):  # the caller has reset it
+            ports = connection.getpeername()[1], connection.getsockname()[1]
+            self._sockets[connection.fileno()] = connection, ports
+
+    def delivers_to(self, fd: int) -> bool:
+        if not self.isolated or fd not in self._sockets:
+            return True
+        connection, ports = self._sockets[fd]
+        ends = {self._callers.get(ports), self.listeners.get(ports[1])}
+        return connection.fileno() != fd or not ends & self.isolated
