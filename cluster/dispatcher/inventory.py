@@ -66,6 +66,9 @@ def _add_part(lost: LostFiles, view: View, reported: Iterable[wire.HeldFile], li
     lost.is_complete &= len(taken) == len(related)
     lost.files += taken
     lost.unissued |= unissued.intersection(taken)
+    node = view.nodes.get_intact(lost.node_id)
+    if node is not None and node.record.waits and len(lost.issued) < MAX_FILES:
+        lost.issued |= {(f.service_id, f.secret_id, f.version) for f in files if f not in unissued}
 
 
 def _files_in(hello: wire.Hello) -> Iterator[wire.HeldFile]:

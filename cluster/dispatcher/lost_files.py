@@ -61,6 +61,8 @@ class LostFiles:
     can_retain: bool = True
     """Whether the agent can retain single files."""
     policies: LostPolicies = field(default_factory=LostPolicies)
+    issued: set[tuple[str, str, int]] = field(default_factory=set)
+    """Service id, secret id and version of the files with a receipt; only before admission."""
 
     def select_retained(self, view: View, assigned: Assignments) -> list[HeldFile]:
         """Return the files without a receipt that are neither replaced nor discarded."""

@@ -91,6 +91,10 @@ class LostReports:
         """Return whether an awaited node has reported to this manager."""
         return node_id in self._files
 
+    def get_report(self, node_id: str) -> LostFiles | None:
+        """Return what a node that waits for admission has reported to this manager."""
+        return self._files.get(node_id)
+
     def is_cut_short(self, node_id: str) -> bool:
         """Return whether a node may have more lost versions than `collect` returns."""
         if (lost := self._get_current(node_id)) is not None:
