@@ -33,7 +33,12 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
-from strongroom.cluster.client.rollout_report import describe_reach
+from strongroom.cluster.client.rollout_report import (
+    HIDDEN_SERVICE,
+    describe_no_tasks,
+    describe_reach,
+    list_missing,
+)
 from strongroom.cluster.protocol.api import rollouts as api
 from strongroom.cluster.protocol.api.secrets import SecretRotated
 from strongroom.cluster.protocol.api.services import ServiceChanged, list_tasks
@@ -190,10 +195,7 @@ DRAWN_POLL_S: Final = 0.5
 EARLY_POLL_S: Final = 2.0
 """After this time, a service whose tasks have no node is told why, while the wait continues."""
 POLL_MARGIN_S: Final = 10.0
-_NAMED: Final = 10
-_OVER: Final = frozenset({"done", "gone", "back"})
 _WAITING: Final = frozenset({"pending", "gone"})
-_HIDDEN: Final = "of another team"
 
 
 class Change(NamedTuple):
@@ -239,6 +241,8 @@ def follow(
         return complain(f"{what} was superseded by a newer change before it was on every node")
     if progress.get("state", wanted) != wanted or progress.get("reason"):
         return _stopped(args, change, progress, what, wanted)
+    if progress.get("total", 0) == 0 and (shortage := watch.shortage()):
+        warn(shortage)
     return _report(args, change, progress, _done_line(progress, what))
 
 
@@ -325,7 +329,7 @@ class _Watch:
             state = str(target.get("state"))
             if self._printed.get(key, state if state in _WAITING else "") != state:
                 error = f": {target['error']}" if target.get("error") else ""
-                say(f"{key[0]} (service {key[1] or _HIDDEN}): {state}{error}")
+                say(f"{key[0]} (service {key[1] or HIDDEN_SERVICE}): {state}{error}")
             self._printed[key] = state
 
 
@@ -356,7 +360,7 @@ def _report(
 
 def _done_line(progress: api.RolloutProgress, what: str) -> str:
     if progress.get("total", 0) == 0:
-        return f"{what} is stored; no running task uses it yet"
+        return f"{what} is {describe_no_tasks(progress)}"
     return f"{what} on {describe_reach(progress)} in {_elapsed(progress)}"
 
 
@@ -408,7 +412,7 @@ def _still_waiting(
             f"{what} is stored, but no manager reports its progress; {_continues(change)}",
             ExitCode.STILL_WAITING,
         )
-    missing = _missing(progress)
+    missing = list_missing(progress)
     names = f"; missing: {', '.join(missing)}" if missing else ""
     if shortage or not missing:
         names += f"; {shortage or 'no node fits yet'}"
@@ -422,19 +426,6 @@ def _still_waiting(
 
 def _continues(change: Change) -> str:
     return f"the change stays and continues, see `strongroom rollout inspect {change.rollout}`"
-
-
-def _missing(progress: api.RolloutProgress) -> list[str]:
-    """Return the nodes that have not applied the change, each with the error it reported."""
-    named: dict[str, str] = {}
-    for target in progress["targets"]:
-        if target.get("state") not in _OVER:
-            node = f"{target.get('node')} (service {target.get('service') or _HIDDEN})"
-            error = target.get("error")
-            named[node] = f"{node}: {error}" if error else node
-    listed = list(named.values())
-    more = len(listed) - _NAMED
-    return [*listed[:_NAMED], f"and {more} more"] if more > 0 else listed
 
 
 def _elapsed(progress: api.RolloutProgress) -> str:

@@ -23,6 +23,7 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
+from strongroom.cluster.client.rollout_report import describe_no_tasks, describe_reach, list_missing
 from strongroom.cluster.client.rotation_report import (
     QUEUED,
     describe_queue,
@@ -34,7 +35,7 @@ from strongroom.cluster.client.rotation_report import (
     revoked_since,
 )
 from strongroom.cluster.protocol.api import rotations as api
-from strongroom.cluster.protocol.api.rollouts import inspect_rollout
+from strongroom.cluster.protocol.api.rollouts import RolloutProgress, inspect_rollout
 from strongroom.cluster.protocol.api.secrets import inspect_secret
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 
@@ -163,11 +164,7 @@ def _waits_for_rollout(args: Namespace, connection: Connection, rotation: api.Ro
     """Return whether the rotation's rollout goes out in groups or has stopped: the rollout tells
     why, and what to do."""
     is_settled = rotation.get("settled") is True and rotation.get("step") != "failed"
-    if is_settled or (rollout := rotation.get("rollout")) is None:
-        return False
-    try:
-        found = connection.send(inspect_rollout(rollout))
-    except ClusterError:
+    if is_settled or (found := _fetch_rollout(connection, rotation)) is None:
         return False
     if found.get("policy") is None or found.get("state") in {"finished", "superseded"}:
         return False
@@ -217,8 +214,11 @@ def _report(
         is_unchanged = not rotation.get("rollout")
         then = f"version {rotation.get('previous')} was not replaced, " if is_unchanged else ""
         return complain(f"the rotation of {args.name} failed: {error}; {then}{_see(args)}")
+    rollout = _fetch_rollout(connection, rotation)
     if rotation.get("settled") is not True:
         why = f"; last error: {error}" if error else ""
+        if rotation.get("step") == "confirm" and (missing := _describe_missing(rotation, rollout)):
+            why += f"; {missing}"
         return complain(
             f"the rotation of {args.name} is in step {rotation.get('step')} after "
             f"{args.timeout:g} s{why}; it continues, {_see(args)}",
@@ -227,41 +227,59 @@ def _report(
     # Revocations can be done between the request and the start of its rotation.
     since = str(started.get("requested_at") or rotation.get("started_at"))
     revoked = revoked_since(progress, since)
-    failure = _describe_rollout_failure(connection, rotation)
     if args.format != "json":
-        where = "primary" if failure else _describe_delivery(connection, args.name)
+        where = _describe_delivery(connection, args.name, rollout)
         lines = describe_result(where, progress, rotation, revoked)
         for line in [args.name] if args.quiet else lines:
             say(line)
     for line in describe_remains(progress, rotation, revoked):
         warn(line)
-    code = complain(failure, ExitCode.STOPPED) if failure else ExitCode.DONE
+    code = ExitCode.DONE if rollout is None else _report_missing(rotation, rollout)
     if started.get("urgent") and not is_over(progress, started):
         why = f"an old version is not revoked after {args.timeout:g} s; the attempts continue"
         return complain(f"{why}, {_see(args)}", ExitCode.STILL_WAITING)
     return code
 
 
-def _describe_rollout_failure(connection: Connection, rotation: api.Rotation) -> str:
-    """Return why the rotation's rollout ended with failed tasks, or ""."""
-    rollout = rotation.get("rollout")
-    if rollout is None:
-        return ""
+def _fetch_rollout(connection: Connection, rotation: api.Rotation) -> RolloutProgress | None:
+    """Return the rotation's rollout; None if it has none yet, or no manager shows it."""
+    if (rollout := rotation.get("rollout")) is None:
+        return None
     try:
-        found = connection.send(inspect_rollout(rollout))
+        return connection.send(inspect_rollout(rollout))
     except ClusterError:
-        return ""
-    if found.get("state") != "failed":
-        return ""
-    return (
-        f"the rollout of version {rotation.get('version')} ended as failed: {found.get('reason')}; "
-        f"see `strongroom rollout inspect {rollout}`"
-    )
+        return None
 
 
-def _describe_delivery(connection: Connection, name: str) -> str:
-    is_used = _is_used(connection, name)
-    return "in place on every node that is up" if is_used else "stored; no service uses it yet"
+def _report_missing(rotation: api.Rotation, rollout: RolloutProgress) -> ExitCode:
+    """Name the tasks that lack the version of a settled rotation, and return the exit code."""
+    see = f"see `strongroom rollout inspect {rotation.get('rollout')}`"
+    if rollout.get("state") == "failed":
+        why = f"the rollout of version {rotation.get('version')} ended as failed"
+        return complain(f"{why}: {rollout.get('reason')}; {see}", ExitCode.STOPPED)
+    if missing := _describe_missing(rotation, rollout):
+        why = f"{missing}; these get it when they reconnect, {see}"
+        if not rollout["reached"]:
+            return complain(why, ExitCode.STILL_WAITING)
+        warn(why)
+    return ExitCode.DONE
+
+
+def _describe_missing(rotation: api.Rotation, rollout: RolloutProgress | None) -> str:
+    if rollout is None or rollout.get("reached") == rollout.get("total"):
+        return ""
+    missing = ", ".join(list_missing(rollout))
+    return f"version {rotation.get('version')} is on {describe_reach(rollout)}; missing: {missing}"
+
+
+def _describe_delivery(connection: Connection, name: str, rollout: RolloutProgress | None) -> str:
+    if not _is_used(connection, name):
+        return "stored; no service uses it yet"
+    if rollout is None or rollout.get("state") == "failed":
+        return "primary"
+    if not rollout.get("total"):
+        return describe_no_tasks(rollout)
+    return f"in place on {describe_reach(rollout)}" if rollout["reached"] else "primary"
 
 
 def _is_used(connection: Connection, name: str) -> bool:

@@ -1,6 +1,12 @@
 """How the command and the web page say how far a rollout has come."""
 
+from typing import Final
+
 from strongroom.cluster.protocol.api.rollouts import RolloutProgress
+
+HIDDEN_SERVICE: Final = "of another team"
+_NAMED: Final = 10
+_OVER: Final = frozenset({"done", "gone", "back"})
 
 
 def describe_reach(progress: RolloutProgress) -> str:
@@ -13,3 +19,25 @@ def describe_reach(progress: RolloutProgress) -> str:
     if reached < min(total, tasks_reached):
         return f"{nodes} ({tasks_reached} of {tasks} tasks)"
     return nodes
+
+
+def describe_no_tasks(progress: RolloutProgress) -> str:
+    """Return the state of a change whose rollout has no task left."""
+    if progress.get("what") == "rotate" and progress.get("targets"):
+        # A task that replaces one of them gets the version, but is not part of the rollout.
+        see = f"see `strongroom secret where {progress['name']}`"
+        return f"stored; its tasks ended or moved before they had it, {see}"
+    return "stored; no running task uses it yet"
+
+
+def list_missing(progress: RolloutProgress) -> list[str]:
+    """Return the nodes that have not applied the change, each with the error it reported."""
+    named: dict[str, str] = {}
+    for target in progress["targets"]:
+        if target.get("state") not in _OVER:
+            node = f"{target.get('node')} (service {target.get('service') or HIDDEN_SERVICE})"
+            error = target.get("error")
+            named[node] = f"{node}: {error}" if error else node
+    listed = list(named.values())
+    more = len(listed) - _NAMED
+    return [*listed[:_NAMED], f"and {more} more"] if more > 0 else listed

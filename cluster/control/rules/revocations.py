@@ -28,6 +28,7 @@ from strongroom.cluster.control.rules.rotation import (
     open_rotation,
     pinned_against_revocation,
     rotations_of,
+    waits_for_first_task,
     with_new_version,
 )
 from strongroom.cluster.control.rules.versions import find_version, in_overlap, with_version
@@ -91,7 +92,9 @@ def revocation_state(
         return RevocationState.OVERLAP
     if owed.is_rollback and version is not None and is_rolling_out(view, secret_id):
         return RevocationState.WAITING
-    if not is_own and running is not None and _is_changing_credential(running):
+    if running is not None and (
+        waits_for_first_task(view, secret, running) if is_own else _is_changing_credential(running)
+    ):
         return RevocationState.WAITING
     return RevocationState.FAILING if owed.error else RevocationState.DUE
 

@@ -21,6 +21,7 @@ from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.ownership import Ownership, owner_decides
 from strongroom.cluster.control.rules.restored import is_awaited, is_inherited
 from strongroom.cluster.control.rules.revocations import with_primary_replaced
+from strongroom.cluster.control.rules.rotation import affected_tasks
 from strongroom.cluster.control.rules.service_spec import checked_update
 from strongroom.cluster.control.rules.versions import follows_primary, passed_over
 from strongroom.cluster.protocol.errors import IntegrityError
@@ -202,19 +203,6 @@ def affects(rollout: RolloutRecord, task: TaskRecord, facts: Facts) -> bool:
         and rollout.secret_id is not None
         and follows_primary(rollout.secret_id, spec)
     )
-
-
-def affected_tasks(view: View, secret_id: SecretId) -> list[tuple[TaskRecord, ServiceSpec]]:
-    """Return the running tasks that follow a secret's primary, each with its current spec."""
-    found: list[tuple[TaskRecord, ServiceSpec]] = []
-    for service in view.services_referring_to(secret_id):
-        for stored in view.tasks_of_service(ServiceId(service.record.id)):
-            task = stored.record
-            held = view.holds.spec(task)
-            spec = held.spec if held is not None else service.record.spec
-            if task.state is TaskState.RUNNING and follows_primary(secret_id, spec):
-                found.append((task, spec))
-    return sorted(found, key=lambda one: one[0].id)
 
 
 def supersede(view: View, by: RolloutRecord) -> list[Replace]:

@@ -30,13 +30,14 @@ from strongroom.cluster.control.rules.ownership import (
 from strongroom.cluster.control.rules.restored import explain_rotation_wait, is_awaited
 from strongroom.cluster.control.rules.versions import (
     find_version,
+    follows_primary,
     in_overlap,
     pinned_by,
     pinned_versions,
 )
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId
+from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, ServiceId
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import (
     NodeState,
@@ -46,7 +47,10 @@ from strongroom.cluster.store.records import (
     RotationStep,
     SecretRecord,
     SecretVersion,
+    ServiceSpec,
     TargetState,
+    TaskRecord,
+    TaskState,
     VersionState,
 )
 from strongroom.cluster.store.steps import Remove
@@ -188,6 +192,8 @@ class Facts:
     """Why it makes no move after a restore or recovery; see `rules.restored`."""
     is_stopped_by_others: bool = False
     """Whether a service of another team made its rollout fail."""
+    waits_for_first_task: bool = False
+    """Whether its revocation would lock out every task; see `waits_for_first_task`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,6 +239,7 @@ class WriteState:
 
 
 _NOT_REACHED: Final = Wait("the new version is not in place on every node that is up")
+_ON_NO_TASK: Final = Wait("no task has the primary version")
 
 Move = Wait | Generate | Push | Revert | Call | WriteState
 
@@ -380,6 +387,8 @@ def _confirm(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_s
     if not facts.reached:
         return _NOT_REACHED
     if rotation.hook:
+        if facts.waits_for_first_task:
+            return _ON_NO_TASK
         return _call(rotation, HookAction.CONFIRM, now_s)
     return WriteState(_over(rotation, RotationStep.DONE, "", now_s))
 
@@ -422,7 +431,7 @@ def _rollback(rotation: RotationRecord, secret: SecretRecord, facts: Facts, now_
             return WriteState(_failed(rotation, f"{rotation.error}; {why}", now_s))
         if rotation.version in facts.pinned and facts.stores_revocations:
             return WriteState(_failed(rotation, rotation.error, now_s))
-        if facts.moving or rotation.version in facts.pinned:
+        if facts.moving or facts.waits_for_first_task or rotation.version in facts.pinned:
             return Wait(f"version {rotation.version} is still in use")
         if version is not None and in_overlap(version, now_s):
             return Wait(f"version {rotation.version} is still active", version.retire_at)
@@ -470,9 +479,10 @@ def facts_for(view: View, rotation: RotationRecord) -> Facts:
     stored = view.secrets.get(rotation.secret_id)
     found = view.rollouts.get(rotation.rollout) if rotation.rollout is not None else None
     rollout = found.record if found is not None else None
+    moving = is_rolling_out(view, rotation.secret_id)
     return Facts(
         secret=stored.record if stored is not None else None,
-        moving=is_rolling_out(view, rotation.secret_id),
+        moving=moving,
         reached=rollout is None or _has_reached(view, rollout),
         pinned=frozenset() if stored is None else pinned_against_revocation(view, stored.record),
         stores_revocations=view.format >= FORMAT_3,
@@ -480,7 +490,58 @@ def facts_for(view: View, rotation: RotationRecord) -> Facts:
         if stored is None
         else explain_rotation_wait(view, stored.record, rotation),
         is_stopped_by_others=rollout is not None and STOPPED_BY_OTHERS in rollout.reason,
+        # A rollout under way is awaited anyway, and may have thousands of tasks to look at.
+        waits_for_first_task=not moving
+        and stored is not None
+        and waits_for_first_task(view, stored.record, rotation),
     )
+
+
+def affected_tasks(view: View, secret_id: SecretId) -> list[tuple[TaskRecord, ServiceSpec]]:
+    """Return the running tasks that follow a secret's primary, each with its current spec."""
+    found: list[tuple[TaskRecord, ServiceSpec]] = []
+    for service in view.services_referring_to(secret_id):
+        for stored in view.tasks_of_service(ServiceId(service.record.id)):
+            task = stored.record
+            held = view.holds.spec(task)
+            spec = held.spec if held is not None else service.record.spec
+            if task.state is TaskState.RUNNING and follows_primary(secret_id, spec):
+                found.append((task, spec))
+    return sorted(found, key=lambda one: one[0].id)
+
+
+def waits_for_first_task(view: View, secret: SecretRecord, rotation: RotationRecord) -> bool:
+    """Return whether a rotation must not go on to revoke, because no task has the primary version.
+
+    "Every node that is up" is also true if none is, and the programs of a node that counts as down
+    may still run. An urgent rotation does not wait, nor does the revocation of an exposed version.
+    """
+    revoked = {RotationStep.CONFIRM: rotation.previous, RotationStep.ROLLBACK: rotation.version}
+    number = revoked.get(rotation.step)
+    if not rotation.hook or number is None or rotation.overlap_s == 0 or is_exposed(secret, number):
+        return False
+    tasks = [task for task, _ in affected_tasks(view, rotation.secret_id)]
+    if any(_has_version(view, task, secret, secret.primary.number) for task in tasks):
+        return False
+    if secret.owner_decides:
+        foreign = Ownership(view).foreign(secret, (task.service_id for task in tasks))
+        tasks = [task for task in tasks if task.service_id not in foreign]
+    if rotation.step is RotationStep.ROLLBACK:
+        return any(_has_version(view, task, secret, number) for task in tasks)
+    # About a task that failed on a node that is up, the rollout's policy has decided.
+    rollout = view.rollouts.get(rotation.rollout or "")
+    failed = {
+        (target.service_id, target.node_id)
+        for target in (rollout.record.targets if rollout is not None else ())
+        if target.state is TargetState.FAILED and _is_up(view, target)
+    }
+    return any((task.service_id, task.node_id) not in failed for task in tasks)
+
+
+def _has_version(view: View, task: TaskRecord, secret: SecretRecord, number: int) -> bool:
+    status = view.task_statuses.get(task.id)
+    mounted = status.record.mounted if status is not None else ()
+    return any((one.secret_id, one.version) == (secret.id, number) for one in mounted)
 
 
 def pinned_now(view: View, secret_id: SecretId) -> frozenset[int]:

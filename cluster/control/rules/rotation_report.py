@@ -16,7 +16,7 @@ from strongroom.cluster.control.rules.revocations import (
     owed_revocations,
     revocation_state,
 )
-from strongroom.cluster.control.rules.rotation import open_rotation
+from strongroom.cluster.control.rules.rotation import facts_for, open_rotation
 from strongroom.cluster.control.rules.versions import find_version
 from strongroom.cluster.protocol.api import rotations as api
 from strongroom.cluster.protocol.api.status import Finding
@@ -168,6 +168,13 @@ def _findings_of(view: View, secret: SecretRecord, now_s: float) -> Iterator[Fin
 
 def _revocation_findings(view: View, secret: SecretRecord, now_s: float) -> Iterator[Finding]:
     running = open_rotation(view, SecretId(secret.id))
+    if running is not None and facts_for(view, running.record).waits_for_first_task:
+        why = (
+            f"the rotation of secret {secret.name} revokes nothing until a task has version "
+            f"{secret.primary.number}; see `strongroom node ls`, or revoke now with `strongroom "
+            f"secret rotate {secret.name} --generate --overlap 0s`"
+        )
+        yield _finding(why, is_unhealthy=False)
     for owed in owed_revocations(view, secret):
         state = revocation_state(view, secret, owed, now_s)
         is_own = running is not None and running.record.id == owed.operation

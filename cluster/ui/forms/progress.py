@@ -3,7 +3,7 @@
 from typing import Final, NamedTuple
 
 from strongroom.cluster.client import cautions, rotation_report
-from strongroom.cluster.client.rollout_report import describe_reach
+from strongroom.cluster.client.rollout_report import describe_no_tasks, describe_reach
 from strongroom.cluster.protocol.api import rotations
 from strongroom.cluster.protocol.api.exposure import show_node_exposure
 from strongroom.cluster.protocol.api.rollouts import RolloutProgress, inspect_rollout
@@ -68,7 +68,7 @@ def describe_rollout(rollout: RolloutProgress) -> Line:
         return Line("bad", f"the rollout {ended}: {reason}")
     if reason:
         return Line("warn", f"on {nodes}; {reason}; these get it when they reconnect")
-    return Line("good", f"arrived on {nodes}" if total else "stored; no running task uses it yet")
+    return Line("good", f"arrived on {nodes}" if total else describe_no_tasks(rollout))
 
 
 def describe_rotation(

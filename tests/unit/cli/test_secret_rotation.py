@@ -82,9 +82,7 @@ def test_create_with_a_hook_and_no_value_rotates_at_once(
     rotating(manager, seen(hook="party", login={"checked": True}))
     done = run("secret", "create", "db", "--generate", "password", "--hook", "party")
     assert done.code == 0
-    assert done.out.endswith(
-        "version 2 is in place on every node that is up, and a login with it succeeded\n"
-    )
+    assert done.out.endswith("version 2 is primary, and a login with it succeeded\n")
     assert manager.asked[2].json == {}
 
 
@@ -132,7 +130,7 @@ def test_rotate_waits_until_the_new_version_is_in_place(
 ) -> None:
     rotating(manager, seen(step="prepare", settled=False, version=None), seen(step="done"))
     done = run("secret", "rotate", "db", "--generate")
-    assert (done.code, done.out) == (0, "version 2 is in place on every node that is up\n")
+    assert (done.code, done.out) == (0, "version 2 is primary\n")
     assert manager.asked[0].json == {}
 
 
@@ -147,7 +145,7 @@ def test_rotate_that_queues_waits_for_the_next(run: Run, manager: Canned, contex
     rotating(manager, seen(), seen(operation="o2", version=3, step="done"))
     manager.on("POST /v1/secrets/db/rotation", (202, {**STARTED, "queued": True}))
     done = run("secret", "rotate", "db", "--generate")
-    assert done.out == "version 3 is in place on every node that is up\n"
+    assert done.out == "version 3 is primary\n"
 
 
 @pytest.mark.parametrize("own", [None, "o2"], ids=["older manager", "with its own id"])
@@ -209,7 +207,7 @@ def test_rotation_says_what_was_not_checked_and_what_else_gets_in(
     )
     done = run("secret", "rotate", "db", "--generate")
     assert done.out == (
-        "version 2 is in place on every node that is up, and hook db confirmed it; login not "
+        "version 2 is primary, and hook db confirmed it; login not "
         "checked: no TLS\nversion 1 is revoked; login not checked: no TLS\n"
     )
     assert "logged in with version 1: 2" in done.err
@@ -439,10 +437,48 @@ def test_rotation_that_went_on_past_failed_tasks_is_no_success(
     run: Run, manager: Canned, context: Context, state: str, code: int, output: str
 ) -> None:
     rotating(manager, seen(step="done", rollout="r1"))
-    manager.on("GET /v1/rollouts/r1", (200, {"state": state, "reason": "2 tasks failed"}))
+    rollout = {"state": state, "reason": "2 tasks failed", "reached": 2, "total": 2}
+    manager.on("GET /v1/rollouts/r1", (200, rollout))
     done = run("secret", "rotate", "db", "--generate", "--format", output)
     assert (done.code, "2 tasks failed" in done.err) == (code, bool(code))
-    assert ("on every node" in done.out) is (output == "table" and not code)
+    assert ("in place" in done.out) is (output == "table" and not code)
+
+
+@pytest.mark.parametrize(
+    ("step", "tasks", "code", "said"),
+    [
+        ("done", ["done", "done"], 0, "in place on 2 of 2 nodes"),
+        ("done", ["done", "released"], 0, "on 1 of 2 nodes; missing: n2 (service web)"),
+        ("done", ["released"], 4, "on 0 of 1 node; missing: n1 (service web)"),
+        ("confirm", ["released"], 4, "on 0 of 1 node; missing: n1 (service web)"),
+        ("done", [], 0, "no running task uses it"),
+        ("done", ["gone"], 0, "its tasks ended or moved"),
+    ],
+)
+def test_rotation_counts_the_nodes_and_names_the_missing(
+    run: Run,
+    manager: Canned,
+    context: Context,
+    *,
+    step: str,
+    tasks: list[str],
+    code: int,
+    said: str,
+) -> None:
+    rotating(manager, seen(step=step, settled=step == "done", rollout="r1"))
+    rollout = {
+        "what": "rotate",
+        "name": "db",
+        "reached": tasks.count("done"),
+        "total": len(tasks) - tasks.count("gone"),
+        "targets": [
+            {"node": f"n{n}", "service": "web", "state": state} for n, state in enumerate(tasks, 1)
+        ],
+    }
+    manager.on("GET /v1/rollouts/r1", (200, rollout))
+    done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
+    assert (done.code, "in place" in done.out) == (code, "done" in tasks)
+    assert said in done.out + done.err
 
 
 def test_revocation_while_the_request_was_queued_is_named(

@@ -17,7 +17,6 @@ from strongroom.cluster.protocol.ids import ManagerId, SecretId, ServiceId, Vers
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import (
     FailureAction,
-    NodeState,
     ReceiptRecord,
     RotationStep,
     VersionState,
@@ -116,15 +115,6 @@ async def test_confirmation_waits_for_every_node_that_is_up(rotating: RotationLa
     await rotating.apply()
     await duty.round()
     assert rotating.party.actions() == [PREPARE, CONFIRM]
-
-
-async def test_node_that_is_down_holds_nothing_up(rotating: RotationLab) -> None:
-    await rotating.start()
-    await rotating.control.state(rotating.node_id, NodeState.DOWN)
-    duty = rotating.duty()
-    for _ in range(6):
-        await duty.round()
-    assert rotating.party.actions() == [PREPARE, CONFIRM, RETIRE]
 
 
 async def test_old_credential_is_retired_after_the_overlap(rotating: RotationLab) -> None:

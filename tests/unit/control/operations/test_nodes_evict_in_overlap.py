@@ -16,6 +16,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records import NodeState
 from tests.support.stores import sqlite_lab
+from tests.unit.control.duties.test_rotations_nodes_down import add_task, rotate_without_node
 from tests.unit.control.duties.test_rotations_urgent import HOUR_S, in_overlap
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.operations.test_exposure import deliver
@@ -158,3 +159,13 @@ async def test_password_of_a_hook_that_is_gone_must_be_rotated(
     assert b"first" not in rotating.party.accepted
     (*_, newest) = sorted(lab.exposure.of_node(ADMIN, "n1")["receipts"], key=itemgetter("version"))
     assert (newest["version"], newest["revocation_owed"]) == (2, True)
+
+
+@both_formats
+async def test_stolen_password_is_revoked_although_no_task_has_the_new_one(
+    rotating: RotationLab,
+) -> None:
+    await rotating.control.state(await add_task(rotating), NodeState.DOWN)
+    await rotate_without_node(rotating)
+    await evict(rotating)
+    assert rotating.party.accepted == {rotating.value(2)}

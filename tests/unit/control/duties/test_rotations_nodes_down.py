@@ -1,0 +1,96 @@
+"""Rotations while the nodes of a secret count as down, and their programs may still run."""
+
+import pytest
+
+from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
+from strongroom.cluster.protocol.api.rotations import ScheduleDraft
+from strongroom.cluster.protocol.ids import NodeId
+from strongroom.cluster.store.records import NodeState, RotationStep
+from tests.unit.control.lab import drafted
+from tests.unit.control.rotation_lab import EVERY_S, RotationLab
+
+
+async def run_managers(rotating: RotationLab) -> None:
+    """Let a new holder of the duties do all that it can without a report of an agent."""
+    duty = rotating.duty()
+    for _ in range(10):
+        await duty.round()
+        await rotating.control.settle(rotating.control.duty())
+
+
+async def rotate_without_node(rotating: RotationLab, **draft: object) -> None:
+    await rotating.control.state(rotating.node_id, NodeState.DOWN)
+    await rotating.start(**draft)
+    await run_managers(rotating)
+
+
+async def add_task(rotating: RotationLab) -> NodeId:
+    control = rotating.control
+    node_id = await control.join("n2")
+    await control.services.update(control.context(), "web", drafted("web", "db", global_=True))
+    await control.settle(control.duty())
+    await control.mounted("web", node_id, {"db": 1})
+    return node_id
+
+
+@pytest.mark.parametrize("overlap_s", [None, 60.0])
+async def test_old_password_works_until_a_task_has_the_new_one(
+    rotating: RotationLab, overlap_s: float | None
+) -> None:
+    await rotate_without_node(rotating, overlap_s=overlap_s)
+    assert "revokes nothing until a task has version 2" in rotating.findings()[0]
+    for _ in range(3):
+        rotating.control.clock.advance(EVERY_S)
+        await run_managers(rotating)
+    assert rotating.party.accepted == {b"first", rotating.value(2)}
+    await rotating.control.state(rotating.node_id, NodeState.READY)
+    await rotating.carry_out(moves=20, step_s=5)
+    assert (rotating.party.accepted, rotating.findings()) == ({rotating.value()}, [])
+
+
+async def test_one_task_with_the_new_password_is_enough(rotating: RotationLab) -> None:
+    other = await add_task(rotating)
+    await rotate_without_node(rotating)
+    await rotating.control.mounted("web", other, {"db": 2})
+    await run_managers(rotating)
+    assert rotating.party.accepted == {rotating.value(2)}
+
+
+async def test_task_that_moved_must_report_the_new_password(rotating: RotationLab) -> None:
+    await rotate_without_node(rotating)
+    other = await rotating.control.join("n2")
+    placement = rotating.control.duty()
+    await rotating.control.settle(placement)
+    rotating.control.clock.advance(DOWN_AFTER_S + 1)
+    await rotating.control.settle(placement)
+    assert rotating.control.view.tasks_of_node(other)
+    await run_managers(rotating)
+    assert b"first" in rotating.party.accepted
+    await rotating.control.mounted("web", other, {"db": 2})
+    await run_managers(rotating)
+    assert rotating.party.accepted == {rotating.value(2)}
+
+
+async def test_urgent_rotation_ends_the_wait(rotating: RotationLab) -> None:
+    await rotate_without_node(rotating)
+    await rotate_without_node(rotating, overlap_s=0.0)
+    assert rotating.party.accepted == {rotating.value(3)}
+
+
+@pytest.mark.parametrize("held", [1, 2])
+async def test_cancelled_rotation_leaves_the_password_that_the_node_has(
+    rotating: RotationLab, held: int
+) -> None:
+    await rotate_without_node(rotating)
+    await rotating.control.mounted("web", rotating.node_id, {"db": held})
+    await rotating.scheduled.give_up(rotating.control.context(), "db")
+    await run_managers(rotating)
+    assert rotating.party.accepted == {b"first", rotating.value(held)}
+    await rotating.carry_out()
+    assert rotating.party.accepted == {b"first"}
+
+
+async def test_rotation_without_a_hook_does_not_wait(rotating: RotationLab) -> None:
+    await rotating.scheduled.set_schedule(rotating.control.context(), "db", ScheduleDraft(hook=""))
+    await rotate_without_node(rotating)
+    assert rotating.rotation.step is RotationStep.DONE
