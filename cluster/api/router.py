@@ -36,6 +36,7 @@ from starlette.types import Receive, Scope, Send
 from strongroom.cluster.api.bodies import decode_body
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.error_map import json_response
+from strongroom.cluster.api.near_misses import refuse_near_misses, restrictions_of
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.protocol.api.declaration import LINES_TYPE, Operation
@@ -214,9 +215,12 @@ class Router(APIRouter):
     ) -> Callable[[Callable[..., Awaitable[Any]]], None]:
         def register(handler: Callable[..., Awaitable[Any]]) -> None:
             _check_parameters(operation, handler)
+            restricts = bool(restrictions_of(operation))
 
             async def endpoint(request: Request, **arguments: object) -> Response:
                 caller = await identify(request)
+                if restricts:
+                    refuse_near_misses(operation, request.query_params)
                 if operation.body is not None:
                     arguments["body"] = await _read_body(
                         request, operation.body, self.body_reference
