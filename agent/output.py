@@ -31,7 +31,11 @@ def note(message: str) -> None:
 
 def log_to_stderr() -> None:
     """Send the log's events of a long-running command to standard error, one JSON object each."""
+    from typing import TextIO, cast
+
     import structlog  # on use only: `get` starts fast
+
+    from strongroom.cluster.protocol.daemon import LogStream
 
     structlog.configure(
         processors=[
@@ -40,7 +44,7 @@ def log_to_stderr() -> None:
             structlog.processors.JSONRenderer(),
         ],
         wrapper_class=structlog.make_filtering_bound_logger("info"),
-        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
+        logger_factory=structlog.PrintLoggerFactory(cast("TextIO", LogStream(sys.stderr))),
     )
 
 

@@ -14,10 +14,12 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from types import TracebackType
-from typing import Final, TextIO
+from typing import BinaryIO, Final, TextIO, cast
 
 import msgspec
 import structlog
+
+from strongroom.cluster.protocol.daemon import LogStream
 
 _NULL_DEVICE: Final = Path(os.devnull)
 _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
@@ -93,12 +95,12 @@ def configure_logs(log_format: str) -> None:
     factory: Callable[..., structlog.typing.WrappedLogger]
     if log_format == "json":
         renderer = structlog.processors.JSONRenderer(serializer=_as_json)
-        factory = structlog.BytesLoggerFactory(stream.buffer)
+        factory = structlog.BytesLoggerFactory(cast("BinaryIO", LogStream(stream.buffer)))
     else:
         renderer = structlog.dev.ConsoleRenderer(
             colors=stream.isatty(), exception_formatter=_write_exception
         )
-        factory = structlog.PrintLoggerFactory(stream)
+        factory = structlog.PrintLoggerFactory(cast("TextIO", LogStream(stream)))
     structlog.configure(
         processors=[
             structlog.contextvars.merge_contextvars,

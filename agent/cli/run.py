@@ -144,11 +144,12 @@ def run(arguments: argparse.Namespace, *, unisolated: bool = False) -> int:
 
 async def _until_signalled(agent: "Agent", supervisor: "Supervisor") -> None:
     import asyncio
-    import signal
 
-    stop = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    import structlog
+
+    from strongroom.cluster.protocol.daemon import handle_signals
+
+    stop = handle_signals(structlog.get_logger(__name__).warning)
     telling = asyncio.create_task(supervisor.run(agent.state), name="supervisor")
     try:
         await agent.run(stop)

@@ -139,13 +139,13 @@ def _serve(place: _Place) -> int:
 async def _until_signalled(place: _Place) -> bool:
     """Serve until a signal arrives or the mount is replaced; return whether it was replaced."""
     import asyncio
-    import signal
+
+    import structlog
 
     from strongroom.agent.workload.spiffe import serve
+    from strongroom.cluster.protocol.daemon import handle_signals
 
-    stop = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    stop = handle_signals(structlog.get_logger(__name__).warning)
     looking = asyncio.create_task(_until_replaced(place, stop))
     try:
         await serve(place.files, place.socket, stop, lambda: _hand_over(place))

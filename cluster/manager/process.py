@@ -14,7 +14,6 @@ import ctypes
 import gc
 import os
 import resource
-import signal
 import socket
 import stat
 from collections.abc import Coroutine
@@ -36,6 +35,7 @@ from strongroom.cluster.manager.gauges import state_gauges
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.unlocking import unlock_by_itself
 from strongroom.cluster.protocol import memory
+from strongroom.cluster.protocol.daemon import handle_signals
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.system_calls import require_memory_files
 from strongroom.cluster.system import Clock, Entropy
@@ -70,10 +70,7 @@ def run(config: Config) -> int:
 
 async def _run(config: Config) -> int:
     life = Lifecycle(config, Clock(), Entropy())
-    stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+    stop = handle_signals(log.warning)
     listener, bound = _admin(life)
     serving = asyncio.create_task(listener.serve(sockets=[bound]), name="admin")
     measured = _local_metrics(life)
