@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
+from urllib.parse import quote
 
 from fastapi import Request
 from starlette.responses import Response
@@ -26,14 +27,16 @@ from strongroom.cluster.api.error_map import (
     json_response,
 )
 from strongroom.cluster.api.peer import caller_of
-from strongroom.cluster.api.request_log import RENEW, REQUEST_ID, REQUEST_ID_HEADER
+from strongroom.cluster.api.request_log import MANAGERS, RENEW, REQUEST_ID, REQUEST_ID_HEADER
 from strongroom.cluster.control.callers import LOCAL_ROOT, principal_of
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.control.rules.authorities import must_renew
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
+from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import Revision, is_id
+from strongroom.cluster.store.records import ManagerState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import View, ViewChange
 from strongroom.cluster.system import Entropy
@@ -100,6 +103,8 @@ class Edge:
         if principal.identity is not None:
             add_revision_header(request, self.revision)
             request.scope[RENEW] = must_renew(self.store.view, principal.identity)
+            if principal.identity.kind is Kind.OPERATOR:
+                request.scope[MANAGERS] = _list_managers(self.store.view)
         return principal
 
     def current(self, principal: Principal) -> Principal:
@@ -160,6 +165,13 @@ class Edge:
         revision = result.body.get("revision")
         header = revision if isinstance(revision, str) else self.revision()
         return json_response(result.body, result.status, {REVISION_HEADER: header})
+
+
+def _list_managers(view: View) -> bytes:
+    """Return the API addresses of the active managers, as a header's value."""
+    records = sorted((stored.record for stored in view.managers.intact()), key=lambda m: m.name)
+    active = (record.api_address for record in records if record.state is ManagerState.ACTIVE)
+    return quote(",".join(active), safe=",:[]").encode()
 
 
 def labels_of(pairs: Sequence[str]) -> dict[str, str]:

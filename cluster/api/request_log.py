@@ -33,6 +33,9 @@ _HEADER: Final = REQUEST_ID_HEADER.encode()
 RENEW: Final = "strongroom.renew"
 """Scope key that is true if the calling operator has to renew their certificate early."""
 _RENEW_HEADER: Final = b"strongroom-renew"
+MANAGERS: Final = "strongroom.managers"
+"""Scope key of the managers' API addresses, if the caller is an operator."""
+_MANAGERS_HEADER: Final = b"strongroom-managers"
 
 
 @dataclass(slots=True)
@@ -63,6 +66,7 @@ class RequestLog:
                     *message.get("headers", ()),
                     (_HEADER, request_id.encode()),
                     *([(_RENEW_HEADER, b"1")] if scope.get(RENEW) else ()),
+                    *([(_MANAGERS_HEADER, scope[MANAGERS])] if scope.get(MANAGERS) else ()),
                 ]
             await send(message)
 

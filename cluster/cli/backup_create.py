@@ -17,6 +17,7 @@ from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import clear_progress, show_progress, warn
 from strongroom.cluster.protocol.api import backup_files as api
 from strongroom.cluster.protocol.api.admin import read_local_status
+from strongroom.cluster.protocol.api.status import read_status
 from strongroom.cluster.protocol.disk_space import format_needed, is_disk_full
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -53,6 +54,10 @@ def create_backup(args: Namespace) -> CreatedBackup:
     connection, timeout_s = connect(args), TIMEOUT_S
     if args.since is None and _waits_for_quorum(args):
         target, timeout_s = api.create_backup_while_waiting().target, COPY_TIMEOUT_S
+    if connection.endpoints[1:]:
+        # Selects a manager with a majority, if there is one: any other would send older data.
+        with suppress(ClusterError):
+            connection.send(read_status())
     with (
         _new_file(args.file, args.since) as (write, name),
         connection.stream(target, timeout_s=timeout_s) as response,

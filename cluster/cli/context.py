@@ -130,7 +130,8 @@ def _use(args: Namespace) -> int:
     files = ContextFiles(read_settings())
     files.use(args.name)
     if args.manager:
-        files.remember(args.name, files.seen(args.name)._replace(given=tuple(args.manager)))
+        seen = files.seen(args.name)
+        files.remember(args.name, seen._replace(given=tuple(args.manager), last_good=""))
     say(f"context {args.name} is in use")
     return ExitCode.DONE
 

@@ -2,7 +2,7 @@
 
     contexts/NAME.json   the credential: key, chain, bundle, addresses; rewritten only by renewal
     pending/NAME.pem     a key whose certificate has not arrived yet; a repeated request reuses it
-    seen/NAME.json       newest revision and all managers' addresses; may be lost without harm
+    seen/NAME.json       newest revision, managers' addresses, the last good one; may be lost
     current              the name that `context use` chose
 
 Directories have mode 0700, files 0600. Files are replaced atomically. Only this module of the
@@ -155,6 +155,7 @@ class _SeenFile(TypedDict):
     revision: str
     endpoints: list[str]
     given: NotRequired[list[str]]
+    last_good: NotRequired[str]
 
 
 class Seen(NamedTuple):
@@ -165,10 +166,13 @@ class Seen(NamedTuple):
     given: tuple[str, ...] = ()
     """Addresses from `context use --manager`. The managers need not know them, for example where an
     operator reaches them through address translation."""
+    last_good: str = ""
+    """The address at which a manager last served a request."""
 
     def addresses(self, context: Context) -> tuple[str, ...]:
         """Return all known addresses of the cluster's managers, in the order to try them."""
-        return tuple(dict.fromkeys((*self.given, *self.endpoints, *context.endpoints)))
+        known = dict.fromkeys((*self.given, *self.endpoints, *context.endpoints))
+        return tuple(sorted(known, key=lambda at: (at not in self.given, at != self.last_good)))
 
 
 class ContextFiles:
@@ -274,14 +278,14 @@ class ContextFiles:
         try:
             content = parse(self._seen_path(name).read_bytes())
             seen = cast("_SeenFile", checked_response(content, _SeenFile))
-            given = seen.get("given") or ()
-            return Seen(seen["revision"], tuple(seen["endpoints"]), tuple(given))
+            given, last_good = seen.get("given") or (), seen.get("last_good") or ""
+            return Seen(seen["revision"], tuple(seen["endpoints"]), tuple(given), last_good)
         except (OSError, MalformedMessage):
             return Seen()
 
     def remember(self, name: str, seen: Seen) -> None:
         """Store what was last seen of the cluster."""
-        content = {"revision": seen.revision, "endpoints": seen.endpoints, "given": seen.given}
+        content = seen._asdict()
         self._prepared("seen")
         durable.replace(
             self._seen_path(name), json.dumps(content).encode(), shared=True, flush=False

@@ -158,14 +158,14 @@ def renew_on_use(
     entropy: Entropy,
 ) -> Context:
     """Return the context with a new certificate, or unchanged if that fails: it is still valid."""
-    with files.renewing(context.name) as ours:
-        if not ours:
-            return context
-        stored = files.load(context.name)
-        if stored.chain_pem != context.chain_pem:
-            # Another process renewed it. A second renewal would make that certificate invalid.
-            return stored
-        try:
+    try:
+        with files.renewing(context.name) as ours:
+            if not ours:
+                return context
+            stored = files.load(context.name)
+            if stored.chain_pem != context.chain_pem:
+                # Another process renewed it. A second renewal would make that certificate invalid.
+                return stored
             key_pem = files.pending_key(context.name)
             body = operators.SigningRequest(csr=signing_request(key_pem))
             reply = send(operators.renew_own_certificate(body=body))
@@ -173,11 +173,11 @@ def renew_on_use(
             if renewed.trust_domain != context.trust_domain:
                 raise PermissionDenied("the new certificate is from another cluster")
             files.save(renewed)
-        except (ClusterError, OSError) as error:
-            reason = error.message if isinstance(error, ClusterError) else error.strerror
-            warn(f"the operator certificate was not renewed; the next command retries: {reason}")
-            return context
-        return renewed
+    except (ClusterError, OSError) as error:
+        reason = error.message if isinstance(error, ClusterError) else error.strerror
+        warn(f"the operator certificate was not renewed; the next command retries: {reason}")
+        return context
+    return renewed
 
 
 def _chain(reply: api.Enrolment) -> list[bytes]:

@@ -25,9 +25,13 @@ from strongroom.cluster.protocol.api.enrolment import read_trust_bundle
 from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     MalformedMessage,
+    NoQuorum,
+    OutcomeUnknown,
     PermissionDenied,
     Unauthenticated,
+    Unavailable,
 )
+from strongroom.cluster.protocol.failover import Failover
 from strongroom.cluster.protocol.https_client import request as send_request
 from strongroom.cluster.protocol.responses import checked, parse
 from strongroom.cluster.protocol.system_calls import require_memory_files
@@ -138,10 +142,15 @@ class ProvenCluster:
         """
         # Every join, enrolment and sign-on begins here, so no token is spent in vain.
         require_memory_files()
-        context = unverified_context()
+        context, reached = unverified_context(), list[str]()
         try:
             response = send_request(
-                addresses, "GET", read_trust_bundle.path, context=context, timeout_s=TIMEOUT_S
+                addresses,
+                "GET",
+                read_trust_bundle.path,
+                context=context,
+                timeout_s=TIMEOUT_S,
+                on_connect=reached.append,
             )
         except Unauthenticated:
             raise InvalidRequest(
@@ -150,13 +159,33 @@ class ProvenCluster:
             ) from None
         bundle = TrustBundle.from_dict(parse(checked(response)))
         bundle.verify(root_digest)
-        return cls(addresses, bundle.trust_domain(root_digest), bundle)
+        order = sorted(addresses, key=lambda address: address not in reached)
+        return cls(order, bundle.trust_domain(root_digest), bundle)
 
     def send(self, request: ApiRequest[R], headers: Mapping[str, str] | None = None) -> R:
-        """Return the response to a request, or raise the error in it."""
+        """Return the response to a request, or raise the error in it.
+
+        Passes over managers without a majority. The key in a request identifies its repetition.
+        """
+        failover, failures = Failover(self.addresses), list[Unavailable]()
+        while True:
+            try:
+                return self._send_once(failover, request, headers)
+            except (NoQuorum, OutcomeUnknown) as error:
+                failures.append(error)
+            except Unavailable:
+                if failover.reached or not failures:
+                    raise
+            failover.move_on()
+            if not failover.untried:
+                raise max(failures, key=lambda failure: isinstance(failure, OutcomeUnknown))
+
+    def _send_once(
+        self, failover: Failover, request: ApiRequest[R], headers: Mapping[str, str] | None
+    ) -> R:
         body = request.encode_body()
         response = send_request(
-            self.addresses,
+            failover.untried,
             request.method,
             request.target,
             body=None if body is None else body.reveal(),
@@ -164,5 +193,6 @@ class ProvenCluster:
             context=client_context(self.bundle.control),
             trust_domain=self.trust_domain,
             timeout_s=TIMEOUT_S,
+            on_connect=failover.note_reached,
         )
         return request.typed_response(parse(checked(response)))

@@ -15,11 +15,11 @@ import re
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-from strongroom.cluster.protocol.addresses import API_PORT, Address, family_of, short_address
+from strongroom.cluster.protocol.addresses import short_address
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     InvalidRequest,
@@ -29,6 +29,7 @@ from strongroom.cluster.protocol.errors import (
     Unauthenticated,
     Unavailable,
 )
+from strongroom.cluster.protocol.handshakes import Handshakes
 from strongroom.cluster.protocol.identity import manager_identity
 
 LOCKED_ADVICE = (
@@ -39,7 +40,9 @@ LOCKED_ADVICE = (
 _NO_ANSWER = "no manager answers ("
 
 CONNECT_TIMEOUT_S = 5.0
-"""For one manager, with the TLS handshake, so that a dead one does not delay the next."""
+"""For one manager, with the TLS handshake."""
+HEAD_START_S = 2.0
+"""After this time without a handshake, the next manager is tried too."""
 IDLE_LIMIT = 32 * 1024
 """Limit of the bytes in a row that add nothing to the body: headers, trailers, chunk framing."""
 
@@ -88,13 +91,16 @@ def connect_any(
     A server with a certificate of this cluster that is not a manager's ends the search: that is an
     attack, not an outage.
     """
-    failures: list[str] = []
-    for endpoint in endpoints:
-        try:
-            return _connect(endpoint, context, trust_domain, wait)
-        except OSError as error:
-            failures.append(f"{endpoint}: {_reason(error)}")
-    raise Unavailable(f"{_NO_ANSWER}{'; '.join(failures) or 'no address given'}); {LOCKED_ADVICE}")
+    connection, endpoint = _connect_first(endpoints, context, wait)
+    if not isinstance(connection, ssl.SSLSocket):
+        return connection, "localhost"
+    try:
+        if trust_domain is not None:
+            manager_identity(connection.getpeercert(), trust_domain)
+    except ClusterError:
+        connection.close()
+        raise
+    return connection, endpoint
 
 
 def cause_of(error: ClusterError) -> str:
@@ -105,65 +111,37 @@ def cause_of(error: ClusterError) -> str:
     return cause.partition(";")[0].replace("the manager", "it")
 
 
-def _connect(
-    endpoint: str, context: ssl.SSLContext | None, trust_domain: str | None, wait: Deadline
+def _connect_first(
+    endpoints: Sequence[str], context: ssl.SSLContext | None, wait: Deadline
 ) -> tuple[socket.socket, str]:
-    if endpoint.startswith("unix:"):
-        local = socket.socket(socket.AF_UNIX)
-        try:
-            local.settimeout(wait.left_s())
-            with short_address(endpoint.removeprefix("unix:")) as address:
-                local.connect(address)
-        except OSError:
-            local.close()
-            raise
-        return local, "localhost"
-    if context is None:
-        raise InvalidRequest("a connection to a manager needs TLS; give a TLS context")
-    host, port = Address.parse(endpoint, API_PORT)
+    with closing(Handshakes()) as handshakes:
+        for endpoint in endpoints:
+            try:
+                if endpoint.startswith("unix:"):
+                    return _connect_locally(endpoint.removeprefix("unix:"), wait), endpoint
+                if context is None:
+                    raise InvalidRequest("a connection to a manager needs TLS; give a TLS context")
+                handshakes.start(endpoint, context, min(wait.left_s(), CONNECT_TIMEOUT_S))
+            except OSError as error:
+                handshakes.failures[endpoint] = error
+            if connected := handshakes.wait(HEAD_START_S, endpoint):
+                return connected
+        if connected := handshakes.wait(float("inf")):
+            return connected
+    failures = [f"{endpoint}: {_reason(handshakes.failures[endpoint])}" for endpoint in endpoints]
+    raise Unavailable(f"{_NO_ANSWER}{'; '.join(failures) or 'no address given'}); {LOCKED_ADVICE}")
+
+
+def _connect_locally(path: str, wait: Deadline) -> socket.socket:
+    local = socket.socket(socket.AF_UNIX)
     try:
-        # The limit includes the handshake, because a paused manager still accepts connections.
-        limit_s = min(wait.left_s(), CONNECT_TIMEOUT_S)
-        family = family_of(host)
-        if family is None:
-            plain = socket.create_connection((host, port), timeout=limit_s)
-        else:
-            plain = _connect_to(family, (host, port), limit_s)
-    except UnicodeError:  # a part of the name is longer than DNS allows
-        raise InvalidRequest(f"{host} is not a host name; check the manager's address") from None
-    try:
-        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        # An address is never sent as the server's name, only compared with its certificate.
-        named = family is None or context.check_hostname
-        secured = context.wrap_socket(plain, server_hostname=host if named else None)
+        local.settimeout(wait.left_s())
+        with short_address(path) as address:
+            local.connect(address)
     except OSError:
-        plain.close()
+        local.close()
         raise
-    try:
-        if trust_domain is not None:
-            manager_identity(secured.getpeercert(), trust_domain)
-    except ClusterError:
-        secured.close()
-        raise
-    return secured, endpoint
-
-
-def _connect_to(
-    family: socket.AddressFamily, address: tuple[str, int], timeout_s: float
-) -> socket.socket:
-    """Return a connection to an IP address.
-
-    `socket.create_connection` first loads what writes other alphabets' names for DNS, which takes
-    as long as the connection and its TLS handshake.
-    """
-    plain = socket.socket(family)
-    try:
-        plain.settimeout(timeout_s)
-        plain.connect(address)
-    except OSError:
-        plain.close()
-        raise
-    return plain
+    return local
 
 
 def _reason(error: OSError) -> str:
@@ -325,6 +303,7 @@ def request(
     trust_domain: str | None = None,
     timeout_s: float = 30.0,
     monotonic_s: Callable[[], float] | None = None,
+    on_connect: Callable[[str], None] | None = None,
 ) -> Response:
     """Return the complete response; arguments and errors are those of `stream_lines`."""
     with stream_lines(
@@ -337,6 +316,7 @@ def request(
         trust_domain=trust_domain,
         timeout_s=timeout_s,
         monotonic_s=monotonic_s,
+        on_connect=on_connect,
     ) as answer:
         return Response(answer.status, answer.headers, answer.read())
 
@@ -353,13 +333,15 @@ def stream_lines(
     trust_domain: str | None = None,
     timeout_s: float = 30.0,
     monotonic_s: Callable[[], float] | None = None,
+    on_connect: Callable[[str], None] | None = None,
 ) -> Iterator[LineStream]:
     """Send a request, and give its response as a `LineStream` inside the `with` block.
 
     `endpoints` are `host:port`, which needs a `context`, or `unix:/path` for the admin socket,
     which has no TLS. With `trust_domain`, the server must be a manager of it. Without, only the
     context checks the server: use this only for content that is verified in another way.
-    `timeout_s` limits each wait, and with `monotonic_s` the whole exchange.
+    `timeout_s` limits each wait, and with `monotonic_s` the whole exchange. `on_connect` is told
+    the `host:port` that gets the request.
 
     Raises Unavailable if no endpoint answers, PermissionDenied for a server that is not a manager,
     Unauthenticated if the server refuses the client's certificate, and OutcomeUnknown if the
@@ -368,6 +350,8 @@ def stream_lines(
     wait = Deadline(timeout_s, monotonic_s)
     connection, host = connect_any(endpoints, context, trust_domain, wait)
     with connection:
+        if on_connect is not None:
+            on_connect(host)
         exchange = _Exchange(connection, wait, safe=method in _SAFE_METHODS)
         try:
             exchange.send(method, path, [*{"host": host, **(headers or {})}.items()], body)

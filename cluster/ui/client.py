@@ -35,6 +35,7 @@ class PageClient:
     def __init__(self, args: Namespace, kept: dict[str, Any] | None = None) -> None:
         self._connection = connect(args)
         self.context = self._connection.context
+        self.managers = self._connection.managers
         self.hidden: list[str] = []
         """What the operator's role may not see on this page."""
         self.kept = kept if kept is not None else {}

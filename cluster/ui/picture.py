@@ -39,7 +39,7 @@ def picture(client: PageClient, _commands: Commands, query: Mapping[str, str]) -
             managers, topology, at = client.kept[KEPT]
             topology, seen_at = _unconnected(topology), at.strftime("%H:%M")
         else:
-            managers, topology = _of_context(client.context.endpoints), _NOTHING_KNOWN
+            managers, topology = _of_context(client.managers), _NOTHING_KNOWN
         managers = list(client.each(_alone, managers))
     return {
         "picture": drawing.picture(managers, topology, chosen, is_answered=is_answered),

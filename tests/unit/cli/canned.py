@@ -38,6 +38,7 @@ class Canned:
     endpoint: str = ""
     asked: list[Asked] = field(default_factory=list)
     revision: str = ""
+    managers: str = ""
     asks_to_renew: bool = False
     """Whether answers ask the operator to renew their certificate early."""
     follows_declarations: bool = True
@@ -84,6 +85,8 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_header("content-length", str(len(encoded)))
         if canned.revision:
             self.send_header("strongroom-revision", canned.revision)
+        if canned.managers:
+            self.send_header("strongroom-managers", canned.managers)
         if canned.asks_to_renew:
             self.send_header("strongroom-renew", "1")
         self.end_headers()
