@@ -27,6 +27,7 @@ from strongroom.cluster.control.rules.retention import (
     with_warnings_recorded,
 )
 from strongroom.cluster.control.rules.rollouts import outdated
+from strongroom.cluster.control.rules.unlisted_revocations import listing_steps
 from strongroom.cluster.control.rules.versions import RetireResult, may_retire, next_due
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records import (
@@ -230,6 +231,8 @@ class Retirement:
     _due: bool = True
     _look_at_s: float = 0.0
     """Wall-clock time, as `retire_at`."""
+    _format: int = 0
+    """Of the store in the last round."""
 
     def notice(self, kinds: Collection[Kind]) -> None:
         """Note which kinds of records changed."""
@@ -246,11 +249,15 @@ class Retirement:
     async def round(self) -> None:
         """Retire versions, destroy values and warn of expiry, as far as they are due."""
         now_s = self.clock.now_s()
-        if not self._due and now_s < self._look_at_s:
-            return
-        self._due = False
-        self._look_at_s = 0.0  # if a write fails, the next round checks all secrets again
         view = self.store.view
+        if not self._due and now_s < self._look_at_s and view.format == self._format:
+            return
+        self._due, self._format = False, view.format
+        self._look_at_s = 0.0  # if a write fails, the next round checks all secrets again
+        # First, because a version that is not owed may lose its value below.
+        while listing := list(islice(listing_steps(view), SECRETS_PER_WRITE)):
+            detail = "revocations from before the upgrade are listed"
+            await self.commit(listing, Action.ROTATION_STEP, detail)
         secrets = view.secrets_with_deadlines()
         open_ones = [stored for stored in secrets if may_retire(stored.record)]
         changed: set[str] = set()

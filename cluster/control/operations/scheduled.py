@@ -41,6 +41,7 @@ from strongroom.cluster.control.rules.rotation_queue import (
     end_on_request,
 )
 from strongroom.cluster.control.rules.rotation_report import backlog_response
+from strongroom.cluster.control.rules.unlisted_revocations import first_hook_steps
 from strongroom.cluster.control.rules.versions import check_terms, overlap_of
 from strongroom.cluster.hook.contract import OWN_HOOKS, Credential
 from strongroom.cluster.hook.directory import HookDirectory
@@ -115,7 +116,8 @@ class Scheduled:
                 stored.record, schedule=schedule, updated_at=self._requests.clock.now_s()
             )
             after = with_hook_changed(view, stored.record, after, self._entropy.id())
-            return Decision([Replace(stored, after)], _schedule_changed(view, after))
+            steps = [Replace(stored, after), *(first_hook_steps(view) if body.hook else ())]
+            return Decision(steps, _schedule_changed(view, after))
 
         return await self._requests.run_once(
             context, action, lambda view: [SECRETS.resource(view, name)], decide
