@@ -32,6 +32,7 @@ from strongroom.agent.programs.logs import ServiceLogs
 from strongroom.agent.programs.on_change import OnChange
 from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.agent.programs.service_ids import NodeIds
+from strongroom.agent.programs.use import FindUse, UseReports, unknown_use
 from strongroom.agent.session import effects
 from strongroom.agent.session.client import Closed, Connected, Event, Links, Received, Removed
 from strongroom.agent.session.lease import LeaseFile
@@ -47,6 +48,8 @@ from strongroom.cluster.protocol.errors import ClusterError, Evicted
 from strongroom.cluster.protocol.wire import (
     DEFERRED,
     ENGINE_REPORTS,
+    KEPT,
+    USE,
     Certificate,
     FileSpec,
     ServiceCertificate,
@@ -76,13 +79,18 @@ class Agent:
         checks: "tuple[Check, ...]" = (),
         tell: Callable[[str], None] = lambda _message: None,
         plugin_socket: socket.socket | None = None,
+        *,
+        find_use: FindUse = unknown_use,
     ) -> None:
         """`checks`: the results of hardening this process, shown in `status`.
 
         `tell` receives, beside the log, what only an operator can mend. `plugin_socket`: held by
-        the supervisor for the container engine.
+        the supervisor for the container engine. `find_use`: whether a given volume is in use.
         """
         self._plugin_socket = plugin_socket
+        self._find_use = find_use
+        self._kept: frozenset[str] = frozenset()
+        """The ids of the services whose files stay although their task has moved."""
         self._config = config
         self._clock = clock
         self._entropy = entropy
@@ -180,6 +188,9 @@ class Agent:
                         group,
                         policies=self._policies,
                     )
+                    self._use = UseReports(
+                        self._config, self._table, self._plugin.find_containers, self._find_use
+                    )
                     await self._serve(stop)
             finally:
                 self._table.close()
@@ -261,12 +272,16 @@ class Agent:
 
     async def _report_containers(self, link: int) -> None:
         if self._session.accepts_on_change_results:
-            for use in self._plugin.reports(link):
+            for use in self._plugin.reports(link, self._kept):
                 await self._links.send(link, use)
         if self._session.manager_supports(ENGINE_REPORTS):
             report = self._plugin.report_engine(link)
             if report is not None:
                 await self._links.send(link, report)
+        if self._session.manager_supports(USE):
+            programs = self._use.report(link, self._clock.monotonic_s())
+            if programs is not None:
+                await self._links.send(link, programs)
 
     async def _follow_node(self, now_s: float) -> None:
         """Apply again if a change on the node itself may let a failed service succeed."""
@@ -301,7 +316,7 @@ class Agent:
         for effect in todo:
             await self._carry_out_one(effect)
 
-    async def _carry_out_one(self, effect: effects.Effect) -> None:  # noqa: C901, PLR0912  # one case each
+    async def _carry_out_one(self, effect: effects.Effect) -> None:  # noqa: C901, PLR0912, PLR0915  # one case each
         match effect:
             case effects.Send(link, message):
                 await self._links.send(link, message)
@@ -309,6 +324,9 @@ class Agent:
                 await self._apply(effect)
             case effects.ReadLogs(link, request):
                 self._logs.answer(link, request)
+            case effects.ReportUse(link, asked):
+                report = self._use.respond(link, asked, self._clock.monotonic_s())
+                await self._links.send(link, report)
             case effects.WipeLapsed(services):
                 log.warning("lease.lapsed", services=[service.name for service in services])
                 self._counters.lapsed += 1
@@ -370,6 +388,7 @@ class Agent:
         outcome = self._table.apply(services, work.values, self._envelope_keys, incomplete)
         took_s = self._clock.monotonic_s() - began_s
         self._counters.applied(took_s, self._clock.boottime_s())
+        self._kept = frozenset(one.service_id for one in services if one.spec_number == KEPT)
         self._deliveries.record_results(outcome.results)
         self._follow_commands()
         await self._sockets.follow(self._table.mounted)
@@ -378,7 +397,11 @@ class Agent:
             "assignments.applied",
             revision=work.revision.number,
             services=len(outcome.results),
-            failed=[r.service_id for r in outcome.results if r.error and r.spec_number != DEFERRED],
+            failed=[
+                r.service_id
+                for r in outcome.results
+                if r.error and r.spec_number not in {DEFERRED, KEPT}
+            ],
             request_ids=work.request_ids,
         )
         for service in outcome.changed:
@@ -414,10 +437,11 @@ class Agent:
         """
         self._on_change.follow()
         self._plugin.follow()
+        self._use.follow(self._kept)
         # Mounts of an earlier agent may use the ids of an account: no health check runs before
         # `NodeIds.check`.
         mounted = self._table.mounted if self._ids.have_checked else {}
-        self._health.follow(mounted[i] for i in mounted.keys() - without)
+        self._health.follow(mounted[i] for i in mounted.keys() - without - self._kept)
 
     def _store_managers(self, managers: tuple[str, ...], join_addresses: tuple[str, ...]) -> None:
         identity = self._links.identity

@@ -49,6 +49,7 @@ from strongroom.cluster.protocol.errors import ClusterError, MountRefused, OpenF
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import (
+    KEPT,
     FileSpec,
     ServiceAssignment,
     ServiceResult,
@@ -249,6 +250,7 @@ class MountTable:
         """
         self._incomplete = incomplete
         wanted = {service.service_id: self._with_known_labels(service) for service in desired}
+        self._reduce_kept(wanted.values())
         self._staged.keep_only(wanted.keys())
         certified = {i for i, service in wanted.items() if service.certificate}
         for gone in self.certificate_faults.keys() - certified:
@@ -474,11 +476,23 @@ class MountTable:
             root, service.name, uid, gid, self._config.size_bytes, self._config.inodes
         )
 
-    def _reduce(self, entry: _Entry, service: ServiceAssignment) -> None:
+    def _reduce_kept(self, services: Iterable[ServiceAssignment]) -> None:
+        """Leave the services without a task only the files in their placeholders."""
+        for service in services:
+            if service.spec_number != KEPT or not (entry := self._entries.get(service.service_id)):
+                continue
+            targets = {file.target for file in entry.service.files}
+            files = tuple(file for file in service.files if file.target in targets)
+            if files != entry.service.files:
+                complete = entry.mount.is_complete and len(files) == len(targets)
+                reduced = msgspec.structs.replace(entry.service, files=files)
+                self._reduce(entry, reduced, complete=complete)
+
+    def _reduce(self, entry: _Entry, service: ServiceAssignment, *, complete: bool = False) -> None:
         try:
             values = {version_key(f): _value_in(entry.mount, f) for f in service.files}
             certificate = read_certificate(entry.mount.files) if service.certificate else {}
-            publish_set(entry.mount, service, values, certificate, complete=False)
+            publish_set(entry.mount, service, values, certificate, complete=complete)
             entry.mount.drop_superseded()
         except (ClusterError, OSError) as error:
             # The expired files must be removed, even if the others are lost with them.

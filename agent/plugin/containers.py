@@ -8,7 +8,7 @@ when that has ended.
 
 import asyncio
 import signal
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -105,13 +105,19 @@ class Containers:
         """Look for the containers again before the next report."""
         self._look_at_s = 0.0
 
-    def reports(self, link: int) -> tuple[VolumeReport, ...]:
-        """Return what was not reported over `link` yet, and mark it as reported."""
+    def reports(self, link: int, kept: Collection[str] = ()) -> tuple[VolumeReport, ...]:
+        """Return what was not reported over `link` yet, and mark it as reported.
+
+        `kept`: services without a task here. Managers would drop their reports, so these wait.
+        """
         now_s = self._now_s()
         if now_s >= self._look_at_s:
             self._look_at_s = now_s + (POLL_S if now_s < self._changes_until_s else LOOK_EVERY_S)
             self._found = self._look()
-        news = [one for i, one in self._found.items() if self._reported.get(i) != (link, one)]
+        for service_id in kept:
+            self._reported.pop(service_id, None)
+        placed = {i: one for i, one in self._found.items() if i not in kept}
+        news = [one for i, one in placed.items() if self._reported.get(i) != (link, one)]
         gone = [
             VolumeReport(service_id, ())
             for service_id, (_, one) in self._reported.items()

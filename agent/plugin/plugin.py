@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from collections.abc import Callable, Collection, Iterator
 
 import structlog
 
@@ -10,7 +11,7 @@ from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.plugin.admission import Admission
 from strongroom.agent.plugin.containers import Containers
 from strongroom.agent.plugin.deliveries import Deliveries
-from strongroom.agent.plugin.engine import Engine
+from strongroom.agent.plugin.engine import SHORT_ID, Engine
 from strongroom.agent.plugin.held import HeldContainers
 from strongroom.agent.plugin.server import PluginServer, listen
 from strongroom.agent.plugin.signed_images import ImageGate
@@ -126,9 +127,16 @@ class DockerPlugin:
         self._volumes.sweep(now_s)
         self._gate.start_due_checks()
 
-    def reports(self, link: int) -> tuple[VolumeReport, ...]:
+    def reports(self, link: int, kept: Collection[str] = ()) -> tuple[VolumeReport, ...]:
         """Return the volumes and containers that were not reported over `link` yet."""
-        return self._containers.reports(link)
+        return self._containers.reports(link, kept)
+
+    def find_containers(self, is_wanted: Callable[[str], bool]) -> Iterator[tuple[str, str]]:
+        """Yield service name and id of the running containers with volumes of wanted services."""
+        for name, volume in self._volumes.known.items():
+            if is_wanted(volume.service):
+                for container in self._volumes.containers(name):
+                    yield volume.service, container.container_id[:SHORT_ID]
 
     def report_engine(self, link: int) -> EngineReport | None:
         """Return the held containers, unless that was reported over `link` already."""

@@ -52,6 +52,11 @@ def mark_as_job() -> None:
     Path("/proc/self/comm").write_text(_JOB)
 
 
+def is_job(supervisor: Path) -> bool:
+    """Return whether a process in /proc supervises a job. Raises OSError if it has ended."""
+    return (supervisor / "comm").read_bytes().strip() == _JOB.encode()
+
+
 def programs_of(device: int, uid: int) -> Iterator[Program]:
     """Yield the running programs of a service.
 
@@ -138,7 +143,7 @@ def _program(process: Path, pidfd: int, device: int, uid: int) -> Program | None
     own_namespace = facts["NSpid"][1:][-1:] == [_FIRST_PID]
     if own_namespace:
         supervisor = process.parent / _facts(parent)["PPid"][0]
-        if (supervisor / "comm").read_text().strip() == _JOB:
+        if is_job(supervisor):
             return None
     elif len(facts["NSpid"]) > 1 or _sees(parent, device):
         return None

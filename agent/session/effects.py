@@ -18,6 +18,7 @@ from strongroom.cluster.protocol.wire import (
     ServiceAssignment,
     ServiceCertificate,
     ServiceCertificateRefused,
+    UseRequest,
     VersionKey,
 )
 
@@ -48,6 +49,14 @@ class ReadLogs:
 
     link: int
     request: LogRequest
+
+
+@dataclass(frozen=True, slots=True)
+class ReportUse:
+    """Send over the link whether programs use some services."""
+
+    link: int
+    request: UseRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +151,7 @@ Effect = (
     Send
     | Apply
     | ReadLogs
+    | ReportUse
     | WipeLapsed
     | WipeAll
     | SaveHighest

@@ -18,11 +18,12 @@ import msgspec
 
 from strongroom.agent.session.assignments import share_inserts, version_key
 from strongroom.agent.session.effects import Apply
-from strongroom.agent.session.retained import list_files, with_retained_files
+from strongroom.agent.session.retained import list_files, with_kept_files, with_retained_files
 from strongroom.agent.session.staging import StagedValues
 from strongroom.cluster.pki.node_envelope import SealedValue
 from strongroom.cluster.protocol.ids import Incarnation, is_id
 from strongroom.cluster.protocol.wire import (
+    KEPT,
     REQUEST_IDS,
     FileSpec,
     HeldFile,
@@ -123,6 +124,9 @@ class AssignmentState:
             i: with_retained_files(service, self._find_mounted(i)) if service.retained else service
             for i, service in services.items()
         }
+        for i, service in services.items():
+            if service.spec_number == KEPT:
+                merged[i] = with_kept_files(service, self._find_mounted(i))
         return {i: service for i, service in merged.items() if service is not None}
 
     def lacks(self, services: Iterable[ServiceAssignment], covers: Covers) -> bool:
@@ -264,7 +268,7 @@ class AssignmentState:
     def _with_known_files(self, service: ServiceAssignment) -> ServiceAssignment:
         """Return a placeholder with the files that the service had, so that their leases apply."""
         known = self.desired.get(service.service_id)
-        if known is None or not service.fault:
+        if known is None or not service.fault or service.spec_number == KEPT:
             return service
         return msgspec.structs.replace(service, files=known.files)
 

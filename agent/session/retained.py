@@ -2,9 +2,12 @@
 
 The manager decides, in `cluster.dispatcher.lost_files`. The agent remembers nothing about it: the
 mounts are listed again in every session. Source: docs/explanation/sessions.md#after-a-restore.
+
+Also selects the files that stay of a service whose task has moved (`dispatcher.kept_files`).
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TypeVar
 
 import msgspec
 
@@ -13,8 +16,11 @@ from strongroom.cluster.protocol.wire import (
     FileSpec,
     HeldFile,
     Inserted,
+    KeptVersion,
     ServiceAssignment,
 )
+
+Leased = TypeVar("Leased", FileSpec, Inserted)
 
 
 def list_files(service: ServiceAssignment) -> list[HeldFile]:
@@ -46,6 +52,35 @@ def with_retained_files(
         # The backup may lack the policy that protects these files.
         signing=service.signing or mounted.signing,
         retained=(),
+    )
+
+
+def with_kept_files(
+    assigned: ServiceAssignment, mounted: ServiceAssignment | None
+) -> ServiceAssignment | None:
+    """Return a `KEPT` placeholder with the mounted files that stay; None if the mount must go."""
+    if mounted is None or mounted.account != assigned.account:
+        return None
+    if assigned.signing is not None and mounted.signing is None:
+        return None  # unchecked programs can read this mount
+    kept = {(one.secret_id, one.version): one for one in assigned.kept}
+    files = []
+    for file in mounted.files:
+        sources: tuple[FileSpec | Inserted, ...] = (file, *(file.template or ()))
+        if all(
+            (s.secret_id, s.version) in kept or s.secret_id in assigned.retained for s in sources
+        ):
+            inserts = file.template and tuple(_with_lease(one, kept) for one in file.template)
+            files.append(msgspec.structs.replace(_with_lease(file, kept), template=inserts))
+    return msgspec.structs.replace(assigned, files=tuple(files), labels=mounted.labels, retained=())
+
+
+def _with_lease(source: Leased, kept: Mapping[tuple[str, int], KeptVersion]) -> Leased:
+    now = kept.get((source.secret_id, source.version))
+    if now is None:
+        return source
+    return msgspec.structs.replace(
+        source, wipe_on_lease_loss=now.wipe_on_lease_loss, lease_s=now.lease_s
     )
 
 

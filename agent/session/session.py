@@ -470,6 +470,9 @@ class Session:
     def _read_logs(self, link: Link, message: wire.LogRequest, _now_s: float) -> _Todo:
         return [effects.ReadLogs(link.number, message)]
 
+    def _report_use(self, link: Link, message: wire.UseRequest, _now_s: float) -> _Todo:
+        return [effects.ReportUse(link.number, message)]
+
     _ALWAYS: ClassVar[_Table] = {wire.Wipe: _wipe, wire.Refusal: _refused}
     _WELCOMED: ClassVar[_Table] = {
         **_ALWAYS,
@@ -479,6 +482,7 @@ class Session:
         wire.Snapshot: _snapshot,
         wire.Lease: _grant,
         wire.LogRequest: _read_logs,
+        wire.UseRequest: _report_use,
         wire.Certificate: _certificate,
         wire.ServiceCertificate: _service_certificate,
         wire.ServiceCertificateRefused: _service_certificate,

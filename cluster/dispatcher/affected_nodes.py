@@ -14,6 +14,7 @@ from strongroom.cluster.dispatcher.assignments import files_of
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.indexes import RolloutHolds, nodes_moved
 from strongroom.cluster.store.records import (
+    ClaimState,
     Kind,
     ReceiptRecord,
     Record,
@@ -21,12 +22,14 @@ from strongroom.cluster.store.records import (
     SecretRecord,
     ServiceRecord,
     ServiceSpec,
+    TaskHistoryRecord,
     TaskRecord,
 )
 from strongroom.cluster.store.view import View, ViewChange
 
 FEW_TASKS: Final = 64
 """With no more tasks, a secret's change affects all their nodes."""
+_RESTRICTING: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.ROLLOUT})
 _ASSIGNING: Final = frozenset(
     {Kind.TASK, Kind.RECEIPT, Kind.SERVICE, Kind.SECRET, Kind.NODE, Kind.ROLLOUT}
 )
@@ -58,6 +61,27 @@ def affected_nodes(
     for before, after in rollouts:
         if isinstance(one := after or before, RolloutRecord) and one.secret_id not in compared:
             yield Kind.ROLLOUT, set(_nodes_released(view, before, after))
+    if claiming := set(_nodes_with_claims(view, change)):
+        yield Kind.TASK, claiming
+
+
+def _nodes_with_claims(view: View, change: ViewChange) -> Iterator[NodeId]:
+    """Yield the nodes that keep files without a task, and those that may have that task now."""
+    histories: list[Record | None] = []
+    for kind, record_id, before, after in change.changed:
+        if kind is Kind.TASK_HISTORY:
+            histories += before, after
+        elif kind is Kind.NODE_STATUS:
+            histories += (one.record for one in view.histories_claimed_by(NodeId(record_id)))
+    kept = view.histories_with_kept_files()
+    if kept and any(one.kind in _RESTRICTING for one in change.changed):
+        yield from (ended.node_id for one in kept for ended in one.record.open_claims())
+    for history in histories:
+        if isinstance(history, TaskHistoryRecord):
+            claims = [one for one in history.open_claims() if one.claim is not ClaimState.ABSENT]
+            tasks = view.tasks_of_service(ServiceId(history.id)) if claims else ()
+            yield from (ended.node_id for ended in claims)
+            yield from (task.record.node_id for task in tasks)
 
 
 def _compared(

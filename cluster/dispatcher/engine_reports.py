@@ -1,5 +1,5 @@
 """Stores what an agent reports of its container engine: held containers, and whether it can start
-them.
+them. Programs that run without their files are stored with the held containers.
 
 The report is part of the node's status, not of a task's: a held container may name a service that
 is not placed on the node, or does not exist. Any node can claim this, so it is only shown.
@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.protocol.ids import NodeId
-from strongroom.cluster.protocol.wire import MAX_HELD_CONTAINERS, EngineReport
+from strongroom.cluster.protocol.wire import MAX_HELD_CONTAINERS, EngineReport, UseReport
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import EngineState, HeldStart
 from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
@@ -19,18 +19,33 @@ from strongroom.cluster.store.view import View
 
 _NAME_LENGTH: Final = 128
 _REASON_LENGTH: Final = 400
+_WITHOUT_FILES: Final = "it runs without its files"
 
 
 @dataclass(slots=True)
 class EngineNote:
     """The last report of one session. Before format 3 of the store, it exists only here."""
 
-    state: EngineState | None = None
-    """None: the agent has reported nothing of note."""
+    _held: tuple[HeldStart, ...] = ()
+    _without_files: tuple[HeldStart, ...] = ()
+    _cannot_start: str = ""
+
+    @property
+    def state(self) -> EngineState | None:
+        """What is stored; None if the agent has reported nothing of note."""
+        held = (*self._held, *self._without_files)
+        return EngineState(held, self._cannot_start) if held or self._cannot_start else None
+
+    def take_programs(self, report: UseReport) -> None:
+        """Replace the programs that run without their files, within the same limits as `take`."""
+        self._without_files = tuple(
+            HeldStart(one.program[:_NAME_LENGTH], "", one.service[:_NAME_LENGTH], _WITHOUT_FILES)
+            for one in report.without_files[:MAX_HELD_CONTAINERS]
+        )
 
     def take(self, report: EngineReport) -> None:
         """Replace the last report, within limits that no node can exceed."""
-        held = tuple(
+        self._held = tuple(
             HeldStart(
                 one.container[:_NAME_LENGTH],
                 one.volume[:_NAME_LENGTH],
@@ -39,8 +54,7 @@ class EngineNote:
             )
             for one in report.held[:MAX_HELD_CONTAINERS]
         )
-        cannot_start = report.cannot_start[:_REASON_LENGTH]
-        self.state = EngineState(held, cannot_start) if held or cannot_start else None
+        self._cannot_start = report.cannot_start[:_REASON_LENGTH]
 
     async def write(self, store: SealedStore, node_id: NodeId, session_id: str) -> None:
         """Write the report to the status of its session, if it differs. Raises what the store

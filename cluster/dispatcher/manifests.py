@@ -178,11 +178,12 @@ class AgentAbilities:
 
     def acked(self, ack: Ack, sent: Mapping[str, ServiceAssignment]) -> Ack:
         """Return the ack, with the reason for each service that the agent was made to refuse, and
-        without the services that were deferred: they have not failed.
+        without the services that were deferred: they have not failed, nor have kept ones.
         """
         refused = {
             i: service.fault or _NO_ACCOUNTS for i, service in sent.items() if service.uid == _NO_ID
         }
+        refused |= {one.service_id: "" for one in ack.services if one.spec_number == wire.KEPT}
         results = tuple(
             msgspec.structs.replace(one, error=refused.get(one.service_id, one.error))
             for one in ack.services

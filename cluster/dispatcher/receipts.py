@@ -35,6 +35,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.protocol.wire import (
+    KEPT,
     Ack,
     RevisionPair,
     ServiceAssignment,
@@ -437,6 +438,8 @@ class Receipts:
         service = view.services.get_intact(service_id)
         if task is None or service is None or view.task_statuses.is_damaged(task.record.id):
             return
+        if result.spec_number == KEPT:
+            return  # from before the task moved back
         stored = view.task_statuses.get(task.record.id)
         before = stored.record if stored else None
         since = {(m.secret_id, m.version): m.since for m in before.mounted} if before else {}

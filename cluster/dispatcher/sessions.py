@@ -33,6 +33,7 @@ from strongroom.cluster.dispatcher.engine_reports import EngineNote
 from strongroom.cluster.dispatcher.full_mounts import FullMounts
 from strongroom.cluster.dispatcher.health_notes import HealthNotes, Report
 from strongroom.cluster.dispatcher.inventory import MAX_FILES, receive_inventory
+from strongroom.cluster.dispatcher.kept_files import KeptFiles
 from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.dispatcher.log_calls import LogCalls
 from strongroom.cluster.dispatcher.lost_files import LostFiles
@@ -148,6 +149,7 @@ class AgentSession:
     _capacity: Capacity = field(init=False)
     _rounds: Rounds = field(init=False)
     _confined_files: ConfinedFiles = field(default_factory=ConfinedFiles)
+    _kept: KeptFiles = field(init=False)
     _full_mounts: FullMounts = field(init=False)
     _acked_revision: wire.RevisionPair | None = None
     _present: frozenset[str] | None = None
@@ -248,13 +250,21 @@ class AgentSession:
                 join_addresses=managers.join_addresses,
                 suite=self._recipient.suite,
                 on_change_results=True,
-                capabilities=(wire.PARTS, wire.ENGINE_REPORTS),
+                capabilities=(wire.PARTS, wire.ENGINE_REPORTS, wire.USE),
             )
         )
         hello = await self._receive_held(hello)
         # A number that another incarnation issued says nothing about the bytes.
         unissued = {wire.VersionKey(file.secret_id, file.version) for file in self.lost.unissued}
         self._held = set(hello.held) - unissued
+        self._kept = KeptFiles(
+            self.parts.store,
+            self.parts.clock,
+            self.node_id,
+            self.session_id,
+            self._abilities.capabilities,
+            frozenset(() if wire.USE in hello.capabilities else self._held),
+        )
         log.info("session.opened", session_id=self.session_id, node_id=self.node_id)
         return hello
 
@@ -304,6 +314,7 @@ class AgentSession:
                     wire.HealthReport()
                     | wire.OnChangeResult()
                     | wire.VolumeReport()
+                    | wire.UseReport()
                     | wire.EngineReport() as report
                 ):
                     self._note(report)
@@ -312,11 +323,14 @@ class AgentSession:
                 case wire.LogChunk() as chunk:
                     self._logs.take(chunk)
 
-    def _note(self, report: Report | wire.EngineReport) -> None:
+    def _note(self, report: Report | wire.EngineReport | wire.UseReport) -> None:
         if isinstance(report, wire.HealthReport):
             report = self._abilities.reported(report, self._sent)
         if isinstance(report, wire.EngineReport):
             self.engine.take(report)
+        elif isinstance(report, wire.UseReport):
+            self._kept.take(report)
+            self.engine.take_programs(report)
         else:
             self._health.take(report)
         self.wake()
@@ -445,6 +459,8 @@ class AgentSession:
             await self._tell_managers()
             with self.parts.store.view.suspensions.skip_if_damaged("early renewals"):
                 await self._ask_renewals()
+            if not await self._kept.settle(self.link):
+                return
             if self._is_blocked():
                 self.parts.presence.acks.note_ack(self.node_id, is_last=True)  # none is due
                 return
@@ -568,6 +584,7 @@ class AgentSession:
             raise IntegrityError("a service of the node needs a damaged record")
         assigned = assignments_of(view, self.node_id, self.parts.assigned, without=retained)
         assigned = self._confined_files.withhold(view, self.node_id, assigned)
+        retained |= self._kept.placeholders(view)
         if retained or has_policies(view):
             assigned, retained = self._with_policies(assigned), self._with_policies(retained)
         assigned = self.lost.policies.enforce(view, assigned)

@@ -28,7 +28,7 @@ from strongroom.cluster.control.policy import (
     sees_all,
 )
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules import held_containers, rotation_report, service_ids
+from strongroom.cluster.control.rules import claims, held_containers, rotation_report, service_ids
 from strongroom.cluster.control.rules.authorities import (
     CONTROL,
     WORKLOAD,
@@ -247,6 +247,8 @@ class ClusterStatus:
             unacknowledged.findings(view, self.presence.acks),
             object_findings.failing_services(view, principal),
             held_containers.held_findings(view, principal, engines),
+            held_containers.without_files_findings(view, principal, engines),
+            claims.findings(view, principal),
             held_containers.manual_start_findings(view, principal, engines),
             object_findings.services_not_notified(view, principal),
             object_findings.services_without_room(view, principal),

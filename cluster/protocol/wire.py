@@ -9,6 +9,7 @@ does not know is sent only if that peer's Hello or Welcome lists a capability fo
 docs/reference/formats.md#session.
 """
 
+from enum import StrEnum
 from typing import Final
 
 import msgspec
@@ -40,6 +41,8 @@ ENGINE_REPORTS: Final = "engine-reports"
 """Capability: a manager accepts EngineReport."""
 INVENTORY: Final = "inventory"
 """Capability: an agent responds to InventoryRequest, and obeys `ServiceAssignment.retained`."""
+USE: Final = "use"
+"""Capability: an agent responds to UseRequest and obeys `kept`, a manager accepts UseReport."""
 MAX_INVENTORY_PARTS: Final = 128
 """Limit of the Inventory messages for one request."""
 MAX_HELD_CONTAINERS: Final = 64
@@ -50,6 +53,8 @@ DEFERRED: Final = -1
 """The `spec_number` of a placeholder whose assignment follows in a later Delta."""
 RETAINED: Final = -2
 """The `spec_number` of a service that is not assigned, and stays with its `retained` files."""
+KEPT: Final = -3
+"""The `spec_number` of a placeholder for a service whose task moved while the node was down."""
 
 
 class RevisionPair(msgspec.Struct, frozen=True, array_like=True):
@@ -143,6 +148,15 @@ class SigningPolicy(msgspec.Struct, frozen=True, array_like=True):
     """The unique part of the incarnation whose store had this policy."""
 
 
+class KeptVersion(msgspec.Struct, frozen=True, array_like=True):
+    """A version that stays on a node without a task, with its present lease as in FileSpec."""
+
+    secret_id: str
+    version: int
+    wipe_on_lease_loss: bool
+    lease_s: float | None
+
+
 class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     """What a node needs for one of its services."""
 
@@ -176,6 +190,8 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     """Ids of secrets and configs whose mounted files stay as they are, beside `files`."""
     labels: tuple[str, ...] = ()
     """The labels of the spec, each as `KEY=VALUE`. Managers up to 0.2.0 send none."""
+    kept: tuple[KeptVersion, ...] = ()
+    """With `KEPT`: the agent removes the files that have any other version."""
 
 
 # --- agent to manager ---
@@ -367,6 +383,35 @@ class EngineReport(msgspec.Struct, frozen=True, tag="engine"):
     """Why the agent cannot start held containers; empty if it can, or has no volumes."""
 
 
+class Use(StrEnum):
+    """Whether a program or container on a node uses a service's files."""
+
+    RUNNING = "running"
+    IDLE = "idle"
+    UNKNOWN = "unknown"
+
+
+class ProgramWithoutFiles(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """A running program whose service's files were removed from the node."""
+
+    service: str
+    """Its name; the service may no longer exist."""
+    program: str
+    """`process PID` or `container ID`."""
+
+
+class UseReport(msgspec.Struct, frozen=True, tag="use"):
+    """Responds to the UseRequest with the same `number`, 0 before any; sent again when it changes.
+
+    Sent only to a manager whose Welcome lists `USE`.
+    """
+
+    number: int
+    uses: dict[str, Use]
+    """By service id."""
+    without_files: tuple[ProgramWithoutFiles, ...] = ()
+
+
 class ServiceSigningRequest(msgspec.Struct, frozen=True, tag="service-csr"):
     """Requests a certificate for a service on this node; the key stays on the node."""
 
@@ -539,6 +584,13 @@ class LogRequest(msgspec.Struct, frozen=True, tag="logs?"):
     """The cursor of an earlier chunk, for the lines after it; None: the last lines."""
 
 
+class UseRequest(msgspec.Struct, frozen=True, tag="use?"):
+    """Replaces the services that UseReports are about. Sent only if the Hello lists `USE`."""
+
+    number: int
+    service_ids: tuple[str, ...]
+
+
 class Lease(msgspec.Struct, frozen=True, tag="lease"):
     """Grants a lease of `lease_s`, counted from when LeaseRequest `number` was sent."""
 
@@ -570,6 +622,7 @@ FromAgent = (
     | OnChangeResult
     | VolumeReport
     | EngineReport
+    | UseReport
     | ServiceSigningRequest
     | LogChunk
     | LeaseRequest
@@ -587,6 +640,7 @@ FromManager = (
     | ServiceCertificateRefused
     | RenewEarly
     | LogRequest
+    | UseRequest
     | Lease
     | Wipe
     | Refusal

@@ -30,6 +30,7 @@ from strongroom.cluster.store.records import (
     AuditStreamRecord,
     AuditSummaryRecord,
     AuthorityRecord,
+    ClaimState,
     ClusterRecord,
     ConfigRecord,
     DeliveryRecord,
@@ -79,8 +80,8 @@ Term = tuple[str, str]
 
 _WITH_RECEIPTS: Final = (Kind.RECEIPT, Kind.DELIVERY)
 _INDEXED: Final = {
-    Kind.TASK, Kind.RECEIPT, Kind.SERVICE, Kind.ROTATION, Kind.SECRET, Kind.NAME, Kind.TEAM,
-    Kind.OPERATOR, Kind.EXPOSED_VALUE, Kind.IMAGE_SIGNATURE,
+    Kind.TASK, Kind.TASK_HISTORY, Kind.RECEIPT, Kind.SERVICE, Kind.ROTATION, Kind.SECRET,
+    Kind.NAME, Kind.TEAM, Kind.OPERATOR, Kind.EXPOSED_VALUE, Kind.IMAGE_SIGNATURE,
 }  # fmt: skip
 
 
@@ -110,7 +111,7 @@ class Indexes:
                 self._ids[term].add(after.id)
 
 
-def terms(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911  # a case for each kind
+def terms(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911, PLR0912  # a case for each kind
     """Return the terms that a record is indexed by."""
     if record.kind not in _INDEXED:
         return ()
@@ -119,6 +120,8 @@ def terms(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911  # a case fo
             return _secret_terms(record)
         case TaskRecord():
             return (("task.node", record.node_id), ("task.service", record.service_id))
+        case TaskHistoryRecord():
+            return _history_terms(record)
         case ReceiptRecord():
             return _receipt_terms(record)
         case ServiceRecord():
@@ -140,6 +143,13 @@ def terms(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911  # a case fo
             return [("label", f"{key}={value}") for key, value in record.labels.items()]
         case _:
             return ()
+
+
+def _history_terms(history: TaskHistoryRecord) -> Iterable[Term]:
+    claims = history.open_claims()
+    yield from (("history.claim", ended.node_id) for ended in claims)
+    if any(ended.claim is not ClaimState.ABSENT for ended in claims):
+        yield "history.kept", ""
 
 
 def _team_terms(team: TeamRecord) -> Iterable[Term]:
@@ -378,6 +388,14 @@ class View:
     def tasks_of_service(self, service_id: ServiceId) -> tuple[Stored[TaskRecord], ...]:
         """Return the tasks of a service."""
         return self.tasks.pick(self._indexes.get("task.service", service_id))
+
+    def histories_claimed_by(self, node_id: NodeId) -> tuple[Stored[TaskHistoryRecord], ...]:
+        """Return the intact histories in which a node has an open claim."""
+        return self.task_histories.intact(self._indexes.get("history.claim", node_id))
+
+    def histories_with_kept_files(self) -> tuple[Stored[TaskHistoryRecord], ...]:
+        """Return the intact histories with an open claim of a node that has returned."""
+        return self.task_histories.intact(self._indexes.get("history.kept", ""))
 
     def receipts_of_node(self, node_id: NodeId) -> tuple[Stored[ReceiptRecord], ...]:
         """Return every receipt of a node."""

@@ -26,7 +26,7 @@ from strongroom.cluster.control.rules.constraints import NodePool
 from strongroom.cluster.control.rules.damage import without_services
 from strongroom.cluster.control.rules.placement import Changes, Part, Plan, needs_image_check
 from strongroom.cluster.control.rules.restrictions import confined_secrets
-from strongroom.cluster.control.rules.task_history import nodes_to_avoid
+from strongroom.cluster.control.rules.task_history import nodes_to_avoid, nodes_with_claims
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
 from strongroom.cluster.store.records import (
     Kind,
@@ -234,6 +234,7 @@ class Planner:
             )
         )  # fmt: skip
         plan.set_health(self._to_move, nodes_to_avoid(view, self._clock.now_s(), ids))
+        plan.set_claims(nodes_with_claims(view, ids))
         signed = {one.id for one in services if needs_image_check(view, one)}
         plan.set_signing(signed, nodes.checks_images)
         plan.set_confinements({one.id: confined_secrets(view, one.spec) for one in services})

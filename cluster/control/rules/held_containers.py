@@ -1,4 +1,4 @@
-"""Shows the containers that nodes hold, for `service ps` and `status`. Pure.
+"""Shows the containers that nodes hold, and programs that run without their files. Pure.
 
 A container and its volume are named only to a caller who may see the service that the volume names.
 A name that no service has may be another team's, misspelt, and counts as a service without labels.
@@ -81,6 +81,28 @@ def held_findings(view: View, principal: Principal, unstored: Unstored) -> Itera
         yield unhealthy(why, about("service"))
 
 
+def without_files_findings(
+    view: View, principal: Principal, unstored: Unstored
+) -> Iterator[Finding]:
+    """Yield a finding for each program that runs without its files, then the count of the rest."""
+    programs = [one for one in _list_reported(view, unstored) if not one.start.volume]
+    visible = []
+    for node, start in programs:
+        stored = view.service_by_name(start.service)
+        if not in_reach(principal, stored.record.spec.labels if stored is not None else {}):
+            continue
+        text = f"{start.container} on node {node.name} runs without the files of service"
+        text = f"{text} {start.service}".replace("`", "'")
+        name = stored.record.name if stored is not None else ""
+        step = f"start it where `strongroom service ps {name}` shows a task"
+        why = f"{text}; stop it, or {step if name else 'create the service again'}"
+        visible.append(unhealthy(why, about("service", name)))
+    yield from visible[:MAX_NAMED]
+    if rest := len(programs) - len(visible[:MAX_NAMED]):
+        more = " more" if visible else "; an admin sees which"
+        yield unhealthy(f"programs that run without their files: {rest}{more}", about("service"))
+
+
 def manual_start_findings(
     view: View, principal: Principal, unstored: Unstored
 ) -> Iterator[Finding]:
@@ -115,6 +137,10 @@ def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, Engi
 
 
 def _list_held(view: View, unstored: Unstored) -> list[_Held]:
+    return [one for one in _list_reported(view, unstored) if one.start.volume]
+
+
+def _list_reported(view: View, unstored: Unstored) -> list[_Held]:
     return [
         _Held(node, one) for node, engine in _list_engines(view, unstored) for one in engine.held
     ]

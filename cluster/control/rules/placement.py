@@ -7,6 +7,8 @@ Rules, in this order:
 - No task is on a node that is reserved for other labels, or that one of its secrets may not go to.
 - A task on a node that is down is replaced on another node. If none fits, it is kept, because the
   node may return with it.
+- A node that has returned and may still run the program gets the service's next task; `claims`
+  decides whether the replacement ends for that.
 - An unhealthy task moves if its service asks for that, but only to a node not tried before.
 - New tasks go to nodes with a session: first by the preferences, then to the least loaded node. The
   oldest service chooses first.
@@ -39,11 +41,12 @@ from strongroom.cluster.control.rules.restrictions import (
     explain_exclusion,
     explain_refusal,
 )
-from strongroom.cluster.control.rules.task_history import MAX_NODES_TRIED, Ending
+from strongroom.cluster.control.rules.task_history import MAX_NODES_TRIED, Ending, in_place_of
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.store.records import (
+    ClaimState,
     EndedState,
     NodeRecord,
     NodeState,
@@ -391,6 +394,7 @@ class Plan:
         self._endings: list[Ending] = []
         self._unhealthy: Mapping[str, str] = {}
         self._avoided: Mapping[str, Collection[str]] = {}
+        self._claimed: Mapping[str, Collection[str]] = {}
         self._signed: Collection[str] = ()
         self._checks_images: Mapping[str, bool | None] = {}
         self._confined: Mapping[str, Sequence[SecretRecord]] = {}
@@ -438,6 +442,10 @@ class Plan:
     ) -> None:
         """Set what the health checks say; see `place`."""
         self._unhealthy, self._avoided = unhealthy, avoided
+
+    def set_claims(self, claimed: Mapping[str, Collection[str]]) -> None:
+        """Set, by service id, the nodes that lost a task while down and may still run it."""
+        self._claimed = claimed
 
     def set_signing(
         self, signed: Collection[str], checks_images: Mapping[str, bool | None]
@@ -508,7 +516,7 @@ class Plan:
         chosen = self._choose(service, kept, candidates, lacking)
         missing = lacking - len(chosen)
         for task in kept.stranded[: max(len(kept.stranded) - missing, 0)]:
-            reason = f"node {self._nodes[task.node_id].name} is down"
+            reason = ClaimState.ABSENT.reason(self._nodes[task.node_id].name)
             self._drop(service, kept, self._ending(task, reason))
         for number, node in enumerate(chosen):
             self._place(service, node, self._why_here(service, kept, number))
@@ -564,7 +572,10 @@ class Plan:
         """Return at most `number` nodes for new tasks."""
         avoided = self._avoided.get(service.id, ())
         held = [self._nodes[task.node_id] for task in (*kept.steady, *kept.unhealthy)]
-        chosen = list[NodeRecord]()
+        claimed = candidates.intersection(self._claimed.get(service.id, ()))
+        chosen = self._records(claimed)[:number]
+        if claimed:
+            candidates = candidates - claimed
         # A node where it was unhealthy is better than none.
         for tried in (False, True):
             if len(chosen) >= number:
@@ -607,7 +618,7 @@ class Plan:
         node = next(best_first(untried, held, service.spec.placement_prefs, self._rank))
         ending = self._ending(task, self._unhealthy[task.id], unhealthy=True)
         self._drop(service, kept, ending)
-        self._place(service, node, f"in place of {self._name(task)}: {ending.reason}")
+        self._place(service, node, in_place_of(self._name(task), ending.reason))
 
     def _rank(self, node: NodeRecord) -> tuple[int, str]:
         return self._load[node.id] + (self._part.load[node.id] if self._part else 0), node.id
@@ -621,7 +632,7 @@ class Plan:
         """Return the reason for the service's new task of this number."""
         if number < len(kept.left):
             ending = kept.left[number]
-            return f"in place of {self._name(ending.task)}: {ending.reason}"
+            return in_place_of(self._name(ending.task), ending.reason)
         if service.spec.placement_prefs:
             return "the preferences lead to this node"
         return "the least loaded node that fits"

@@ -6,7 +6,7 @@ still uses are removed last. Source: the task history of `docker service ps`.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -27,6 +27,8 @@ from strongroom.cluster.system import iso_time
 
 KEPT_TASKS: Final = 20
 """The most ended tasks kept for each service."""
+KEPT_CLAIMS: Final = 200
+"""The most ended tasks that are kept beyond those, because their nodes may return with programs."""
 AVOID_S: Final = 3600.0
 """How long placement avoids a node where a service was unhealthy."""
 MAX_NODES_TRIED: Final = 5
@@ -54,16 +56,40 @@ def history_steps(view: View, endings: Iterable[Ending], now_s: float) -> Iterat
         service = view.services.get(service_id)
         if service is None:
             continue
-        newest = tuple(_ended(view, ending, now_s) for ending in ended)
         stored = view.task_histories.get(service_id)
         if stored is None:
             # Requires the service: after its removal, this would reuse the id of a removed
             # record, which looks like a replay.
             yield Require(service)
-            yield Create(TaskHistoryRecord(id=service_id, ended=_kept(newest, now_s)))
+            yield Create(with_endings(view, TaskHistoryRecord(id=service_id), ended, now_s))
         else:
-            kept = _kept((*newest, *stored.record.ended), now_s)
-            yield Replace(stored, msgspec.structs.replace(stored.record, ended=kept))
+            yield Replace(stored, with_endings(view, stored.record, ended, now_s))
+
+
+def with_endings(
+    view: View, history: TaskHistoryRecord, endings: Iterable[Ending], now_s: float
+) -> TaskHistoryRecord:
+    """Return a history with more tasks, within its limits."""
+    ended = (*(_ended(view, ending, now_s) for ending in endings), *history.ended)
+    claims = {
+        one
+        for one in msgspec.structs.replace(history, ended=ended).open_claims()
+        if (node := view.nodes.get(one.node_id)) is not None and node.record.revoked_at is None
+    }
+    return msgspec.structs.replace(history, ended=_kept(ended, claims, now_s))
+
+
+def in_place_of(node_name: str, reason: str) -> str:
+    """Return the reason of a task that replaces one which ended for `reason`."""
+    return f"in place of {node_name}: {reason}"
+
+
+def nodes_with_claims(view: View, service_ids: Iterable[str]) -> dict[str, frozenset[str]]:
+    """Return, by service id, the nodes that lost a task while down and may still run it."""
+    return {
+        stored.record.id: frozenset(ended.node_id for ended in stored.record.open_claims())
+        for stored in view.task_histories.intact(frozenset(service_ids))
+    }
 
 
 def nodes_to_avoid(
@@ -89,10 +115,13 @@ def ended_tasks_response(view: View, service_id: ServiceId) -> list[Task]:
     )
 
 
-def _kept(ended: Sequence[EndedTask], now_s: float) -> tuple[EndedTask, ...]:
-    """Return the entries to keep: those that placement uses, then the newest."""
+def _kept(
+    ended: Sequence[EndedTask], claims: Container[EndedTask], now_s: float
+) -> tuple[EndedTask, ...]:
+    """Return the entries to keep: those that placement uses, the newest, and open claims."""
     by_worth = sorted(range(len(ended)), key=lambda place: not _is_used(ended[place], now_s))
-    return tuple(ended[place] for place in sorted(by_worth[:KEPT_TASKS]))
+    claimed = [place for place in by_worth[KEPT_TASKS:] if ended[place] in claims][:KEPT_CLAIMS]
+    return tuple(ended[place] for place in sorted((*by_worth[:KEPT_TASKS], *claimed)))
 
 
 def _is_used(ended: EndedTask, now_s: float) -> bool:

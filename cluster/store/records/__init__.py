@@ -98,6 +98,7 @@ from strongroom.cluster.store.records.secrets import (
     value_id,
 )
 from strongroom.cluster.store.records.services import (
+    ClaimState,
     EndedState,
     EndedTask,
     FailureAction,
@@ -140,6 +141,7 @@ __all__ = [
     "AuthorityStep",
     "Availability",
     "BackupStatus",
+    "ClaimState",
     "ClusterRecord",
     "ConfigRecord",
     "DeliveryRecord",

@@ -78,6 +78,7 @@ class HeldStart(msgspec.Struct, frozen=True):
     container: str
     """Its name; empty if the agent cannot ask the engine."""
     volume: str
+    """Empty for a program that does run, without its files; `container` then describes it."""
     service: str
     """The name in the volume's options; no such service need exist."""
     reason: str

@@ -225,6 +225,27 @@ class EndedState(StrEnum):
     """Its node was not connected: files may remain until it returns or their lease ends."""
 
 
+class ClaimState(StrEnum):
+    """What became of the files of a task that ended because its node was down.
+
+    The value is the end of the task's `reason`, which every release stores and shows. So these
+    texts are part of the store's format (ADR 0030).
+    """
+
+    ABSENT = "is down"
+    RUNNING = "was down, and keeps the files for a running program"
+    UNKNOWN = "was down, and keeps files that a program may use"
+    TAKEN_OVER = "was down, and a program on another node has taken over"
+    CLOSED = "was down"
+
+    def reason(self, node_name: str) -> str:
+        """Return the reason of an ended task in this state."""
+        return f"node {node_name} {self.value}"
+
+
+_OPEN = {one.value: one for one in (ClaimState.ABSENT, ClaimState.RUNNING, ClaimState.UNKNOWN)}
+
+
 class EndedTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The state of a task when it ended."""
 
@@ -238,6 +259,15 @@ class EndedTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     unwell: bool = False
     """Whether it ended because its health check kept failing on the node."""
 
+    @property
+    def claim(self) -> ClaimState | None:
+        """The state of its claim to the files; None if it has none, or no longer."""
+        return _OPEN.get(self.reason.removeprefix(f"node {self.node_name} "))
+
+    def with_claim(self, state: ClaimState) -> "EndedTask":
+        """Return the task with another state of its claim."""
+        return msgspec.structs.replace(self, reason=state.reason(self.node_name))
+
 
 class TaskHistoryRecord(Record, frozen=True, kw_only=True):
     """The last ended tasks of a service, newest first; id is the ServiceId.
@@ -247,3 +277,8 @@ class TaskHistoryRecord(Record, frozen=True, kw_only=True):
 
     kind = Kind.TASK_HISTORY
     ended: tuple[EndedTask, ...] = ()
+
+    def open_claims(self) -> list[EndedTask]:
+        """Return the tasks with a claim; only the last task on each node can have one."""
+        last = {one.node_id: one for one in reversed(self.ended)}
+        return [one for one in last.values() if one.claim is not None]

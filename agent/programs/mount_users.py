@@ -1,0 +1,66 @@
+"""Finds in one pass over /proc which processes use which of the agents' mounts.
+
+`exec`, a unit's bind mount and a container engine each put a mount at another place, in a mount
+namespace of their own. Namespaces of jobs are left out (`agent.programs.processes`). Source:
+proc_pid_mountinfo(5).
+"""
+
+import os
+from collections import defaultdict
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from strongroom.agent import linux
+from strongroom.agent.programs.processes import is_job
+
+
+@dataclass(frozen=True, slots=True)
+class MountUser:
+    """A mount in another namespace, with the process there that has the lowest pid."""
+
+    process: Path
+    mount: linux.MountEntry
+
+    @property
+    def has_files(self) -> bool:
+        """Whether a set of files is published in the mount."""
+        return os.path.lexists(f"{self.process}/root{self.mount.mount_point}/..data")
+
+
+class MountUsers:
+    """The processes of this machine at one moment."""
+
+    def __init__(self) -> None:
+        self._by_device = defaultdict[int, list[MountUser]](list)
+        self.uids: set[int] = set()
+        """Of the processes outside `exec` and containers, which can read a mount at its path."""
+        own = Path("/proc/self")
+        own_pids = _read_namespace(own, "pid")
+        first: dict[str, Path] = {}
+        ignored = {_read_namespace(own, "mnt")}
+        for pid in sorted(int(one.name) for one in own.parent.iterdir() if one.name.isdigit()):
+            process = own.with_name(str(pid))
+            with suppress(OSError):  # it has ended
+                namespace = _read_namespace(process, "mnt")
+                first.setdefault(namespace, process)
+                if is_job(process):
+                    ignored.add(namespace)
+                if _read_namespace(process, "pid") == own_pids:
+                    self.uids.add(process.stat().st_uid)
+        for namespace, process in first.items():
+            with suppress(OSError):
+                for mount in () if namespace in ignored else linux.mount_table(process):
+                    self._by_device[mount.device].append(MountUser(process, mount))
+
+    def of(self, device: int) -> list[MountUser]:
+        """Return who sees a mount, also in a mere copy of this machine's mounts."""
+        return self._by_device.get(device, [])
+
+
+def _read_namespace(process: Path, kind: str) -> str:
+    """Return a namespace's identity. A process that hides it counts as alone in its own."""
+    try:
+        return str((process / "ns" / kind).readlink())
+    except PermissionError:
+        return str(process)

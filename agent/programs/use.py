@@ -1,0 +1,145 @@
+"""Tells the managers whether programs use a service's files, and which programs have lost theirs.
+
+Looking costs a pass over all processes. So the agent looks only while a manager asks about a
+service, after a mount was removed, and while a program runs without files. Source:
+docs/explanation/sessions.md#a-node-returns.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
+from typing import Final
+
+from strongroom.agent.config import AgentConfig, MountKind
+from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.programs.launch import SECRETS_DIRECTORY
+from strongroom.agent.programs.mount_users import MountUser, MountUsers
+from strongroom.cluster.protocol.wire import (
+    MAX_HELD_CONTAINERS,
+    ProgramWithoutFiles,
+    Use,
+    UseReport,
+    UseRequest,
+)
+
+PERIOD_S: Final = 3.0
+
+FindUse = Callable[[str], Use]
+"""Returns the use of a given volume, by its service's name."""
+FindContainers = Callable[[Callable[[str], bool]], Iterable[tuple[str, str]]]
+"""Yields service name and id of the running containers with volumes of the selected services."""
+
+
+def unknown_use(_service: str) -> Use:
+    """Return the use of a given volume: the agent cannot see the containers beside its own."""
+    return Use.UNKNOWN
+
+
+class UseReports:
+    """The reports of one agent. Times are seconds of a monotonic clock."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        table: MountTable,
+        find_containers: FindContainers,
+        find_use: FindUse = unknown_use,
+    ) -> None:
+        self._table = table
+        self._find_containers = find_containers
+        self._find_given_use = find_use
+        self._sees_processes = config.mounts is MountKind.KERNEL
+        self._markers = config.run_dir / "removed-mounts"
+        """Has an empty file for each of `_removed`, for the agent's next process."""
+        self._devices: set[int] = set()
+        self._removed = {int(one.name) for one in self._markers.glob("*") if one.name.isdecimal()}
+        """The devices of removed mounts that programs may still have."""
+        self._kept: Collection[str] = ()
+        self._link = -1
+        self._request = UseRequest(0, ())
+        self._sent = UseReport(0, {})
+        self._is_due = True
+        self._look_at_s = 0.0
+        self.follow(())
+
+    def follow(self, kept: Collection[str]) -> None:
+        """Note a change of the mounts. `kept`: the ids of the services without a task here."""
+        self._kept = kept
+        if self._sees_processes:
+            devices = {self._table.mount_of(i).device for i in self._table.mounted}
+            self._is_due |= not self._devices <= devices
+            self._removed = (self._removed | self._devices) - devices
+            self._devices = devices
+
+    def respond(self, link: int, request: UseRequest, now_s: float) -> UseReport:
+        """Return the present state; `report` returns its later changes."""
+        self._link, self._request = link, request
+        return self._look(now_s)
+
+    def report(self, link: int, now_s: float) -> UseReport | None:
+        """Return the state if it differs from what was last sent over `link`."""
+        if link > self._link:
+            self._link, self._request, self._sent = link, UseRequest(0, ()), UseReport(0, {})
+        if link != self._link or not self._is_due or now_s < self._look_at_s:
+            return None
+        before = self._sent
+        return None if self._look(now_s) == before else self._sent
+
+    def _look(self, now_s: float) -> UseReport:
+        asked = self._request.service_ids
+        mounted = self._table.mounted
+        present = {i: mounted[i].name for i in asked if i in mounted}
+        uses = dict.fromkeys(asked, Use.IDLE)
+        deprived: list[ProgramWithoutFiles] = []
+        if self._sees_processes:
+            users = MountUsers()
+            contained = dict(self._find_containers(set(present.values()).__contains__))
+            for i, name in present.items():
+                uses[i] = Use.RUNNING if name in contained else self._find_use(i, users)
+            deprived = sorted(set(self._find_without_files(users)))[:MAX_HELD_CONTAINERS]
+        else:
+            uses |= {i: self._find_given_use(name) for i, name in present.items()}
+        self._is_due, self._look_at_s = bool(asked or deprived), now_s + PERIOD_S
+        self._sent = UseReport(self._request.number, uses, tuple(deprived))
+        return self._sent
+
+    def _find_use(self, service_id: str, users: MountUsers) -> Use:
+        mount, service = self._table.mount_of(service_id), self._table.get_mounted(service_id)
+        places = {user.mount.mount_point for user in users.of(mount.device)}
+        if SECRETS_DIRECTORY in places:
+            return Use.RUNNING
+        own_place = str(mount.path.resolve())
+        is_bound = any(not place.endswith(own_place) for place in places)
+        # A packaged daemon may read the files at their own path, also as root.
+        may_read = service is not None and (service.account or service.uid in users.uids)
+        return Use.UNKNOWN if is_bound or may_read else Use.IDLE
+
+    def _find_without_files(self, users: MountUsers) -> Iterator[ProgramWithoutFiles]:
+        mounted = self._table.mounted
+        kept = (self._table.mount_of(i) for i in self._kept if i in mounted)
+        reduced = [mount for mount in kept if not mount.is_complete]
+        # A later mount can have the device of a removed one.
+        emptied = [one for one in _select_programs(users, self._removed) if not one.has_files]
+        self._remember({user.mount.device for user in emptied})
+        for user in (*emptied, *_select_programs(users, (mount.device for mount in reduced))):
+            name = user.mount.source.split(":")[1]
+            yield ProgramWithoutFiles(name, f"process {user.process.name}")
+        served = {one.name for one in mounted.values()} - {mount.service for mount in reduced}
+        for name, container in self._find_containers(lambda name: name not in served):
+            yield ProgramWithoutFiles(name, f"container {container}")
+
+    def _remember(self, devices: set[int]) -> None:
+        with suppress(OSError):  # then only this process reports them
+            for device in self._removed - devices:
+                (self._markers / str(device)).unlink(missing_ok=True)
+            for device in devices:
+                self._markers.mkdir(mode=0o700, exist_ok=True)
+                (self._markers / str(device)).touch(mode=0o600)
+        self._removed = devices
+
+
+def _select_programs(users: MountUsers, devices: Iterable[int]) -> Iterator[MountUser]:
+    for device in devices:
+        for user in users.of(device):
+            mount = user.mount
+            if mount.mount_point == SECRETS_DIRECTORY and mount.source.startswith("strongroom:"):
+                yield user

@@ -1,0 +1,175 @@
+"""A session's part in settling claims (`control.rules.claims`), as returned node or as replacement.
+
+A kept service is sent as a placeholder. That names no file, so it causes neither a receipt nor a
+value, whatever the node reports. Source: docs/explanation/sessions.md#a-node-returns.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.policy import Action
+from strongroom.cluster.control.rules.claims import (
+    Claim,
+    claims_of_node,
+    decide_at_replacement,
+    find_replacements,
+    is_permitted,
+    reported_claims,
+)
+from strongroom.cluster.control.rules.placement import needs_image_check
+from strongroom.cluster.dispatcher.link import Link
+from strongroom.cluster.dispatcher.manifests import placeholder
+from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.ids import NodeId, ServiceId
+from strongroom.cluster.protocol.wire import KeptVersion, ServiceAssignment, Use, VersionKey
+from strongroom.cluster.store.records import AuditEntry, ClaimState, LeaseLoss, task_id
+from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
+from strongroom.cluster.store.view import View
+from strongroom.cluster.system import Clock
+
+_REASON: Final = "its task moved while this node was down, so it gets no new files"
+_STATES: Final = {
+    Use.RUNNING: ClaimState.RUNNING,
+    Use.UNKNOWN: ClaimState.UNKNOWN,
+    Use.IDLE: ClaimState.CLOSED,
+}
+
+
+@dataclass(slots=True)
+class KeptFiles:
+    """The state of one session."""
+
+    store: SealedStore
+    clock: Clock
+    node_id: NodeId
+    session_id: str
+    capabilities: frozenset[str]
+    held: frozenset[VersionKey]
+    """By the Hello of an agent that reports no use."""
+    _asked: frozenset[tuple[str, str]] = frozenset()
+    """Service and node of the claims that the last request was for."""
+    _number: int = 0
+    _uses: dict[str, Use] = field(default_factory=dict)
+    """By service id; without those for which a response is awaited."""
+
+    def take(self, report: wire.UseReport) -> None:
+        """Take the uses that the last request asked for."""
+        if report.number == self._number:
+            self._uses = {i: report.uses.get(i, Use.UNKNOWN) for i, _ in self._asked}
+
+    async def settle(self, link: Link) -> bool:
+        """Ask the agent, and write what follows from its reports. Raises what the store raises.
+
+        Returns False while the node's next manifest depends on a response.
+        """
+        view = self.store.view
+        for decide in (self._record_use, self._decide_as_replacement):
+            while decide(view) is not None:
+                await self.store.update(decide)
+        if wire.USE not in self.capabilities:
+            return True
+        own = claims_of_node(view, self.node_id)
+        claims = (*own, *self._claims_against(view))
+        asked = frozenset((claim.service.id, claim.ended.node_id) for claim in claims)
+        if asked != self._asked:
+            # An earlier report may be from before a program started.
+            for service_id, _ in asked ^ self._asked:
+                self._uses.pop(service_id, None)
+            self._asked, self._number = asked, self._number + 1
+            await link.send(wire.UseRequest(self._number, tuple(sorted({i for i, _ in asked}))))
+        return all(claim.service.id in self._uses for claim in own)
+
+    def placeholders(self, view: View) -> dict[str, ServiceAssignment]:
+        """Return assignments for the services whose files the node keeps, by service id."""
+        return {
+            claim.service.id: self._placeholder(view, claim)
+            for claim in claims_of_node(view, self.node_id)
+            if self._judge(view, claim) is not ClaimState.CLOSED
+        }
+
+    def _claims_against(self, view: View) -> Iterator[Claim]:
+        for claim in reported_claims(view):
+            task = view.tasks.get(task_id(ServiceId(claim.service.id), self.node_id))
+            if task is not None and task.record in find_replacements(view, claim):
+                yield claim
+
+    def _judge(self, view: View, claim: Claim) -> ClaimState | None:
+        """Return the state of one of the node's own claims; None until the agent has responded."""
+        if not is_permitted(view, claim):
+            return ClaimState.CLOSED
+        if wire.USE in self.capabilities:
+            is_asked = (claim.service.id, self.node_id) in self._asked
+            use = self._uses.get(claim.service.id) if is_asked else None
+            return None if use is None else _STATES[use]
+        # An older agent keeps all files or none, and applies no new policy or lease to them.
+        issued, kept = _issued(view, claim), _select_kept(view, claim)
+        may_keep = (
+            not self.held.isdisjoint(issued)
+            and len(kept) == len(issued)
+            and not any(version.wipe_on_lease_loss for version in kept)
+            and not needs_image_check(view, claim.service)
+        )
+        return ClaimState.UNKNOWN if may_keep else ClaimState.CLOSED
+
+    def _placeholder(self, view: View, claim: Claim) -> ServiceAssignment:
+        service, spec = claim.service, claim.service.spec
+        empty = ServiceAssignment(service.id, service.name, spec.uid, spec.gid, wire.KEPT, ())
+        return msgspec.structs.replace(
+            placeholder(empty, _REASON), account=spec.account, kept=_select_kept(view, claim)
+        )
+
+    def _is_current(self, view: View) -> bool:
+        """Return whether this session speaks for its node; two would undo each other's writes."""
+        status = view.node_statuses.get_intact(self.node_id)
+        return status is not None and status.record.session_id == self.session_id
+
+    def _record_use(self, view: View) -> Write | None:
+        changes = (
+            Replace(claim.history, claim.history_with(state))
+            for claim in (claims_of_node(view, self.node_id) if self._is_current(view) else ())
+            if (state := self._judge(view, claim)) is not None and state is not claim.ended.claim
+        )
+        steps = tuple(islice(changes, CHANGES_PER_WRITE))
+        return Write(steps) if steps else None
+
+    def _decide_as_replacement(self, view: View) -> Write | None:
+        for claim in self._claims_against(view) if self._uses and self._is_current(view) else ():
+            if (claim.service.id, claim.ended.node_id) not in self._asked:
+                continue
+            use, now_s = self._uses.get(claim.service.id, Use.UNKNOWN), self.clock.now_s()
+            if steps := decide_at_replacement(view, claim, self.node_id, use, now_s):
+                what = "moved back to" if use is Use.IDLE else "taken over from"
+                entry = AuditEntry(
+                    at=now_s,
+                    caller=f"node/{self.node_id}",
+                    action=Action.PLACEMENT_CHANGE.value,
+                    resource=f"service/{claim.service.name}",
+                    allowed=True,
+                    detail=f"{what} {claim.ended.node_name}",
+                )
+                return Write(tuple(steps), (entry,))
+        return None
+
+
+def _issued(view: View, claim: Claim) -> list[VersionKey]:
+    receipts = view.receipts_of_task(ServiceId(claim.service.id), claim.ended.node_id)
+    return [VersionKey(one.record.secret_id, one.record.version) for one in receipts]
+
+
+def _select_kept(view: View, claim: Claim) -> tuple[KeptVersion, ...]:
+    """Return the versions with an open receipt whose secrets the service still refers to."""
+    held = view.holds.spec(claim.as_task())
+    references = (*claim.service.spec.references, *(held.spec.references if held else ()))
+    kept = []
+    for key in _issued(view, claim):
+        same = [one for one in references if one.secret_id == key.secret_id]
+        leases = [one.lease_s for one in same if one.on_lease_loss is LeaseLoss.WIPE]
+        if same:
+            lease_s = min(filter(None, leases), default=None)
+            kept.append(KeptVersion(key.secret_id, key.version, bool(leases), lease_s))
+    return tuple(kept)
