@@ -7,6 +7,7 @@ one of them asks for it. `cluster.dispatcher.lost_files` compares the reports wi
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from strongroom.cluster.backup.admission_preview import list_new_deliveries
 from strongroom.cluster.control.operations.nodes import get_node, rotation_context
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize, in_reach
@@ -148,6 +149,8 @@ class LostVersions:
             "incomplete": sorted(n.name for n in nodes if self._reports.is_cut_short(n.id)),
             "restored": is_copy(view),
             "paused": is_paused(view),
+            "waiting": sorted(node.name for node in nodes if node.waits),
+            "new": list_new_deliveries(view, self._reports.get_report),
         }
 
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, add_connection
+from strongroom.cluster.cli.arguments import Parser, add_connection_or_admin_socket
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
     Columns,
@@ -19,14 +19,15 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.protocol.api import lost as api
-from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
+from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
 
 HELP: Final = "after a restore, list what nodes have that the backup lacks, and decide about it"
 DESCRIPTION: Final = (
     "Nodes report their files when they call a manager, also before they are admitted. A node "
     "retains a listed file until you replace the secret or discard the file. To store the value "
     "again, pipe `strongroom-agent export` on the node into `strongroom secret rotate` or `secret "
-    "create`. See docs/how-to/restore-running-nodes.md."
+    "create`. A second table shows what each node would newly get at its admission. "
+    "See docs/how-to/restore-running-nodes.md."
 )
 _MUST_ROTATE: Final = "must be rotated"
 """The outcome of a secret of which the store has only older versions."""
@@ -37,6 +38,19 @@ _CREDENTIALS: Final[Columns[api.LostCredential]] = (
     ("SECRET", lambda row: row.get("secret")),
     ("HOOK", lambda row: row.get("hook")),
     ("NEXT", lambda row: row.get("detail")),
+)
+_NEW: Final[Columns[api.NewDelivery]] = (
+    ("NODE", lambda row: row["node"]),
+    ("SERVICE", lambda row: row["service"] + ("" if row["placed"] else " (if placed there)")),
+    (
+        "GETS AT ADMISSION",
+        lambda row: [
+            *row["secrets"],
+            *(f"{name} (config)" for name in row["configs"]),
+            *(["a certificate"] if row["certificate"] else []),
+        ],
+    ),
+    ("NEW", lambda row: "yes" if row["reported"] else "not known"),
 )
 
 
@@ -59,6 +73,11 @@ def add_arguments(parser: Parser) -> None:
     )
     action.add_argument("--discard-all", action="store_true", help="discard all that is listed")
     action.add_argument(
+        "--new",
+        action="store_true",
+        help="list only what the nodes that wait would newly get at their admission",
+    )
+    action.add_argument(
         "--credentials",
         action="store_true",
         help="list only the PostgreSQL roles that hooks created for lost versions",
@@ -75,7 +94,7 @@ def add_arguments(parser: Parser) -> None:
         "never in a drill, as hooks would change the running cluster's passwords",
     )
     parser.add_argument("--node", metavar="NAME", default="", help="discard only on this node")
-    add_connection(parser)
+    add_connection_or_admin_socket(parser)
     parser.set_defaults(run=_run)
 
 
@@ -85,6 +104,8 @@ def _run(args: Namespace) -> int:
     connection = connect(args)
     if args.discard or args.discard_all:
         _discard(args, connection)
+    elif args.new:
+        _list_new(args, connection)
     elif args.credentials:
         print_rows(args, connection.send(api.list_lost_credentials())["credentials"], _CREDENTIALS)
     elif args.revoke is not None:
@@ -102,6 +123,9 @@ def _list(args: Namespace, connection: Connection) -> None:
     found = connection.send(api.rotate_lost_versions() if args.rotate else api.list_lost_versions())
     _print_lost(args, found["lost"])
     if found.get("restored") and args.format != "json" and not args.quiet:
+        if found.get("new"):
+            say("")
+            print_rows(args, found["new"], _NEW)
         with suppress(PermissionDenied):  # only admins may use hooks
             if credentials := connection.send(api.list_lost_credentials())["credentials"]:
                 say("")
@@ -113,12 +137,34 @@ def _list(args: Namespace, connection: Connection) -> None:
         )
     elif not found["lost"]:
         warn("no node has reported a version that is missing from the store")
+    _explain_new(found)
     if incomplete := found.get("incomplete"):
         warn(f"these nodes may retain more, which is listed after you decide: {cell(incomplete)}")
     if found.get("paused"):
         warn(
             "schedules and hooks are paused until the nodes of the backup are admitted or removed; "
             "if none of them returns and this is not a drill, pass --resume"
+        )
+
+
+def _list_new(args: Namespace, connection: Connection) -> None:
+    found = connection.send(api.list_lost_versions())
+    if "new" not in found:
+        raise Conflict("this manager cannot show what nodes would newly get; upgrade it first")
+    print_rows(args, found["new"], _NEW)
+    _explain_new(found)
+    if not found["waiting"]:
+        warn("no node waits for admission")
+
+
+def _explain_new(found: api.LostList) -> None:
+    receivers = {row["node"] for row in found.get("new", [])}
+    if unchanged := [name for name in found.get("waiting", []) if name not in receivers]:
+        warn(f"these nodes would get nothing new if admitted now: {cell(unchanged)}")
+    if receivers:
+        warn(
+            f"before you admit {cell(sorted(receivers))}, check what they would get: repeat any "
+            "--confine, --reserve, --signed-by or removal that this store lacks"
         )
 
 

@@ -28,15 +28,32 @@ class LostSecret(TypedDict):
     held: list[HeldVersion]
 
 
+class NewDelivery(TypedDict):
+    """What a node that waits for admission would newly get for one service; secrets as
+    NAME:VERSION. Without `placed`, the node may get a task once it is ready. Without `reported`,
+    it is not known what the node has, and everything is listed."""
+
+    node: str
+    service: str
+    secrets: list[str]
+    configs: list[str]
+    certificate: bool
+    placed: bool
+    reported: bool
+
+
 class LostList(TypedDict):
     """The lost versions, the nodes that have not reported or reported more than is listed, whether
-    the store was ever restored, recovered or migrated, and whether rotations are paused."""
+    the store was ever restored, recovered or migrated, and whether rotations are paused. `waiting`
+    has the nodes that wait for admission, and `new` what they would newly get."""
 
     lost: list[LostSecret]
     not_reported: list[str]
     incomplete: list[str]
     restored: bool
     paused: bool
+    waiting: list[str]
+    new: list[NewDelivery]
 
 
 class Discard(Body):

@@ -1,5 +1,7 @@
 """`strongroom backup lost`, as transcripts."""
 
+import json
+
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.control.rules.eviction_report import MUST_ROTATE
 from tests.unit.cli.canned import Canned
@@ -17,3 +19,29 @@ def test_discard_warns_of_the_secrets_that_go_back_to_an_older_value(
     done = run("backup", "lost", "--discard-all")
     assert (done.code, done.out) == (0, "discarded db 2 on n1\ndiscarded key 2 on n1\n")
     assert "go back to the backup's value of db;" in done.err
+
+
+def test_list_shows_what_nodes_would_newly_get(run, manager, context):
+    pay = {"service": "pay", "secrets": ["card:1"], "configs": [], "certificate": False}
+    new = [
+        {**pay, "node": "n1", "placed": True, "reported": True},
+        {**pay, "node": "n2", "placed": False, "reported": False},
+    ]
+    found = {"lost": [], "restored": True, "waiting": ["n1", "n2", "n3"], "new": new}
+    manager.on("GET /v1/lost-versions", (200, found))
+    manager.on("GET /v1/lost-credentials", (200, {"credentials": []}))
+    done = run("backup", "lost")
+    assert [" ".join(line.split()) for line in done.out.splitlines()[-2:]] == [
+        "n1 pay card:1 yes",
+        "n2 pay (if placed there) card:1 not known",
+    ]
+    assert "nothing new if admitted now: n3\n" in done.err
+    assert json.loads(run("backup", "lost", "--format", "json").out) == []
+    assert json.loads(run("backup", "lost", "--new", "--format", "json").out) == new
+
+
+def test_older_manager_is_not_taken_to_deliver_nothing_new(run, manager, context):
+    manager.on("GET /v1/lost-versions", (200, {"lost": []}))
+    done = run("backup", "lost", "--new")
+    assert (done.code, done.out) == (1, "")
+    assert "upgrade it" in done.err

@@ -1,0 +1,105 @@
+"""What a node would newly get if it were admitted after a restore or a quorum recovery. Pure.
+
+The store may lack a confinement, a reservation or the removal of a service, and a delivery cannot
+be taken back. So the node's report is compared with its tasks, and with the tasks that placement
+may give it once it is ready. In doubt a file is listed.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final
+
+from strongroom.cluster.control.rules.constraints import parse_constraint, unfit
+from strongroom.cluster.control.rules.placement import short_of_tasks
+from strongroom.cluster.control.rules.restrictions import confined_secrets, explain_refusal
+from strongroom.cluster.dispatcher.assignments import assignments_of, files_of
+from strongroom.cluster.dispatcher.lost_files import LostFiles
+from strongroom.cluster.protocol.api.lost import NewDelivery
+from strongroom.cluster.protocol.ids import NodeId
+from strongroom.cluster.protocol.wire import FileSpec
+from strongroom.cluster.store.records import NodeRecord, ServiceRecord
+from strongroom.cluster.store.view import View
+
+_ANY_SERVICE: Final = ""
+"""Agents of 0.1.0 and 0.2.0 report versions without their services."""
+
+
+def list_new_deliveries(
+    view: View, get_report: Callable[[str], LostFiles | None]
+) -> list[NewDelivery]:
+    """Return a row for each node that waits and each service that would bring it something new.
+
+    `get_report`: returns a node's report by its id, or None if it has not reported.
+    """
+    nodes = [stored.record for stored in view.nodes.intact() if stored.record.waits]
+    if not nodes:
+        return []
+    services = [stored.record for stored in view.services.intact()]
+    placed = {task.record.service_id for task in view.tasks.intact()}
+    damaged = view.services_with_damage(placed | {service.id for service in services})
+    placeable = [
+        service
+        for service in services
+        if service.id not in damaged
+        and (service.spec.replicas is None or short_of_tasks(view, service))
+    ]
+    rows = (
+        row
+        for node in nodes
+        for row in _list_for_node(view, node, get_report(node.id), placeable, damaged)
+        if row["secrets"] or row["configs"] or row["certificate"]
+    )
+    return sorted(rows, key=lambda row: (row["node"], row["service"]))
+
+
+def _list_for_node(
+    view: View,
+    node: NodeRecord,
+    report: LostFiles | None,
+    placeable: Sequence[ServiceRecord],
+    damaged: frozenset[str],
+) -> Iterator[NewDelivery]:
+    assigned = assignments_of(view, NodeId(node.id), without=damaged)
+    known = report or LostFiles(NodeId(node.id))
+    held = known.issued | {(f.service_id, f.secret_id, f.version) for f in known.unissued}
+    retained = {(f.service_id, f.secret_id) for f in known.select_retained(view, assigned)}
+    mounted = {service_id for service_id, _, _ in held}
+
+    def describe(
+        service_id: str, name: str, files: Iterable[FileSpec], certificate: bool
+    ) -> NewDelivery:
+        new = {
+            file
+            for file in files
+            if (service_id, file.secret_id) not in retained
+            and (service_id, file.secret_id, file.version) not in held
+            and (_ANY_SERVICE, file.secret_id, file.version) not in held
+        }
+        return {
+            "node": node.name,
+            "service": name,
+            "secrets": sorted({f"{file.name}:{file.version}" for file in new if not file.config}),
+            "configs": sorted({file.name for file in new if file.config}),
+            "certificate": certificate and service_id not in mounted,
+            "placed": service_id in assigned,
+            "reported": report is not None,
+        }
+
+    for service_id, assignment in assigned.items():
+        yield describe(service_id, assignment.name, assignment.files, assignment.certificate)
+    for service in placeable:
+        if service.id not in assigned and _fits(view, node, service):
+            files = _list_files(view, service)
+            yield describe(service.id, service.name, files, service.spec.certificate)
+
+
+def _fits(view: View, node: NodeRecord, service: ServiceRecord) -> bool:
+    spec = service.spec
+    if unfit(node, [parse_constraint(text) for text in spec.constraints]):
+        return False
+    return not explain_refusal(node, spec.labels, confined_secrets(view, spec))
+
+
+def _list_files(view: View, service: ServiceRecord) -> Iterator[FileSpec]:
+    for reference in service.spec.references:
+        if (source := view.source(reference.secret_id)) is not None:
+            yield from files_of(reference, source.record, reference.version)
