@@ -3,7 +3,7 @@
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from strongroom.cluster.cli.arguments import Verbs, add_connection, verbs_of
+from strongroom.cluster.cli.arguments import Verbs, add_connection_or_admin_socket, verbs_of
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import ExitCode, print_json, print_result, say, warn
@@ -45,18 +45,20 @@ def add_rights_verbs(verbs: Verbs) -> None:
             "and group of team red",
         )
     for verb, run in ((ls, _list), (admit, _decide), (discard, _decide)):
-        add_connection(verb)
+        add_connection_or_admin_socket(verb)
         verb.set_defaults(run=run)
 
 
-def print_rights(args: Namespace, rights: "Sequence[Right]") -> None:
+def print_rights(
+    args: Namespace, rights: "Sequence[Right]", admin_socket: str | None = None
+) -> None:
     """Print rights in the requested format; for people, as commands below their descriptions."""
     from strongroom.cluster.cli.printed_commands import PrintedCommands
 
     if args.format == "json" and not args.quiet:
         print_json(rights)
         return
-    commands = PrintedCommands(args.context)
+    commands = PrintedCommands(args.context, admin_socket)
     for right in rights:
         if args.quiet:
             say(right["id"])
@@ -68,7 +70,7 @@ def _list(args: Namespace) -> int:
     from strongroom.cluster.protocol.api import rights as api
 
     rights = connect(args).send(api.list_waiting_rights())["rights"]
-    print_rights(args, rights)
+    print_rights(args, rights, args.admin_socket)
     if not rights and not args.quiet:
         warn("no right waits for admission")
     return ExitCode.DONE

@@ -4,7 +4,12 @@ import select
 from argparse import Namespace
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Verbs, add_connection, duration
+from strongroom.cluster.cli.arguments import (
+    Verbs,
+    add_connection,
+    add_connection_or_admin_socket,
+    duration,
+)
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import print_result, warn
@@ -21,14 +26,15 @@ def add_admission_verbs(verbs: Verbs) -> None:
     """Add `admit` and `trust` to the verbs of `strongroom node`."""
     admit = verbs.add_parser(
         "admit",
-        help="admit nodes after a restore",
+        help="admit nodes after a restore or a quorum recovery",
         description="Accepts the certificate that each node's agent presents, and waits until the "
-        "agent has connected. The node retains the files that `backup lost` lists. "
+        "agent has connected. Run `backup lost` first: it lists the files that the node retains, "
+        "and those that it newly gets. "
         "A node that cannot present a valid certificate returns with `node "
         "trust` instead.",
     )
     admit.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
-    add_connection(admit)
+    add_connection_or_admin_socket(admit)
     admit.set_defaults(run=_admit)
 
     trust = verbs.add_parser(

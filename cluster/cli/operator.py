@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from strongroom.cluster.cli.arguments import (
     Parser,
     add_admin_socket,
-    add_connection,
     add_connection_or_admin_socket,
     add_join_addresses,
     add_labels,
@@ -102,7 +101,7 @@ def add_commands(parser: Parser) -> None:
         help="hand the operator over to the person with this subject, which a refused login prints",
     )
     admit.add_argument("names", metavar="NAME", nargs="+", help="one or more operator names")
-    add_connection(admit)
+    add_connection_or_admin_socket(admit)
     admit.set_defaults(run=_admit)
 
     login = verbs.add_parser(

@@ -15,9 +15,12 @@ if TYPE_CHECKING:
 class PrintedCommands:
     """The commands of one report."""
 
-    def __init__(self, context: str | None = None) -> None:
-        """`context`: the context that each command must name, because it is not the one in use."""
+    def __init__(self, context: str | None = None, admin_socket: str | None = None) -> None:
+        """`context`: the context that each command must name, because it is not the one in use.
+        `admin_socket`: the socket that they use instead."""
         self._flags = ("--context", context) if context else ()
+        if admin_socket:
+            self._flags = ("--admin-socket", admin_socket)
         self._files: set[str] = set()
 
     def show(self, words: Sequence[str], comment: str = "") -> None:

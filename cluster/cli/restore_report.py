@@ -43,16 +43,31 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
         _print_node_steps(commands, result)
 
 
-def print_recovery_report(review: api.Review) -> None:
+def print_recovery_report(review: api.Review, admin_socket: str) -> None:
     """Print what a quorum recovery left in force, and the commands that admit what it suspended."""
-    operators = ", ".join(review["operators"])
-    say(f"these operators still have access, as do all nodes: {operators}")
+    rights, nodes = review.get("rights", []), review.get("waiting_nodes", [])
+    if operators := ", ".join(review["operators"]):
+        which = "the admitted" if nodes else "all"
+        say(f"these operators still have access, as do {which} nodes: {operators}")
+    else:
+        say("no operator has access until they are admitted")
     if unlock_keys := ", ".join(review["unlock_keys"]):
         say(f"only these unlock keys are valid: {unlock_keys}")
     say("all join tokens are removed")
-    if rights := review.get("rights"):
-        say("as an admin, admit the rights that were not removed on the lost managers:")
-        PrintedCommands().show_rights(rights)
+    # Also without --await-admission, every admin may still wait from an earlier recovery.
+    as_root = not operators or any(right["kind"] == "operator" for right in rights)
+    commands = PrintedCommands(admin_socket=admin_socket if as_root else None)
+    if rights:
+        who = "root on this machine" if as_root else "an admin"
+        say(f"as {who}, admit the rights that were not removed on the lost managers:")
+        commands.show_rights(rights)
+    if nodes:
+        say("these nodes retain their files, and get nothing until they are admitted:")
+        commands.show(["backup", "lost"], "see what each node would newly get")
+        commands.show(
+            ["node", "admit", *map(cell, nodes)],
+            "first repeat lost restrictions as an admin, and leave out nodes that were removed",
+        )
     if unlock_keys:
         warn("the lost managers' disks have the root key; run `strongroom key rotate --root`")
 
@@ -74,8 +89,9 @@ def _print_node_steps(commands: PrintedCommands, result: api.Restored) -> None:
         return
     warn(
         "before you admit nodes, run `strongroom backup lost` and `strongroom status`: they list "
-        "the values and signing policies that only the nodes have. Nodes retain those until you "
-        "replace or discard them; see docs/how-to/restore-running-nodes.md"
+        "what each node would newly get, and the values and signing policies that only the nodes "
+        "have. Nodes retain those until you replace or discard them; see "
+        "docs/how-to/restore-running-nodes.md"
     )
     commands.show(["node", "admit", *nodes])
 

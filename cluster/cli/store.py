@@ -18,22 +18,31 @@ def recover(args: Namespace) -> int:
     consent; return the exit code."""
     loss = admin_socket.send(args.admin_socket, api.inspect_lost_quorum())
     _explain(loss)
+    if not args.await_admission:
+        warn(
+            "without --await-admission, lost restrictions and removals are undone at once: nodes "
+            "get secrets that --confine, --reserve or --signed-by kept from them, and removed "
+            "operators and nodes have access again"
+        )
     if not args.yes:
-        _ask()
-    request = api.recover_quorum(body=api.RecoverRequest(data_may_be_lost=True))
+        _ask(awaits_admission=args.await_admission)
+    body = api.RecoverRequest(data_may_be_lost=True)
+    if args.await_admission:  # released managers refuse the field
+        body = api.RecoverRequest(data_may_be_lost=True, await_admission=True)
+    request = api.recover_quorum(body=body)
     review = None
     for line in admin_socket.lines(args.admin_socket, request):
         say(cell(line.get("step")))
         review = line.get("review") or review
     say("this manager is now the only one of the cluster")
     warn(
-        "join new managers with empty data directories; check recent evictions, removed operators "
-        "and rotations, and repeat those that only the lost managers had"
+        "join new managers with empty data directories; check recent evictions, removed operators, "
+        "restrictions and rotations, and repeat those that only the lost managers had"
     )
     if review:
         from strongroom.cluster.cli.restore_report import print_recovery_report
 
-        print_recovery_report(review)
+        print_recovery_report(review, args.admin_socket)
     return ExitCode.DONE
 
 
@@ -55,9 +64,11 @@ def _explain(loss: api.LostQuorum) -> None:
     )
 
 
-def _ask() -> None:
+def _ask(*, awaits_admission: bool) -> None:
     if not sys.stdin.isatty():
         raise InvalidRequest("this needs your consent; run it on a terminal, or with --yes")
+    if not awaits_admission:
+        sys.stderr.write("Recommended: press Enter to stop, and add --await-admission.\n")
     sys.stderr.write(f'Type "{_CONSENT}" to continue: ')
     sys.stderr.flush()
     if sys.stdin.readline().strip() != _CONSENT:
@@ -95,6 +106,12 @@ def add_commands(parser: Parser) -> None:
         "one remaining manager, after `strongroom unlock --detach`. Changes that only "
         "the other managers received are lost, including revocations. If managers are "
         "only down, locked or disconnected, fix them instead.",
+    )
+    quorum.add_argument(
+        "--await-admission",
+        action="store_true",
+        help="recommended: operators have no access and nodes get nothing until you admit them, "
+        "so that you can repeat lost removals and restrictions first",
     )
     quorum.add_argument(
         "--yes", action="store_true", help="do not ask for confirmation; for scripts"

@@ -113,6 +113,12 @@ def _node(caller: Caller, view: View) -> Principal:
 
 def _operator(caller: Caller, view: View) -> Principal:
     stored = view.operators.get(caller.identity.subject)
+    if stored is not None and stored.record.waits:
+        _check_serial(caller, stored.record.serials)
+        raise Unauthenticated(
+            "you wait for admission after a quorum recovery; ask an admin, or as root on the "
+            "manager run `strongroom backup rights ls --admin-socket`"
+        )
     if stored is None or stored.record.removed_at is not None:
         raise Unauthenticated
     _check_serial(caller, stored.record.serials)

@@ -440,6 +440,12 @@ _WAY_BACK = (
     Action.NODE_EXPOSURE,
     Action.NODE_REMOVE,
     Action.NODE_ADMIT,
+    # After a quorum recovery, every operator may wait for admission.
+    Action.NODE_INSPECT,
+    Action.OPERATOR_ADMIT,
+    Action.RIGHT_LIST,
+    Action.RIGHT_ADMIT,
+    Action.RIGHT_DISCARD,
     # For an eviction that rotates the node's secrets; the admin socket has no other route for them.
     Action.SECRET_EXPOSE,
     Action.SECRET_ROTATE,

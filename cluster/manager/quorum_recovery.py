@@ -23,9 +23,10 @@ new engine's data. Renaming `member` to `given-up` commits the recovery. `settle
 the same process or at the next start; it blocks, so run it in a thread.
 
 The new cluster has a higher incarnation and a new key epoch, without the other managers and without
-join tokens. The survivor may lack a removal, so rights are suspended as in a restore; only the
-certificates of operators and nodes stay valid. The etcd cluster id is new, so old members do not
-connect to it (`require_not_superseded`). Source: ADR 0015, etcd's disaster recovery.
+join tokens. The survivor may lack a removal, so rights are suspended as in a restore; the
+certificates of operators and nodes only on request. That is part of step 3, so the new state never
+serves without it. The etcd cluster id is new, so old members do not connect to it
+(`require_not_superseded`). Source: ADR 0015, etcd's disaster recovery.
 """
 
 import asyncio
@@ -43,6 +44,7 @@ import structlog
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.policy import Action, Resource, authorize
+from strongroom.cluster.control.rules.waiting_rights import suspend_members
 from strongroom.cluster.durable import flush_directory
 from strongroom.cluster.manager.engine_start import (
     MEMBER_DIR,
@@ -281,6 +283,8 @@ class Recovery:
     """host:port of the old cluster's voters, including this one."""
     unlock_key: UnlockKeyHalf | None = None
     """The key that this manager was unlocked with, which alone stays valid."""
+    awaits_admission: bool = False
+    """Whether operators and nodes have to be admitted too."""
     review: Review | None = field(default=None, init=False)
     """What the operator has to decide, after `run`."""
     place: RecoveryDirectory = field(init=False)
@@ -329,15 +333,19 @@ class Recovery:
 
     async def _suspend_rights(self, store: SealedStore) -> Review:
         await commit_in_batches(store, map(Remove, store.view.join_tokens.values()))
+        if self.awaits_admission:
+            await commit_in_batches(store, suspend_members(store.view, retains_serials=True))
         # If that key was removed meanwhile, nothing shows which of the others the operator has.
         opened_with = None if self.unlock_key is None else self.unlock_key.public_key
         valid = next((k for k in store.cluster.unlock_keys if k.public_key == opened_with), None)
         rights = await suspend_and_list_rights(store, self.clock.now_s(), valid)
         operators = (stored.record for stored in store.view.operators.values())
+        nodes = (stored.record for stored in store.view.nodes.values())
         return Review(
             rights=list(rights),
             operators=sorted(one.id for one in operators if one.removed_at is None),
             unlock_keys=[key.name for key in store.cluster.unlock_keys],
+            waiting_nodes=sorted(node.name for node in nodes if node.waits),
         )
 
     async def _commit(self) -> None:
@@ -383,6 +391,8 @@ class Recovery:
     def _incarnation_write(self, view: View, steps: list[Step]) -> Write:
         _require_not_removed(view, self.contents.manager_id)
         detail = f"{self.config.name} alone; writes that only others held are lost"
+        if self.awaits_admission:
+            detail += "; operators and nodes wait for admission"
         cluster, now = Resource("cluster"), self.clock.now()
         entry = authorize(LOCAL_ROOT, Action.QUORUM_RECOVER, cluster, now, detail)
         steps = [*steps, *_without_others(view, self.contents.manager_id)]

@@ -19,7 +19,6 @@ opens the backup may have been removed since.
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
-from typing import Final
 
 import msgspec
 import structlog
@@ -35,7 +34,7 @@ from strongroom.cluster.control.operations.keys import (
     unlock_key_entry,
 )
 from strongroom.cluster.control.policy import Action, Resource, authorize
-from strongroom.cluster.control.rules.waiting_rights import choose_unlock_key_name
+from strongroom.cluster.control.rules.waiting_rights import choose_unlock_key_name, suspend_members
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.manager.engine_start import (
     EngineKind,
@@ -65,7 +64,6 @@ from strongroom.cluster.seal.unlock import (
 from strongroom.cluster.store.migration import Sealed, StoreCopy, keyring_for_copy
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
-    NOT_ADMITTED,
     Kind,
     ManagerRecord,
     ManagerState,
@@ -82,8 +80,6 @@ from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
-
-_RENAMED: Final = frozenset({Kind.MANAGER, Kind.OPERATOR})
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,15 +265,7 @@ def removals(view: View) -> Iterator[Step]:
         if manager.record.state is not ManagerState.REMOVED:
             gone = replaced(manager.record, state=ManagerState.REMOVED, serials=(), pending=None)
             yield Replace(manager, gone)
-    for node in view.nodes.values():
-        if node.record.revoked_at is None:
-            yield Replace(node, replaced(node.record, serials=(), public_keys=(), join=None))
-    for operator in view.operators.values():
-        if operator.record.removed_at is None:
-            yield Replace(
-                operator,
-                replaced(operator.record, removed_at=NOT_ADMITTED, serials=(), enrolment=None),
-            )
+    yield from suspend_members(view, retains_serials=False)
     for claim in view.names.values():
-        if claim.record.id.partition("/")[0] in _RENAMED:
+        if claim.record.id.startswith(name_id(Kind.MANAGER, "")):
             yield Remove(claim)

@@ -24,9 +24,10 @@ def rights_that_wait(view: View, principal: Principal) -> Iterator[str]:
     if _sees_rights(principal) and (rights := list_waiting_rights(view)):
         kinds = Counter(right["kind"] for right in rights)
         counts = ", ".join(f"{kind}: {number}" for kind, number in kinds.items())
+        flag = " --admin-socket" if principal.role is Role.LOCAL_ROOT else ""
         yield (
             f"rights from before the restore or recovery give no access ({counts}); admit or "
-            "discard them: see `strongroom backup rights ls`"
+            f"discard them: see `strongroom backup rights ls{flag}`"
         )
 
 

@@ -13,7 +13,7 @@ from strongroom.cluster.control.issuing import (
     active_managers,
     trust_bundle,
 )
-from strongroom.cluster.control.operations.contents import check_name_free
+from strongroom.cluster.control.operations.operators import operator_admission
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import (
     Decision,
@@ -39,9 +39,7 @@ from strongroom.cluster.store.records import (
     SIGN_ON_ID,
     WAITING_SIGN_ON_ID,
     Kind,
-    NameRecord,
     SignOnRecord,
-    name_id,
 )
 from strongroom.cluster.store.records.codec import encode, find_newer_field
 from strongroom.cluster.store.records.directory import Directory
@@ -167,11 +165,8 @@ class SignOn:
                 raise Conflict(
                     f"operator {name} is removed or suspended; admit them without --subject first"
                 )
-            if stored.record.waits and stored.record.person is not None:
-                check_name_free(view, Kind.OPERATOR, name)
-                admitted = Replace(stored, msgspec.structs.replace(stored.record, removed_at=None))
-                claim = NameRecord(id=name_id(Kind.OPERATOR, name), owner=name)
-                return Decision([admitted, Create(claim)], {"name": name})
+            if stored.record.waits and (stored.record.person or stored.record.serials):
+                return Decision(operator_admission(view, stored), {"name": name})
             retained = retain_departure(view, name, self._requests.clock.now_s())
             return Decision([Remove(stored), *retained], {"name": name})
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.command_line import CommandLine
 from tests.support.printed_commands import run_commands
-from tests.support.running import ManagerProcess, running_cluster
+from tests.support.running import ManagerProcess, running_cluster, wait_until
 
 pytestmark = pytest.mark.slow
 RECOVER = ("store", "recover-quorum")
@@ -71,6 +71,54 @@ def test_a_survivor_becomes_the_cluster() -> None:
         assert states == {"ready"}
         cluster.rotate("db", b"three")
         assert agent.read("app", "db") == b"three"
+
+
+@pytest.mark.threat("T-136")
+def test_lost_removal_and_confinement_are_not_undone_before_admission() -> None:
+    with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
+        admin, dave = CommandLine(cluster.base / "shell"), CommandLine(cluster.base / "dave")
+        first, second, survivor = cluster.managers
+        there, here = (("--admin-socket", str(one.admin_socket)) for one in (first, survivor))
+        (agent,) = cluster.agents
+        for uid, service, secret in ((25_301, "app", "db"), (25_302, "pay", "card")):
+            cluster.create_secret(secret, b"one")
+            cluster.create_service(service, uid, secret)
+        admin.ok("operator", "renew", "admin", *there)
+        for name in ("dave", "not-enrolled"):
+            admin.ok("operator", "add", name, "--role", "admin", *here)
+        dave.ok("operator", "renew", "dave", *here)
+        survivor.stop()
+        confine = ("secret", "update", "card", "--confine", "node.labels.env==prod", "--yes")
+        admin.ok("operator", "rm", "dave")
+        admin.ok(*confine)
+        wait_until(lambda: agent.read("pay", "card") is None, "the confined file is removed")
+        first.kill()
+        second.kill()
+        cluster.managers = [survivor]
+        key_file = admin.home / "key"
+        key_file.write_text(cluster.unlock_key)
+        survivor.start()
+        admin.ok("unlock", "--detach", "--key-file", str(key_file), *here)
+        printed = admin.ok(*RECOVER, "--await-admission", "--yes", *here)
+
+        survivor.kill()
+        survivor.start()
+        admin.ok("unlock", "--key-file", str(key_file), *here)
+        preview = ("backup", "lost", "--new", *here)
+        wait_until(lambda: admin.json(*preview)[0]["reported"], "the node has reported")
+        assert [row["secrets"] for row in admin.json(*preview)] == [["card:1"]]
+        assert (agent.read("app", "db"), agent.read("pay", "card")) == (b"one", None)
+        assert "you wait for admission" in admin.run("secret", "ls").stderr
+
+        run_commands(admin, admin.ok("backup", "rights", "ls", *here), without=["dave"])
+        admin.ok(*confine)
+        assert admin.json(*preview) == []
+        run_commands(admin, printed, without=["operator"])
+        cluster.rotate("db", b"two")
+        assert (agent.read("app", "db"), agent.read("pay", "card")) == (b"two", None)
+        assert "you wait for admission" in dave.run("token", "ls").stderr
+        admin.ok("operator", "admit", "dave", *here)
+        dave.ok("token", "ls")
 
 
 def _come_back(old: ManagerProcess, unlock_key: str) -> str:

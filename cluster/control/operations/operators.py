@@ -256,6 +256,16 @@ class Operators:
         return Decision([Replace(stored, after), Replace(*token), Require(issued.signer)], reply)
 
 
+def operator_admission(view: View, stored: Stored[OperatorRecord]) -> list[Step]:
+    """Return the steps that give a waiting operator their name and recorded certificates back."""
+    name = stored.record.id
+    check_name_free(view, Kind.OPERATOR, name)
+    return [
+        Replace(stored, msgspec.structs.replace(stored.record, removed_at=None)),
+        Create(NameRecord(id=name_id(Kind.OPERATOR, name), owner=name)),
+    ]
+
+
 def operator_removal(view: View, stored: Stored[OperatorRecord], now_s: float) -> list[Step]:
     """Return the steps that remove an operator with their token, memberships and signing keys."""
     name = stored.record.id
@@ -305,6 +315,11 @@ def _check_scope(role: OperatorRole, scope: Mapping[str, str]) -> None:
 def _get(view: View, name: str) -> Stored[OperatorRecord]:
     stored = view.operators.get(name)
     if stored is None or stored.record.removed_at is not None:
+        if stored is not None and stored.record.waits:
+            raise NotFound(
+                f"operator {name} waits for admission; see `strongroom backup rights ls "
+                "--admin-socket`"
+            )
         raise NotFound(f"there is no operator {name[:64]!r}; see `strongroom operator ls`")
     return stored
 

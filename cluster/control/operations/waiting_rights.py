@@ -9,7 +9,7 @@ from strongroom.cluster.control.operations.keys import (
     check_room_for_recovery_key,
     check_room_for_unlock_key,
 )
-from strongroom.cluster.control.operations.operators import operator_removal
+from strongroom.cluster.control.operations.operators import operator_admission, operator_removal
 from strongroom.cluster.control.operations.signing_keys import check_room_for_signing_key
 from strongroom.cluster.control.operations.teams import TeamChange, changed_team
 from strongroom.cluster.control.policy import Action, Principal, Resource
@@ -83,6 +83,8 @@ class WaitingRights:
 
 def _decide_operator(view: View, choice: _Choice) -> list[Step]:
     stored = view.operators[choice.name]
+    if choice.admits and stored.record.serials:
+        return operator_admission(view, stored)
     if choice.admits:
         verb = "add" if stored.record.person is None else "admit"
         raise Conflict(

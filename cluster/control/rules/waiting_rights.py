@@ -4,12 +4,14 @@ A backup, and the survivor of a lost quorum, do not know what was removed later.
 gives access until an admin admits it:
 
     right                    while it waits                  before format 3
-    operator (restore only)  `OperatorRecord.waits`          the same
+    node                     `NodeRecord.waits`              the same
+    operator                 `OperatorRecord.waits`          the same
     identity provider        has another record id           the same
     team member or group     in `waiting_members`, `_groups` parked (`parked_rights`)
     recovery or unlock key   nothing is sealed to it         parked
     signing key, signature   `waiting`                       do not exist
 
+After a recovery, nodes and operators wait only with `--await-admission`.
 A team's grants stay: they give nothing without a member, and each member is listed with them.
 Source: docs/how-to/restored-rights.md.
 """
@@ -38,9 +40,11 @@ from strongroom.cluster.seal.kept_key import key_id
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
+    NOT_ADMITTED,
     SIGN_ON_ID,
     WAITING_SIGN_ON_ID,
     ImageSignatureRecord,
+    Kind,
     Level,
     OperatorRecord,
     RecoveryKeyRecord,
@@ -48,11 +52,31 @@ from strongroom.cluster.store.records import (
     SignOnRecord,
     TeamRecord,
     UnlockKeyEntry,
+    name_id,
 )
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import View
 
 _ADMIT: Final = ("backup", "rights", "admit")
+
+
+def suspend_members(view: View, *, retains_serials: bool) -> Iterator[Step]:
+    """Yield the steps after which every node and every operator waits for admission.
+
+    `retains_serials`: whether an operator's admission makes their certificates valid again.
+    """
+    for node in view.nodes.values():
+        if node.record.revoked_at is None:
+            yield Replace(node, replace(node.record, serials=(), public_keys=(), join=None))
+    for stored in view.operators.values():
+        operator = stored.record
+        if operator.removed_at is None or operator.waits:
+            serials = operator.serials if retains_serials else ()
+            waiting = replace(operator, removed_at=NOT_ADMITTED, serials=serials, enrolment=None)
+            yield Replace(stored, waiting)
+    for claim in view.names.values():
+        if claim.record.id.startswith(name_id(Kind.OPERATOR, "")):
+            yield Remove(claim)
 
 
 def suspend_rights(view: View, now_s: float, unlock_key: UnlockKeyEntry | None) -> list[Step]:
@@ -176,10 +200,13 @@ def _show_operator(view: View, operator: OperatorRecord) -> Right:
     if operator.person is not None:
         text += f", who signs on at {operator.person.issuer}"
         return _right(f"operator/{name}", text, "operator", "admit", name)
+    text += describe_origin(view, operator.created_by)
+    if operator.serials:
+        return _right(f"operator/{name}", f"{text}; their certificate becomes valid again")
     labels = (word for pair in operator.labels.items() for word in ("--label", "=".join(pair)))
     return _right(
         f"operator/{name}",
-        f"{text}{describe_origin(view, operator.created_by)}; give them the token",
+        f"{text}; give them the token",
         *("operator", "add", name, "--role", operator.role.value, *labels),
         *("--output", f"{name}.token"),
     )

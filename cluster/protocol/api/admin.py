@@ -66,9 +66,11 @@ class MigrateRequest(Body):
 
 
 class RecoverRequest(Body):
-    """Confirms that data which only the lost managers had may be lost."""
+    """Confirms that data which only the lost managers had may be lost. With `await_admission`,
+    operators and nodes have no access until they are admitted."""
 
     data_may_be_lost: bool
+    await_admission: bool = False
 
 
 class LocalStatus(TypedDict):
@@ -155,6 +157,7 @@ class Review(TypedDict):
     rights: list[Right]
     operators: list[str]
     unlock_keys: list[str]
+    waiting_nodes: list[str]
 
 
 class Step(TypedDict, total=False):

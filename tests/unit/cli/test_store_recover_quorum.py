@@ -5,6 +5,7 @@ import json
 
 import pytest
 
+from tests.support.printed_commands import find_commands
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run
 
@@ -79,3 +80,27 @@ def test_a_flag_stands_for_consent(run: Run, admin: Canned, words: tuple[str, ..
     assert done.out == "opening the store\nthis manager is now the only one of the cluster\n"
     assert json.loads(admin.asked[-1].body) == {"data_may_be_lost": True}
     assert "recent evictions" in done.err
+    assert "lost restrictions and removals are undone at once" in done.err
+
+
+@pytest.mark.parametrize("flags", [(), ("--await-admission",)])
+def test_question_recommends_waiting_but_only_the_flag_requests_it(
+    run, admin, words, flags, monkeypatch
+):
+    monkeypatch.setattr(io, "TextIOWrapper", _Terminal)
+    done = run(*words, *flags, stdin=b"data may be lost\n")
+    assert ("Recommended" in done.err) == ("undone at once" in done.err) == (not flags)
+    assert json.loads(admin.asked[-1].body).get("await_admission", False) == bool(flags)
+
+
+def test_report_names_those_who_still_wait_from_an_earlier_recovery(run, admin, words):
+    right = {"kind": "operator", "description": "ada", "command": ["operator", "admit", "ada"]}
+    review = {"rights": [right], "operators": ["bob"], "unlock_keys": [], "waiting_nodes": ["n1"]}
+    line = json.dumps({"step": "rights are suspended", "review": review}).encode()
+    admin.on("POST /admin/recover-quorum", (200, line + b"\n" + STEPS))
+    done = run(*words, "--yes")
+    assert "all nodes" not in done.out
+    assert find_commands(done.out) == [
+        [*command.split(), "--admin-socket", admin.endpoint]
+        for command in ("operator admit ada", "backup lost", "node admit n1")
+    ]

@@ -289,12 +289,13 @@ async def _unreachable(life: Lifecycle) -> str:
 async def test_interruption_at_every_step_leaves_the_old_or_the_new_state(two: Two) -> None:
     """The process ends after each step in turn, and the recovery is repeated."""
     place = RecoveryDirectory(two.survivor)
+    request = RecoverRequest(data_may_be_lost=True, await_admission=True)
     step, ended = 0, False
     while not ended:
         said: list[str] = []
         async with lifecycle(two.survivor) as life:
             await _unlock_alone(life, two)
-            async for one in life.recover_quorum(YES):
+            async for one in life.recover_quorum(request):
                 said.append(one.get("step", ""))
                 if len(said) > step:
                     break
@@ -308,6 +309,7 @@ async def test_interruption_at_every_step_leaves_the_old_or_the_new_state(two: T
         await _unlock(life, two)
         assert _kept(life) == b"kept"
         assert life.serving().store.incarnation.counter > two.before.counter
+        assert life.serving().store.view.operators["ada"].record.waits
         assert {path.name for path in two.survivor.engine_dir.iterdir()} == {"member"}
 
 
