@@ -25,7 +25,7 @@ from strongroom.cluster.cli.node_admission import add_admission_verbs
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, warn
 from strongroom.cluster.protocol.api import nodes as api
-from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.printable import printable
 
 _COLUMNS: Columns[api.Node] = (
@@ -99,7 +99,7 @@ def add_commands(parser: Parser) -> None:
             metavar="KEY=VALUE",
             help="remove this label from the reservation; without any, the node takes all services",
         )
-        add_consent(verb, "the new reservation")
+        add_consent(verb, "the change")
         add_connection(verb)
         verb.set_defaults(run=_update)
 
@@ -133,17 +133,30 @@ def _inspect(args: Namespace) -> int:
 
 
 def _update(args: Namespace) -> int:
-    if args.reserve or args.reserve_rm or args.dry_run:
-        from strongroom.cluster.cli.restrictions import update_reservation
+    from strongroom.cluster.cli import restrictions
+    from strongroom.cluster.protocol.api.previews import preview_node
 
-        # First, so that no other service is placed on a node that the same command activates.
-        has_others = bool(args.label_add or args.label_rm or args.availability)
-        if (code := update_reservation(args, has_other_changes=has_others)) is not None:
-            return code
+    reserves = bool(args.reserve or args.reserve_rm)
+    if reserves and not (args.label_add or args.label_rm or args.availability):
+        restrictions.update_reservation(args, has_other_changes=False)
+        return ExitCode.DONE
     body = api.NodeChange(
         add_labels=dict(args.label_add), remove_labels=args.label_rm, availability=args.availability
     )
-    response = connect(args).send(api.update_node(args.name, body=body))
+    connection, request = connect(args), preview_node(args.name, body=body)
+    if args.dry_run:
+        restrictions.print_node_preview(args, connection.send(request))
+        return ExitCode.DONE
+    try:
+        preview = connection.preview(request)
+    except IntegrityError:  # a damaged task must not keep its node from being drained
+        preview = None
+    if reserves:
+        # First, so that no other service is placed on a node that the same command activates.
+        restrictions.update_reservation(args, has_other_changes=True)
+    response = connection.send(api.update_node(args.name, body=body))
+    for line in () if preview is None else restrictions.describe_impact(preview):
+        warn(line)
     warn_of_absent(f"node {args.name}", response.get("absent_labels"))
     print_result(args, response, f"node {args.name} updated", name=response.get("name"))
     return ExitCode.DONE

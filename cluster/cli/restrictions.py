@@ -1,22 +1,21 @@
-"""`node update --reserve` and `secret update --confine`: preview, confirmation and change."""
+"""`node update` and `secret update --confine`: preview, confirmation and change."""
 
 from argparse import Namespace
 from collections.abc import Iterator
 
 from strongroom.cluster.cli.signing_preview import confirm, print_preview
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import ExitCode, print_result, warn
+from strongroom.cluster.client.output import ExitCode, cell, print_result, warn
 from strongroom.cluster.protocol.api import restrictions as api
+from strongroom.cluster.protocol.api.previews import NodePreview
 from strongroom.cluster.protocol.api.status import read_status
-from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
+from strongroom.cluster.protocol.errors import Conflict
 
 _FORMAT_WITH_CONFINEMENT = 3
 
 
 def update_reservation(args: Namespace, *, has_other_changes: bool) -> ExitCode | None:
     """Change a node's reservation. Return None if the command goes on with other changes."""
-    if args.dry_run and (has_other_changes or not (args.reserve or args.reserve_rm)):
-        raise InvalidRequest("--dry-run goes only with --reserve and --reserve-rm")
     connection = connect(args)
     change = api.RestrictionChange(add=args.reserve, remove=args.reserve_rm)
     preview = connection.send(api.preview_reservation(args.name, body=change))
@@ -26,10 +25,25 @@ def update_reservation(args: Namespace, *, has_other_changes: bool) -> ExitCode 
     return _report(args, done, _describe_reservation(done), has_other_changes=has_other_changes)
 
 
+def print_node_preview(args: Namespace, node: NodePreview) -> None:
+    """Print `node update --dry-run` for labels or availability, and for a reservation with them."""
+    labels = f"the labels {cell(node['labels'])}" if node["labels"] else "no labels"
+    outcomes = [f"node {node['name']} has {labels}, and availability {node['availability']}"]
+    impact: api.RestrictionImpact = node
+    if args.reserve or args.reserve_rm:
+        change = api.RestrictionChange(add=args.reserve, remove=args.reserve_rm)
+        reservation = connect(args).send(api.preview_reservation(args.name, body=change))
+        outcomes.append(_describe_reservation(reservation))
+        tasks = {task["service"]: task for task in (*node["tasks"], *reservation["tasks"])}
+        reservation["tasks"] = [tasks[service] for service in sorted(tasks)]
+        impact = reservation
+    lines = [f"after this change, {outcome}" for outcome in outcomes]
+    lines += list(describe_impact(impact)) or ["no task ends"]
+    print_preview(args, {**node, **impact}, lines)
+
+
 def update_confinement(args: Namespace, *, has_other_changes: bool) -> ExitCode | None:
     """Change a secret's confinement. Return None if the command goes on with other changes."""
-    if args.dry_run and has_other_changes:
-        raise InvalidRequest("--dry-run shows one change; give only --confine and --confine-rm")
     connection = connect(args)
     change = api.RestrictionChange(add=args.confine, remove=args.confine_rm)
     preview = connection.send(api.preview_confinement(args.name, body=change))
@@ -64,7 +78,7 @@ def describe_tagged(service: str) -> str:
 
 def _agree(args: Namespace, preview: api.RestrictionImpact, outcome: str, question: str) -> bool:
     """Show the preview; return False for `--dry-run`. Raises InvalidRequest for a no."""
-    lines = list(_describe_impact(preview))
+    lines = list(describe_impact(preview))
     if args.dry_run:
         print_preview(
             args, preview, [f"after this change, {outcome}", *(lines or ["no task ends"])]
@@ -95,7 +109,8 @@ def _report(
     return ExitCode.DONE
 
 
-def _describe_impact(impact: api.RestrictionImpact) -> Iterator[str]:
+def describe_impact(impact: api.RestrictionImpact) -> Iterator[str]:
+    """Yield a line for each task that a change ends, and for what it leaves open."""
     for task in impact["tasks"]:
         late = "" if task["is_connected"] else ", once that node is connected again"
         yield f"service {task['service']} loses its files on node {task['node']}{late}"

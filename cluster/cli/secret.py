@@ -51,6 +51,7 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.protocol.api import secrets as api
+from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import NotFound
 
 
@@ -224,11 +225,16 @@ def _create(args: Namespace) -> int:
         from strongroom.cluster.cli.restrictions import require_confinement
 
         require_confinement(connect(args))
-    with policy_for_new(args, "secret"):
-        if args.generate is not None and args.file is None:
+    is_generated = args.generate is not None and args.file is None
+    given = None if is_generated else _request_with_value(args)
+    preview = secret_versions.preview_creation(args)
+    if secret_versions.has_schedule(args) and not args.signed_by:
+        connect(args).preview(preview)
+    with policy_for_new(args, "secret", preview):
+        if given is None:
             response = secret_versions.generate(args)
         else:
-            response = _create_given(args)
+            response = connect(args).send(given)
             secret_versions.warn_if_exposed(response)
     if secret_versions.has_schedule(args):
         return secret_versions.schedule_new(args, connect(args), response)
@@ -238,12 +244,12 @@ def _create(args: Namespace) -> int:
     return ExitCode.DONE
 
 
-def _create_given(args: Namespace) -> api.SecretCreated:
+def _request_with_value(args: Namespace) -> ApiRequest[api.SecretCreated]:
     from strongroom.cluster.client.credentials import read_secret_value
 
     value = read_secret_value(args.file)
     terms = terms_of(args)
-    request = api.create_secret(
+    return api.create_secret(
         body=value,
         name=args.name,
         label=[f"{key}={item}" for key, item in args.label],
@@ -253,7 +259,6 @@ def _create_given(args: Namespace) -> api.SecretCreated:
         keep=terms.keep,
         confine=args.confine,
     )
-    return connect(args).send(request)
 
 
 def _list(args: Namespace) -> int:

@@ -38,6 +38,7 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.protocol.api import rotations
 from strongroom.cluster.protocol.api import secrets as api
+from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -155,6 +156,20 @@ def generate(args: Namespace) -> api.SecretCreated:
     return connect(args).send(api.generate_secret(args.name, body=body))
 
 
+def preview_creation(args: Namespace) -> ApiRequest[object]:
+    """Return the request that validates a new secret together with its schedule."""
+    from strongroom.cluster.protocol.api.previews import SecretPlan, preview_secret
+
+    plan = SecretPlan(
+        is_new=True,
+        labels=dict(args.label),
+        confine=args.confine,
+        terms=terms_of(args),
+        schedule=None if args.generate is None else _schedule_of(args),
+    )
+    return preview_secret(args.name, body=plan)
+
+
 def schedule_new(args: Namespace, connection: Connection, created: api.SecretCreated) -> ExitCode:
     """Set the schedule of a secret that was just created.
 
@@ -190,20 +205,21 @@ def schedule_new(args: Namespace, connection: Connection, created: api.SecretCre
 
 def set_schedule(args: Namespace, connection: Connection) -> rotations.ScheduleChanged:
     """Set the schedule from the flags."""
-    body = rotations.ScheduleDraft(
-        every_s=args.rotate_every, hook=args.hook, generator=args.generate, length=args.length
+    return connection.send(rotations.schedule_secret(args.name, body=_schedule_of(args)))
+
+
+def _schedule_of(args: Namespace) -> rotations.ScheduleDraft:
+    hook = "" if "no_hook" in args and args.no_hook else args.hook
+    return rotations.ScheduleDraft(
+        every_s=args.rotate_every, hook=hook, generator=args.generate, length=args.length
     ).without_nulls()
-    return connection.send(rotations.schedule_secret(args.name, body=body))
 
 
 def update_schedule(args: Namespace, connection: Connection) -> rotations.ScheduleChanged | None:
     """Change the schedule from the flags of `secret update`; return None if none concerns it."""
     if args.no_rotate_every:
         return connection.send(rotations.unschedule_secret(args.name, hook=args.no_hook))
-    if args.no_hook:
-        args.hook = ""
-    flags = (args.rotate_every, args.hook, args.generate, args.length)
-    return set_schedule(args, connection) if any(one is not None for one in flags) else None
+    return set_schedule(args, connection) if _schedule_of(args).to_json() else None
 
 
 def _describe_remaining_hook(args: Namespace, scheduled: rotations.ScheduleChanged | None) -> str:
@@ -417,24 +433,42 @@ def _roll_back(args: Namespace) -> int:
     )
 
 
-def _update_restrictions(args: Namespace, *, has_terms: bool) -> ExitCode | None:
+def _validate_settings(args: Namespace) -> bool:
+    """Return whether flags change more than restrictions; validate them if requests are several."""
+    from strongroom.cluster.protocol.api.previews import SecretPlan, preview_secret
+
+    schedule = _schedule_of(args)
+    plan = SecretPlan(
+        terms=terms_of(args),
+        schedule=schedule if schedule.to_json() else None,
+        ends_schedule=args.no_rotate_every,
+        abandoned_version=args.abandon_revocation,
+    )
+    parts = (plan.terms.to_json(), plan.schedule or plan.ends_schedule, plan.abandoned_version)
+    requests = sum(map(bool, parts))
+    restricts = any((args.confine, args.confine_rm, args.signed_by, args.signed_by_rm))
+    if requests + restricts > 1 and not args.dry_run:
+        connect(args).preview(preview_secret(args.name, body=plan))
+    return requests > 0
+
+
+def _update_restrictions(args: Namespace, *, has_settings: bool) -> ExitCode | None:
     """Change the confinement and the signing policy; return None if other changes follow."""
-    values = (args.rotate_every, args.hook, args.generate, args.length, args.abandon_revocation)
-    flags = (has_terms, args.no_rotate_every, args.no_hook, *(one is not None for one in values))
+    from strongroom.cluster.cli.restrictions import update_confinement
+    from strongroom.cluster.cli.signing_policy import agree_to_policy, update_policy
+
     has_policy = bool(args.signed_by or args.signed_by_rm)
-    if args.confine or args.confine_rm:
-        from strongroom.cluster.cli.restrictions import update_confinement
-
-        code = update_confinement(args, has_other_changes=any(flags) or has_policy)
-        if code is not None:
-            return code
-    if args.dry_run and not has_policy:
+    confines = bool(args.confine or args.confine_rm)
+    if args.dry_run and not (has_policy or confines):
         raise InvalidRequest("--dry-run goes only with --confine, --signed-by and their -rm flags")
-    if has_policy:
-        from strongroom.cluster.cli.signing_policy import update_policy
-
-        return update_policy(args, "secret", has_other_changes=any(flags))
-    return None
+    if args.dry_run and confines and (has_policy or has_settings):
+        raise InvalidRequest("--dry-run shows one change; give only --confine and --confine-rm")
+    if has_policy and not agree_to_policy(args, "secret", has_other_changes=has_settings):
+        return ExitCode.DONE
+    code = None
+    if confines:
+        code = update_confinement(args, has_other_changes=has_settings or has_policy)
+    return update_policy(args, "secret", has_other_changes=has_settings) if has_policy else code
 
 
 def _update(args: Namespace) -> int:
@@ -442,7 +476,8 @@ def _update(args: Namespace) -> int:
     has_terms, update = bool(terms.to_json()), api.update_secret(args.name, body=terms)
     if args.rotate_every and (terms.overlap_s or 0) >= args.rotate_every:
         return complain("the overlap must be shorter than --rotate-every", ExitCode.USAGE)
-    if (code := _update_restrictions(args, has_terms=has_terms)) is not None:
+    has_settings = _validate_settings(args)
+    if (code := _update_restrictions(args, has_settings=has_settings)) is not None:
         return code
     connection = connect(args)
     response: api.SecretUpdated = {"name": args.name}

@@ -38,7 +38,7 @@ from strongroom.cluster.cli.service_spec import (
     spec_changes,
 )
 from strongroom.cluster.cli.service_tasks import show_tasks
-from strongroom.cluster.cli.signing_policy import policy_for_new, update_policy
+from strongroom.cluster.cli.signing_policy import agree_to_policy, policy_for_new, update_policy
 from strongroom.cluster.cli.update_flags import add_health_flags
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
@@ -51,9 +51,10 @@ from strongroom.cluster.client.output import (
     say,
     warn,
 )
-from strongroom.cluster.client.service_changes import update_request
+from strongroom.cluster.client.service_changes import changed_spec, update_request
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.previews import ServicePlan, preview_service
 from strongroom.cluster.protocol.dev_paths import get_dev_directory
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -195,7 +196,8 @@ def _create(args: Namespace) -> int:
         from strongroom.cluster.cli.compose import explain_volume, require_sources
 
         require_sources(connection, body.references if args.secret else ())
-    with policy_for_new(args, "service"):
+    preview = preview_service(args.name, body=ServicePlan(spec=body, is_new=True))
+    with policy_for_new(args, "service", preview):
         response = connection.send(api.create_service(body=body))
     code = follow(args, connection, change_of(response), f"service {args.name}", service=args.name)
     if args.volume and args.format == "table" and not args.quiet:
@@ -214,20 +216,20 @@ def _update(args: Namespace) -> int:
         return _roll_back(args)
     if wrong := contradiction(args):
         return complain(wrong, ExitCode.USAGE)
-    if args.signed_by or args.signed_by_rm or args.dry_run:
-        code = update_policy(args, "service", has_other_changes=changes_spec(args))
-        if code is not None:
-            return code
+    has_policy = args.signed_by or args.signed_by_rm or args.dry_run
+    if has_policy and not agree_to_policy(args, "service", has_other_changes=changes_spec(args)):
+        return ExitCode.DONE
+    if has_policy and not changes_spec(args):
+        update_policy(args, "service", has_other_changes=False)
+        return ExitCode.DONE
     connection = connect(args)
-    for _attempt in range(_UPDATE_ATTEMPTS - 1):
-        try:
-            response = _update_once(connection, args)
-        except StaleVersion:
-            # The spec changed after it was read: apply the change to the new spec.
-            continue
-        break
-    else:
-        response = _update_once(connection, args)
+    service = connection.send(api.inspect_service(args.name))
+    changes = spec_changes(args, service["spec"])
+    if has_policy:
+        plan = ServicePlan(spec=changed_spec(service, changes))
+        connection.preview(preview_service(args.name, body=plan))
+        update_policy(args, "service", has_other_changes=True)
+    response = _send_update(connection, args, update_request(service, changes))
     if response.get("unchanged") is True:
         line = f"nothing to change: service {args.name} has this spec already"
         print_result(args, response, line, name=response.get("name"))
@@ -235,9 +237,17 @@ def _update(args: Namespace) -> int:
     return follow(args, connection, change_of(response), _spec(response), service=args.name)
 
 
-def _update_once(connection: Connection, args: Namespace) -> api.ServiceChanged:
-    service = connection.send(api.inspect_service(args.name))
-    return connection.send(update_request(service, spec_changes(args, service["spec"])))
+def _send_update(
+    connection: Connection, args: Namespace, request: ApiRequest[api.ServiceChanged]
+) -> api.ServiceChanged:
+    for _attempt in range(_UPDATE_ATTEMPTS - 1):
+        try:
+            return connection.send(request)
+        except StaleVersion:
+            # The spec changed after it was read: apply the change to the new spec.
+            service = connection.send(api.inspect_service(args.name))
+            request = update_request(service, spec_changes(args, service["spec"]))
+    return connection.send(request)
 
 
 def _roll_back(args: Namespace) -> int:

@@ -18,6 +18,7 @@ from strongroom.cluster.cli.signing_preview import (
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import ExitCode, print_result, warn
 from strongroom.cluster.protocol.api import signing as api
+from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -27,8 +28,11 @@ from strongroom.cluster.protocol.errors import (
 
 
 @contextmanager
-def policy_for_new(args: Namespace, kind: str) -> Iterator[None]:
-    """Set the policy before the block creates the object, which so never exists without it."""
+def policy_for_new(args: Namespace, kind: str, preview: ApiRequest[object]) -> Iterator[None]:
+    """Set the policy before the block creates the object, which so never exists without it.
+
+    `preview`: of the object; if it is refused, no policy is set.
+    """
     if not args.signed_by:
         yield
         return
@@ -39,6 +43,7 @@ def policy_for_new(args: Namespace, kind: str) -> Iterator[None]:
             f"{kind} {args.name} exists already; run `strongroom {kind} update {args.name} "
             "--signed-by TEAM`"
         )
+    connection.preview(preview)
     policy = connection.send(api.update_signing_policy(kind, args.name, body=change))
     try:
         yield
@@ -53,8 +58,8 @@ def policy_for_new(args: Namespace, kind: str) -> Iterator[None]:
     warn(_describe_policy(policy))
 
 
-def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> ExitCode | None:
-    """Change the policy after a preview. Return None if the command goes on with other changes."""
+def agree_to_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> bool:
+    """Show the preview; return False for `--dry-run`. Raises InvalidRequest for a no."""
     if args.dry_run and (has_other_changes or not (args.signed_by or args.signed_by_rm)):
         raise InvalidRequest("--dry-run goes only with --signed-by and --signed-by-rm")
     if not set(args.signed_by).isdisjoint(args.signed_by_rm):
@@ -72,12 +77,18 @@ def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> Exi
     if args.dry_run:
         lines = [*(impact or [NO_IMPACT]), *notes]
         print_preview(args, preview, [f"after this change, {_describe_policy(preview)}", *lines])
-        return ExitCode.DONE
+        return False
     if impact:
         confirm(args, [*impact, *notes], "Change the signing policy?")
     elif notes:
         warn(notes[0])
-    policy = connection.send(api.update_signing_policy(kind, args.name, body=change))
+    return True
+
+
+def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> ExitCode | None:
+    """Change the policy as agreed. Return None if the command goes on with other changes."""
+    change = api.SigningPolicyUpdate(add=args.signed_by, remove=args.signed_by_rm)
+    policy = connect(args).send(api.update_signing_policy(kind, args.name, body=change))
     for team in sorted(set(args.signed_by_rm) - set(policy["removed"])):
         warn(f"the signing policy of {kind} {args.name} did not name team {team}")
     if has_other_changes:

@@ -10,13 +10,19 @@ from strongroom.cluster.protocol.api.services import (
 )
 
 
-def update_request(service: Service, changes: ServiceDraft) -> ApiRequest[ServiceChanged]:
-    """Return the request that applies changes to a service that was read; the rest stays."""
+def changed_spec(service: Service, changes: ServiceDraft) -> ServiceDraft:
+    """Return the spec of a service that was read, with changes."""
     # A global spec shows null for its replicas, which managers of 0.1.0 refuse.
     present = {
         key: value for key, value in service["spec"].items() if (key, value) != ("replicas", None)
     }
-    body = ServiceUpdate(spec=changes.over(present), expected_spec_number=service["spec_number"])
+    return changes.over(present)
+
+
+def update_request(service: Service, changes: ServiceDraft) -> ApiRequest[ServiceChanged]:
+    """Return the request that applies changes to a service that was read; the rest stays."""
+    spec = changed_spec(service, changes)
+    body = ServiceUpdate(spec=spec, expected_spec_number=service["spec_number"])
     return update_service(changes.name, body=body, skip_same=True)
 
 

@@ -305,6 +305,8 @@ class RequestContext:
     """26 random characters from the client; a repeated request has the same."""
     digest: str
     """Of method, path and body, keyed with the index key, so that it reveals nothing of a value."""
+    previewed: list[Step] | None = field(default=None, repr=False)
+    """If set, `run_once` commits nothing, and adds the steps of its decision here."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -480,7 +482,7 @@ class _Attempt:
         self._replayed_at: int | None = None
 
     def write(self, view: View) -> Write | None:
-        """Return what to commit, or None if the request already has a response."""
+        """Return what to commit, or None if the request already has a response or is a preview."""
         stored = view.requests.get(self._context.request_id)
         if stored is not None:
             self._result = _replay(self._context, stored.record)
@@ -501,6 +503,9 @@ class _Attempt:
             *record_former_labels(view, principal, decision.steps),
         )
         self._result = Result(decision.status, {**decision.response, **decision.shown_once})
+        if self._context.previewed is not None:
+            self._context.previewed.extend(decision.steps)
+            return None
         expires_at = (now + REQUEST_TTL).timestamp()
         record = self._record(decision, expires_at)
         touched = {_target(step) for step in steps}

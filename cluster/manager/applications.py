@@ -17,6 +17,7 @@ from strongroom.cluster.api import (
     routes_join,
     routes_lost,
     routes_metrics,
+    routes_previews,
     routes_restrictions,
     routes_rights,
     routes_search,
@@ -44,6 +45,7 @@ from strongroom.cluster.control.operations.image_signatures import ImageSignatur
 from strongroom.cluster.control.operations.imports import Imports
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.operations.leftovers import Leftovers
+from strongroom.cluster.control.operations.previews import Previews
 from strongroom.cluster.control.operations.restrictions import Restrictions
 from strongroom.cluster.control.operations.search import Search
 from strongroom.cluster.control.operations.signing_keys import SigningKeys
@@ -82,6 +84,9 @@ class Applications:
             events=cases.events,
             event_places=event_places,
         )
+        previews = Previews(
+            cases.requests, cases.nodes, cases.secrets, cases.scheduled, cases.services
+        )
         return application(
             "Strongroom API",
             routes_agent.routes(edge, cases.requests, cases.sessions, cases.issue),
@@ -106,6 +111,7 @@ class Applications:
             routes_imports.routes(edge, Imports(cases.requests, cases.secrets)),
             routes_search.routes(edge, Search(cases.requests)),
             routes_restrictions.routes(edge, Restrictions(cases.requests)),
+            routes_previews.routes(edge, previews),
             routes_signing.key_routes(edge, SigningKeys(cases.requests)),
             routes_signing.signature_routes(edge, ImageSignatures(cases.requests)),
             routes_signing.policy_routes(edge, SigningPolicies(cases.requests)),

@@ -121,6 +121,7 @@ def change_members_and_keys(cluster: RunningCluster) -> None:
     cluster.ok("POST", f"/nodes/docker/update?version={index({}, 'active')}", {})
     cluster.ok("DELETE", "/nodes/docker?force=true")
     cluster.ok("PATCH", "/v1/nodes/evicted", {"add_labels": {"a": "b"}})
+    cluster.ok("POST", "/v1/nodes/evicted/preview", {"availability": "drain"})
     cluster.ok("POST", "/v1/nodes/evicted/reservation/preview", {"add": ["pool=spare"]})
     cluster.ok("PATCH", "/v1/nodes/evicted/reservation", {"add": ["pool=spare"], "confirmed": True})
     cluster.ok("POST", "/v1/nodes/evicted/evict", {"rotate": True})

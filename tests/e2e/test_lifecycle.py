@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 from collections.abc import Iterator
 
 import pytest
@@ -224,3 +225,12 @@ def test_the_tasks_of_a_node_that_is_down_move_after_patience(cluster: RunningCl
     wait_until(lambda: other.read("moves", "moving") == b"value", "the other node serves")
     before.start()
     wait_until(lambda: before.read("moves", "moving") is None, "the first one gave it up")
+
+
+def test_sighup_ends_neither_manager_nor_agent(cluster: RunningCluster) -> None:
+    for daemon in (cluster.managers[0], cluster.add_agent()):
+        for count in (1, 2):
+            os.kill(daemon.pid, signal.SIGHUP)
+            wait_until(lambda d=daemon, n=count: d.text().count("signal.ignored") == n, "logged")
+        assert daemon.running
+    cluster.ok("POST", "/v1/secrets?name=after-hangup", b"v")

@@ -105,7 +105,7 @@ def _reserve(
     response: api.Reservation = {
         "name": node.name,
         "reserved_for": list(labels),
-        **_impact(view, principal, leaving, tagged, retaining),
+        **describe_impact(view, principal, leaving, tagged, retaining),
     }
     detail = f"reserved for {_describe(labels)}, before: {_describe(before.reserved_for)}"
     return Decision([Replace(stored, node)], response, detail=detail)
@@ -136,7 +136,7 @@ def _confine(
         "name": name,
         "confined_to": list(constraints),
         "fits_any_node": len(excluded) < len(nodes),
-        **_impact(view, principal, leaving, (), retaining),
+        **describe_impact(view, principal, leaving, (), retaining),
     }
     detail = f"confined to {_describe(constraints)}, before: {_describe(before.confined_to)}"
     return Decision([Replace(stored, secret)], response, detail=detail)
@@ -177,13 +177,14 @@ def _retained(view: View, node: NodeRecord) -> Iterator[LostVersion]:
     return (lost for lost in (status.record.lost if status else ()) if not lost.is_dropped)
 
 
-def _impact(
+def describe_impact(
     view: View,
     principal: Principal,
     leaving: Sequence[_Task],
     tagged: Sequence[str],
     retaining: Iterable[str],
 ) -> api.RestrictionImpact:
+    """Return what a change takes away, as far as the caller may see it."""
     tasks: list[api.AffectedTask] = [
         {"service": service.name, "node": node.name, "is_connected": _is_connected(view, node)}
         for service, node in leaving

@@ -92,9 +92,7 @@ class Scheduled:
     ) -> Result[api.ScheduleChanged]:
         """Set or change a secret's schedule. Raises InvalidRequest, SecretNotFound, Conflict."""
         before = self._schedule(name)
-        hooked = bool(body.hook or (before is not None and before.hook))
-        # A hook acts on the third party with the manager's rights, so only an admin may choose it.
-        action = Action.HOOK_USE if hooked else Action.SECRET_UPDATE
+        action = _action_for(before, body)
         if body.hook:
             # Which hooks this manager has is nothing that others may try out.
             secret = SECRETS.resource(self._requests.store.view, name)
@@ -105,13 +103,7 @@ class Scheduled:
             stored = SECRETS.get(view, name)
             if stored.record.schedule != before:
                 raise Conflict("the schedule was changed in the meantime; check it and try again")
-            schedule = self._changed_schedule(stored.record, body)
-            self._check_format(view, schedule.generator, schedule.hook)
-            if body.hook and body.generator is None and is_format(schedule.generator):
-                raise InvalidRequest(
-                    "the hook would be given the text of the secret's format, which somebody else "
-                    "may have written; repeat it with --generate"
-                )
+            schedule = self._checked_schedule(view, stored.record, body)
             after = msgspec.structs.replace(
                 stored.record, schedule=schedule, updated_at=self._requests.clock.now_s()
             )
@@ -122,6 +114,16 @@ class Scheduled:
         return await self._requests.run_once(
             context, action, lambda view: [SECRETS.resource(view, name)], decide
         )
+
+    def check_schedule(
+        self, principal: Principal, secret: SecretRecord, body: ScheduleDraft
+    ) -> None:
+        """Raise what `set_schedule` would raise if `secret` were stored."""
+        resource = Resource(secret.kind.value, secret.name, secret.labels)
+        self._requests.check(principal, _action_for(secret.schedule, body), resource)
+        if body.hook:
+            self._check_hook(body.hook, secret.name)
+        self._checked_schedule(self._requests.store.view, secret, body)
 
     async def remove_schedule(
         self, context: RequestContext, name: str, *, with_hook: bool = False
@@ -335,6 +337,18 @@ class Scheduled:
                 "config with --template for the text around it"
             )
 
+    def _checked_schedule(
+        self, view: View, secret: SecretRecord, body: ScheduleDraft
+    ) -> RotationSchedule:
+        schedule = self._changed_schedule(secret, body)
+        self._check_format(view, schedule.generator, schedule.hook)
+        if body.hook and body.generator is None and is_format(schedule.generator):
+            raise InvalidRequest(
+                "the hook would be given the text of the secret's format, which somebody else "
+                "may have written; repeat it with --generate"
+            )
+        return schedule
+
     def _changed_schedule(self, secret: SecretRecord, body: ScheduleDraft) -> RotationSchedule:
         before = secret.schedule or RotationSchedule(0.0, "")
         generator = before.generator if body.generator is None else body.generator
@@ -433,6 +447,12 @@ def _schedule_changed(view: View, secret: SecretRecord) -> api.ScheduleChanged:
             one.hook for one in secret.revocations if one.version == secret.primary.number
         ],
     }
+
+
+def _action_for(before: RotationSchedule | None, body: ScheduleDraft) -> Action:
+    # A hook acts on the third party with the manager's rights, so only an admin may choose it.
+    hooked = body.hook or (before is not None and before.hook)
+    return Action.HOOK_USE if hooked else Action.SECRET_UPDATE
 
 
 def _check_every(every_s: float, secret: SecretRecord) -> None:

@@ -212,7 +212,7 @@ class SecretVersions:
 
         def decide(view: View) -> Decision[api.SecretUpdated]:
             stored = SECRETS.get(view, name)
-            after = _with_terms(view, stored.record, terms, self._requests.clock.now_s())
+            after = with_terms(view, stored.record, terms, self._requests.clock.now_s())
             detail = "" if terms.owner_decides is None else f"owner decides: {after.owner_decides}"
             return Decision([Replace(stored, after)], {"name": name}, detail=detail.lower())
 
@@ -357,7 +357,7 @@ class Secrets(Contents[SecretRecord, api.Secret]):
             updated_at=now_s,
         )
         if new.terms != NO_TERMS:
-            record = _with_terms(view, record, new.terms, now_s)
+            record = with_terms(view, record, new.terms, now_s)
         record, digests = self._exposed.inherit_mark(context.principal, record, new.value)
         response: api.SecretCreated = {"id": record.id, "name": new.name, "version": 1}
         add_exposure_warning(response, record)
@@ -466,9 +466,8 @@ class Secrets(Contents[SecretRecord, api.Secret]):
         )
 
 
-def _with_terms(
-    view: View, secret: SecretRecord, terms: VersionTerms, now_s: float
-) -> SecretRecord:
+def with_terms(view: View, secret: SecretRecord, terms: VersionTerms, now_s: float) -> SecretRecord:
+    """Return `secret` with new terms. Raises InvalidRequest and Conflict."""
     if terms.owner_decides:
         require_format(view, FORMAT_3, "--owner-decides")
     return changed_terms(secret, terms, now_s)

@@ -53,6 +53,8 @@ class Canned:
     def answer(self, asked: Asked) -> Reply:
         self.asked.append(asked)
         known = self._answers.get(f"{asked.method} {asked.path.partition('?')[0]}")
+        if known is None and asked.path.endswith("/preview"):  # as a manager that lacks it
+            return 404, {"code": "not_found", "message": "there is no such path; see /openapi.json"}
         if known is None:
             return 404, {"code": "not_found", "message": "no canned answer", "retryable": False}
         answer = known.pop(0) if len(known) > 1 else known[0]

@@ -67,7 +67,7 @@ def test_create_with_a_schedule_sets_it(run: Run, manager: Canned, context: Cont
     flags = ("--generate", "password", "--rotate-every", "30d", "--hook", "party")
     done = run("secret", "create", "db", "-", *flags, stdin=b"known")
     assert done.code == 0
-    assert manager.asked[1].json == {
+    assert manager.asked[2].json == {
         "every_s": 2_592_000.0,
         "hook": "party",
         "generator": "password",
@@ -83,7 +83,7 @@ def test_create_with_a_hook_and_no_value_rotates_at_once(
     done = run("secret", "create", "db", "--generate", "password", "--hook", "party")
     assert done.code == 0
     assert done.out.endswith("version 2 is primary, and a login with it succeeded\n")
-    assert manager.asked[2].json == {}
+    assert manager.asked[3].json == {}
 
 
 def test_what_a_command_did_is_one_json_object(run: Run, manager: Canned, context: Context) -> None:
@@ -292,7 +292,7 @@ def test_update_of_both_sends_both(run: Run, manager: Canned, context: Context) 
     for request_line in ("PUT /v1/secrets/db/schedule", "PATCH /v1/secrets/db"):
         manager.on(request_line, (200, {"name": "db"}))
     run("secret", "update", "db", "--rotate-every", "1d", "--generate", "hex", "--keep", "3")
-    assert [asked.method for asked in manager.asked] == ["PATCH", "PUT"]
+    assert [asked.method for asked in manager.asked] == ["POST", "PATCH", "PUT"]
 
 
 def test_an_overlap_that_fits_only_the_new_schedule_follows_it(
@@ -303,7 +303,7 @@ def test_an_overlap_that_fits_only_the_new_schedule_follows_it(
     manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
     done = run("secret", "update", "db", "--rotate-every", "9d", "--overlap", "2d")
     assert done.code == 0
-    assert [asked.method for asked in manager.asked] == ["PATCH", "PUT", "PATCH"]
+    assert [asked.method for asked in manager.asked] == ["POST", "PATCH", "PUT", "PATCH"]
     manager.on("PATCH /v1/secrets/db", refused)
     assert run("secret", "update", "db", "--overlap", "2d").code == 1
 

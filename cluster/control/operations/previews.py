@@ -1,0 +1,125 @@
+"""Decides changes without committing them, so that a command can validate all before the first.
+
+A preview runs the operation itself, so it has the same rights, limits and errors.
+"""
+
+import dataclasses
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from strongroom.cluster.control.operations.nodes import Nodes
+from strongroom.cluster.control.operations.restrictions import describe_impact
+from strongroom.cluster.control.operations.scheduled import Scheduled
+from strongroom.cluster.control.operations.secrets import SECRETS, Secrets, with_terms
+from strongroom.cluster.control.operations.services import Services
+from strongroom.cluster.control.policy import Action
+from strongroom.cluster.control.requests import R, RequestContext, Requests
+from strongroom.cluster.control.rules.constraints import parse_constraint, unfit
+from strongroom.cluster.control.rules.restrictions import confined_secrets, explain_refusal
+from strongroom.cluster.protocol.api import previews as api
+from strongroom.cluster.protocol.api.nodes import NodeChange
+from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.ids import NodeId
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records import Availability, NodeRecord, SecretRecord, ServiceRecord
+from strongroom.cluster.store.steps import Create, Replace, Step
+from strongroom.cluster.store.view import View
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Previews:
+    """Each method raises the errors that the change would raise."""
+
+    requests: Requests
+    nodes: Nodes
+    secrets: Secrets
+    scheduled: Scheduled
+    services: Services
+
+    async def preview_node(
+        self, context: RequestContext, name: str, change: NodeChange
+    ) -> api.NodePreview:
+        """Return a node as it would be, and the tasks that would lose their files there."""
+        steps: list[Step] = []
+        await self.nodes.update(
+            dataclasses.replace(context, previewed=steps),
+            name,
+            add_labels=change.add_labels,
+            remove_labels=change.remove_labels,
+            availability=Availability(change.availability) if change.availability else None,
+        )
+        view, node = self.requests.store.view, _find_written(steps, NodeRecord)
+        leaving = [(service, node) for service in _excluded_services(view, node)]
+        return {
+            "name": node.name,
+            "labels": node.labels,
+            "availability": node.availability.value,
+            **describe_impact(view, context.principal, leaving, (), ()),
+            "needs_confirmation": False,
+        }
+
+    async def check_secret(self, context: RequestContext, name: str, plan: api.SecretPlan) -> None:
+        """Validate a secret's terms and schedule as they will be together."""
+        steps: list[Step] = []
+        context = dataclasses.replace(context, previewed=steps)
+        if plan.is_new:
+            value = SecretBytes(b"-")
+            await self.secrets.create(
+                context, name, plan.labels, value, plan.terms, confine=plan.confine
+            )
+            secret = _find_written(steps, SecretRecord)
+        else:
+            secret = self._apply_terms(context, name, plan)
+        if plan.abandoned_version is not None:
+            await self.scheduled.abandon_revocation(context, name, plan.abandoned_version)
+        if plan.ends_schedule:
+            await self.scheduled.remove_schedule(context, name)
+        elif plan.schedule is not None:
+            self.scheduled.check_schedule(context.principal, secret, plan.schedule)
+
+    async def check_service(
+        self, context: RequestContext, name: str, plan: api.ServicePlan
+    ) -> None:
+        """Validate a spec."""
+        context = dataclasses.replace(context, previewed=[])
+        if not plan.is_new:
+            await self.services.update(context, name, plan.spec, skip_same=True)
+        elif plan.spec.name == name:
+            await self.services.create(context, plan.spec)
+        else:
+            raise InvalidRequest("the spec names another service than the path; give one name")
+
+    def _apply_terms(
+        self, context: RequestContext, name: str, plan: api.SecretPlan
+    ) -> SecretRecord:
+        view = self.requests.store.view
+        self.requests.check(context.principal, Action.SECRET_UPDATE, SECRETS.resource(view, name))
+        secret = SECRETS.get(view, name).record
+        if plan.terms == VersionTerms():
+            return secret
+        # A new overlap need not fit a period that is about to change.
+        has_new_period = plan.schedule is not None and plan.schedule.every_s is not None
+        base = replace(secret, schedule=None) if plan.ends_schedule or has_new_period else secret
+        changed = with_terms(view, base, plan.terms, self.requests.clock.now_s())
+        return replace(changed, schedule=secret.schedule)
+
+
+def _find_written(steps: Sequence[Step], kind: type[R]) -> R:
+    records = (step.record for step in steps if isinstance(step, Create | Replace))
+    return next(record for record in records if isinstance(record, kind))
+
+
+def _excluded_services(view: View, node: NodeRecord) -> Iterator[ServiceRecord]:
+    """Yield the services with a task on the node that it may not have as it is given here."""
+    tasks = {
+        str(task.record.service_id): task.record for task in view.tasks_of_node(NodeId(node.id))
+    }
+    for service in (stored.record for stored in view.services.intact(frozenset(tasks))):
+        secrets = confined_secrets(view, service.spec)
+        if (held := view.holds.spec(tasks[service.id])) is not None:
+            secrets += confined_secrets(view, held.spec)
+        constraints = map(parse_constraint, service.spec.constraints)
+        if unfit(node, constraints) or explain_refusal(node, service.spec.labels, secrets):
+            yield service
