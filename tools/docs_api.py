@@ -39,7 +39,11 @@ curl --cacert DIR/ca.pem --cert DIR/cert.pem --key DIR/key.pem \\
 
 - Request bodies are JSON; unknown fields are refused. A secret's value and a config's content are
   sent as the raw body (`application/octet-stream`), with `name` and `label=KEY=VALUE` in the query.
-  Certificates and signing requests are DER in base64. Unknown query parameters are ignored.
+  Certificates and signing requests are DER in base64.
+- Unknown query parameters are ignored. But a write that takes `confine` or `canary` is refused if
+  an unknown one resembles that name, such as `confined` or `canry`.
+- `Strongroom-Managers` in a response to an operator has the API addresses of the active managers,
+  separated by commas. After a 503, send the request to another one, with the same request id.
 - Responses may gain fields in later releases, and must not be cached. No response has a secret's
   value, except the sealed one for a node that mounts it.
 - A failed request gets an [error](#errors). In a stream of JSON lines, the last line can be
