@@ -52,7 +52,8 @@ def _in_use(receipt: api.Receipt) -> str:
         return "yes"
     if receipt.get("revocation_owed"):
         return "unrevoked"
-    return "unknown" if cautions.is_removed_secret(receipt) else "no"
+    is_lost = receipt.get("version_state") == "lost"
+    return "unknown" if is_lost or cautions.is_removed_secret(receipt) else "no"
 
 
 _VERSION: Final[Columns[api.Receipt]] = (
@@ -183,14 +184,20 @@ def _where(args: Namespace) -> int:
             say(node)
         return ExitCode.DONE
     print_files(args, rows, _WHERE, _place_of)
-    _warn_about(response, rows)
+    _warn_about(response, args.version)
     return ExitCode.DONE
 
 
-def _warn_about(response: api.SecretExposure, rows: list[api.Receipt]) -> None:
+def _warn_about(response: api.SecretExposure, version: int | None) -> None:
     name = cell(response.get("name"))
-    if not rows:
-        warn(f"no node was ever issued secret {name}")
+    if not response["receipts"]:
+        what = f"secret {name}" if version is None else f"version {version} of secret {name}"
+        warn(f"no delivery of {what} is recorded")
+    if response.get("incomplete"):
+        warn(
+            "deliveries that a restore or recovery lost are not known; `strongroom backup lost` "
+            "shows what nodes report"
+        )
     left_out = response.get("left_out", 0)
     if left_out:
         warn(f"{left_out} older rows are not shown; select a version with --version N")
@@ -215,11 +222,14 @@ def _exposure(args: Namespace) -> int:
         say(f"state        {cell(response.get('state'))}{f', {evicted_at}' if evicted_at else ''}")
         received = _plural(response.get("versions", 0), "version")
         say(f"received     {received}, {cell(response.get('live'))} in use")
-        say(f"still holds  {cell(response.get('held'))} by its own report")
+        basis = "or more" if response.get("incomplete") else "by its own report"
+        say(f"still holds  {cell(response.get('held'))} {basis}")
         for other in response["same_name"]:
             say(f"same name    {other}")
         say("")
         print_files(args, rows, _EXPOSURE, _place_of)
+        for line in cautions.of_lost_records(response):
+            warn(line)
     return ExitCode.DONE
 
 
@@ -239,6 +249,8 @@ def _evict(args: Namespace) -> int:
     if exposure is not None:
         for line in cautions.of_removed_secrets(exposure):
             warn(line)
+    for line in cautions.of_lost_records(response):
+        warn(line)
     for line in cautions.of_damage(response):
         code = complain(line)
     return code

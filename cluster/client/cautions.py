@@ -68,11 +68,34 @@ def of_damage(report: EvictionReport) -> Iterator[str]:
         )
 
 
+def of_lost_records(node: NodeExposure | EvictionReport) -> Iterator[str]:
+    """Warn if a restore or recovery may have lost the records of what a node received."""
+    if node.get("incomplete"):
+        yield (
+            "it is not known what else the node received: a restore or recovery may have lost "
+            "records, and the node's own report may be missing or false; if it is compromised, "
+            "also rotate what it got after the backup"
+        )
+
+
+def has_wiped(exposure: NodeExposure) -> bool:
+    """Return whether an evicted node has reported that its files are gone.
+
+    The report closes its receipts. If none was open, nothing records whether it came.
+    """
+    evicted_at = exposure.get("evicted_at")
+    if evicted_at is None or exposure.get("held", 0):
+        return False
+    return any((row.get("dropped_at") or "") >= evicted_at for row in exposure["receipts"])
+
+
 def describe_wipe(exposure: NodeExposure) -> str:
-    """Return whether an evicted node has reported that its files are gone."""
+    """Return what is known of the files on an evicted node."""
+    if has_wiped(exposure):
+        return "its agent reported that it wiped all files"
     held = exposure.get("held", 0)
     if held == 0:
-        return "its agent reported that it wiped all files"
+        return "no file is recorded as still on it; whether its agent wiped any is not known"
     return (
         f"its agent has not reported a wipe: it may keep {held} {'file' if held == 1 else 'files'} "
         "until it contacts a manager, or until their lease ends"

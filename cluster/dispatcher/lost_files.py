@@ -27,6 +27,7 @@ import msgspec
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.restored import (
     DISCARDED,
+    REPORTED,
     is_discarded,
     is_inherited,
     is_new_version,
@@ -98,6 +99,10 @@ class LostFiles:
         files = {*self.select_retained(view, assigned), *self.select_collisions(view, assigned)}
         return _as_versions(sorted(files))
 
+    def list_unissued(self) -> list[LostVersion]:
+        """Return the versions without a receipt, also those that need no decision."""
+        return _as_versions(sorted(self.unissued))
+
     def blocks_manifests(self, view: View, assigned: Assignments) -> bool:
         """Return whether any manifest might take a retained file from the node."""
         if not self.is_complete or self.select_collisions(view, assigned):
@@ -145,7 +150,7 @@ def select_unissued(view: View, node_id: NodeId, files: Iterable[HeldFile]) -> I
     issued: set[tuple[str, str, int]] = set()
     with suppress(IntegrityError):
         for receipt in (stored.record for stored in view.receipts_of_node(node_id)):
-            if receipt.service_id != DISCARDED:
+            if receipt.service_id not in {DISCARDED, REPORTED}:
                 key = receipt.secret_id, receipt.version
                 issued |= {(receipt.service_id, *key), ("", *key)}
     node = view.nodes.get_intact(node_id)
@@ -165,7 +170,7 @@ def versions_to_record(
     retained = lost.describe(view, assigned)
     keys = {(one.secret_id, one.version) for one in retained}
     earlier = {(one.secret_id, one.version): one for one in before}
-    earlier |= {(one.secret_id, one.version): one for one in _as_versions(sorted(lost.unissued))}
+    earlier |= {(one.secret_id, one.version): one for one in lost.list_unissued()}
     dropped = [
         msgspec.structs.replace(one, is_dropped=True)
         for key, one in sorted(earlier.items())

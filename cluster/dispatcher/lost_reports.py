@@ -2,7 +2,7 @@
 
 A manager has the reports of the nodes that call it in memory. Those of admitted nodes are also in
 their status records, for the other managers, except in store format 1. The report of a node that
-waits for admission is only shown: it is never stored, and no duty reads it.
+waits for admission is only shown: no duty reads it, and only the node's eviction stores it.
 """
 
 import asyncio
@@ -41,6 +41,8 @@ from strongroom.cluster.system import Clock
 
 HELLO_TIMEOUT_S: Final = 2.0
 """An agent sends its Hello at once."""
+MAX_EXPOSED: Final = 1_000
+"""The most versions of one report that count as the node's exposure."""
 
 
 class Report(NamedTuple):
@@ -94,6 +96,15 @@ class LostReports:
     def get_report(self, node_id: str) -> LostFiles | None:
         """Return what a node that waits for admission has reported to this manager."""
         return self._files.get(node_id)
+
+    def list_unissued(self, node_id: str) -> list[LostVersion]:
+        """Return the versions without a receipt in a node's last report to this manager.
+
+        An eviction stores them, so their number is limited; secrets of the store come first.
+        """
+        lost, secrets = self._files.get(node_id), self.store.view.secrets.rows
+        versions = lost.list_unissued() if lost is not None else []
+        return sorted(versions, key=lambda one: one.secret_id not in secrets)[:MAX_EXPOSED]
 
     def is_cut_short(self, node_id: str) -> bool:
         """Return whether a node may have more lost versions than `collect` returns."""

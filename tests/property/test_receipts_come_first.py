@@ -66,7 +66,8 @@ def check(world: World) -> None:
     for node_id, secret_id, version in world.delivered:
         held = held_versions(view, NodeId(node_id))
         assert version in held.get(SecretId(secret_id), ()), (node_id, secret_id, version)
-        rows = node_exposure(view, NodeId(node_id), ())["receipts"]
+        receipts = [one.record for one in view.receipts_of_node(NodeId(node_id))]
+        rows = node_exposure(view, NodeId(node_id), receipts, ())["receipts"]
         assert isinstance(rows, list)
         assert any((row["secret_id"], row["version"]) == (secret_id, version) for row in rows)
 

@@ -1,7 +1,8 @@
 """Shows which nodes have or had a secret, which secrets a node has or had, and the cluster as a
 picture.
 
-Read-only, from receipts alone; no response has a field that could hold a secret value.
+Read-only, from receipts and the nodes' reports after a restore; no response has a field that could
+hold a secret value.
 """
 
 from collections import Counter
@@ -20,6 +21,11 @@ from strongroom.cluster.control.rules.eviction_damage import (
     with_damaged_secrets,
 )
 from strongroom.cluster.control.rules.eviction_report import eviction_outcomes
+from strongroom.cluster.control.rules.lost_exposure import (
+    ListReported,
+    absent_outcomes,
+    unstored_receipts,
+)
 from strongroom.cluster.control.rules.receipts import (
     EVICTED,
     REMOVED,
@@ -33,6 +39,7 @@ from strongroom.cluster.control.rules.receipts import (
     receipts_response,
     version_state,
 )
+from strongroom.cluster.control.rules.restored import may_lack_receipts
 from strongroom.cluster.control.rules.topology import topology
 from strongroom.cluster.protocol.api import exposure as api
 from strongroom.cluster.protocol.api.topology import (
@@ -77,8 +84,9 @@ class NodePage:
 class Exposure:
     """Operators' queries on deliveries."""
 
-    def __init__(self, requests: Requests) -> None:
+    def __init__(self, requests: Requests, reported: ListReported = lambda _node_id: ()) -> None:
         self._requests = requests
+        self._reported = reported
 
     def where(
         self,
@@ -116,6 +124,7 @@ class Exposure:
             "versions": counted,
             "receipts": receipts_response(view, _newest(receipts), principal),
             "left_out": max(0, len(receipts) - ROWS),
+            "incomplete": may_lack_receipts(view, secret.created_at if secret else 0.0),
             **paged,
         }
 
@@ -204,12 +213,16 @@ class Exposure:
         self._requests.check(principal, Action.NODE_EXPOSURE, resource)
         view = self._requests.store.view
         node_id = find_node(view, name)
-        exposed, issued = ExposedValues(self._requests.store), intact_held_versions(view, node_id)
+        receipts = [one.record for one in view.receipts_of_node(node_id)]
+        receipts += unstored_receipts(view, node_id, self._reported)
+        exposed, issued = ExposedValues(self._requests.store), intact_held_versions(view, receipts)
         held = exposed.with_equal_values(issued)
         is_gone = node_state(view, node_id) in _GONE
         outcomes = eviction_outcomes(view, held if is_gone else {}, self._requests.clock.now_s())
+        outcomes += absent_outcomes(view, receipts)
+        reused = exposed.reused(issued) if held != issued else ()
         return {
-            **node_exposure(view, node_id, exposed.reused(issued) if held != issued else ()),
+            **node_exposure(view, node_id, receipts, reused),
             "eviction": _eviction(view, held),
             "secrets": with_damaged_secrets(view, node_id, outcomes) if is_gone else [],
         }
@@ -225,13 +238,15 @@ def _without_receipts(secret: SecretRecord) -> api.SecretDeliveries:
 
 
 def node_exposure(
-    view: View, node_id: NodeId, reused: Collection[tuple[SecretId, VersionNumber]]
+    view: View,
+    node_id: NodeId,
+    receipts: Sequence[ReceiptRecord],
+    reused: Collection[tuple[SecretId, VersionNumber]],
 ) -> api.NodeExposure:
     """Return every version that a node may have received.
 
     `reused`: those that count as live because their value is in use as another version.
     """
-    receipts = [one.record for one in view.receipts_of_node(node_id)]
     stored = view.nodes.get(node_id)
     if stored is not None:
         name, evicted_at = stored.record.name, stored.record.revoked_at
@@ -249,6 +264,7 @@ def node_exposure(
             for one in _one_each(receipts)
         ),
         "held": sum(receipt.dropped_at is None for receipt in receipts),
+        "incomplete": may_lack_receipts(view, stored.record.created_at if stored else 0.0),
         "same_name": namesakes(view, node_id, name),
         "receipts": [
             {**row, "live": True} if (row["secret_id"], row["version"]) in reused else row

@@ -5,11 +5,12 @@ A removed node's record stays, marked as revoked, so that the node learns of its
 is free at once.
 
 An eviction marks the secrets that the node held, starts their rotations, and reports. A receipt's
-transaction requires the node's unchanged record, so no receipt is added after the eviction is
+transaction requires the node's unchanged record, so nothing is issued after the eviction is
 committed. Marks are computed from receipts and versions alone and are stored with the versions: a
 secret must be rotated while its live version is marked, so a rotation ends this, and a rollback to
 a marked version starts it again. No progress is stored: repeating an eviction does what is left.
-Other versions with the same value count as held (`exposed_values`).
+Other versions with the same value count as held (`exposed_values`), and so do the files that the
+node reported after a restore (`rules.lost_exposure`).
 """
 
 import hashlib
@@ -41,11 +42,17 @@ from strongroom.cluster.control.rules.eviction_report import (
     ROTATING,
     eviction_outcomes,
 )
+from strongroom.cluster.control.rules.lost_exposure import (
+    ListReported,
+    absent_outcomes,
+    unstored_receipts,
+)
 from strongroom.cluster.control.rules.receipts import (
     find_node,
     node_state,
     version_of,
 )
+from strongroom.cluster.control.rules.restored import may_lack_receipts
 from strongroom.cluster.control.rules.task_history import Ending, history_steps
 from strongroom.cluster.control.rules.versions import with_overlaps_ended
 from strongroom.cluster.protocol.api import nodes as api
@@ -69,7 +76,7 @@ from strongroom.cluster.store.records import (
     SecretRecord,
     name_id,
 )
-from strongroom.cluster.store.steps import Remove, Replace, Step, Write
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time
 
@@ -79,6 +86,7 @@ more secrets."""
 log = structlog.get_logger(__name__)
 
 SECRETS_PER_WRITE: Final = 30
+RECEIPTS_PER_WRITE: Final = 60
 
 
 class Nodes:
@@ -238,12 +246,17 @@ class Evictions:
     """Evicts nodes together with what they held."""
 
     def __init__(
-        self, requests: Requests, nodes: Nodes, scheduled: Scheduled | None = None
+        self,
+        requests: Requests,
+        nodes: Nodes,
+        scheduled: Scheduled | None = None,
+        reported: ListReported = lambda _node_id: (),
     ) -> None:
         """`scheduled`: None: no rotation is started."""
         self._requests = requests
         self._nodes = nodes
         self._scheduled = scheduled
+        self._reported = reported
 
     async def evict(
         self, context: RequestContext, name: str, *, rotate: bool
@@ -255,6 +268,8 @@ class Evictions:
         """
         node_id = await self._evicted(context, name)
         try:
+            while unstored_receipts(self._requests.store.view, node_id, self._reported):
+                await self._store_reported(node_id)
             report = await self._rotate_held(context, node_id) if rotate else []
             body = self._body(node_id, report)
         except IntegrityError as error:
@@ -271,7 +286,18 @@ class Evictions:
         held = await self._mark_values(context.principal, node_id)
         failed = await self._start(context, held)
         view, now_s = self._requests.store.view, self._requests.clock.now_s()
-        return with_damaged_secrets(view, node_id, eviction_outcomes(view, held, now_s, failed))
+        outcomes = eviction_outcomes(view, held, now_s, failed)
+        outcomes += absent_outcomes(view, (one.record for one in view.receipts_of_node(node_id)))
+        return with_damaged_secrets(view, node_id, outcomes)
+
+    async def _store_reported(self, node_id: NodeId) -> None:
+        """Store as many receipts for the node's lost versions as fit into one transaction."""
+
+        def decide(view: View) -> Write | None:
+            receipts = unstored_receipts(view, node_id, self._reported)[:RECEIPTS_PER_WRITE]
+            return Write(tuple(map(Create, receipts))) if receipts else None
+
+        await self._requests.store.update(decide)
 
     async def _evicted(self, context: RequestContext, name: str) -> NodeId:
         """Evict the node unless it is evicted already, and return its id."""
@@ -282,6 +308,10 @@ class Evictions:
         stored = view.nodes.get(node_id)
         if stored is None or stored.record.revoked_at is not None:
             return node_id
+        # Before the agent's report of its wipe, which closes them. But neither a failure nor a long
+        # list may delay the eviction, so the rest follows it.
+        with suppress(ClusterError):
+            await self._store_reported(node_id)
         try:
             await self._nodes.remove(context, node_id)
         except NodeNotFound:
@@ -294,7 +324,7 @@ class Evictions:
     ) -> dict[SecretId, frozenset[VersionNumber]]:
         """Mark and return the versions that the node held, and those with the same values."""
         view, exposed = self._requests.store.view, ExposedValues(self._requests.store)
-        issued = intact_held_versions(view, node_id)
+        issued = intact_held_versions(view, (one.record for one in view.receipts_of_node(node_id)))
         held: dict[SecretId, frozenset[VersionNumber]] = {}
         # The second round finds a value that was stored again while the first one marked it.
         for _ in range(2):
@@ -369,6 +399,7 @@ class Evictions:
             "must_rotate": _count(report, MUST_ROTATE),
             "settled": _count(report, NOTHING),
             "secrets": report,
+            "incomplete": may_lack_receipts(view, stored.record.created_at if stored else 0.0),
         }
 
 

@@ -8,10 +8,11 @@ from collections.abc import Iterable
 from typing import Final
 
 from strongroom.cluster.control.rules.eviction_report import MUST_ROTATE
+from strongroom.cluster.control.rules.lost_exposure import exposed_by_receipt
 from strongroom.cluster.control.rules.receipts import held_versions
 from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records import Kind, ReceiptRecord
 from strongroom.cluster.store.view import View
 
 _NEEDED_BY_EVICTIONS: Final = (
@@ -26,10 +27,15 @@ def damaged_kinds(view: View) -> list[str]:
     return sorted({str(one.kind) for one in view.faults if one.kind in _NEEDED_BY_EVICTIONS})
 
 
-def intact_held_versions(view: View, node_id: NodeId) -> dict[SecretId, frozenset[VersionNumber]]:
-    """Return `held_versions` without the secrets whose records are damaged."""
-    held = held_versions(view, node_id)
-    return {one: numbers for one, numbers in held.items() if not view.secrets.is_damaged(one)}
+def intact_held_versions(
+    view: View, receipts: Iterable[ReceiptRecord]
+) -> dict[SecretId, frozenset[VersionNumber]]:
+    """Return the versions that receipts expose, without the secrets whose records are damaged."""
+    held: dict[SecretId, set[VersionNumber]] = {}
+    for receipt in receipts:
+        if not view.secrets.is_damaged(receipt.secret_id):
+            held.setdefault(receipt.secret_id, set()).update(exposed_by_receipt(view, receipt))
+    return {secret_id: frozenset(numbers) for secret_id, numbers in held.items()}
 
 
 def with_damaged_secrets(

@@ -7,6 +7,7 @@ themselves, the secret is `ROTATING`; if it takes an operator, `MUST_ROTATE`.
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
+from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.retention import needed_versions
 from strongroom.cluster.control.rules.revocations import (
     RevocationState,
@@ -19,12 +20,14 @@ from strongroom.cluster.control.rules.versions import find_version, in_overlap
 from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
+from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import CLUSTER_ID, RotationStep, SecretRecord, VersionState
 from strongroom.cluster.store.view import View
 
 ROTATING: Final = "rotating"
 MUST_ROTATE: Final = "must be rotated"
 NOTHING: Final = "nothing to do"
+_NAMED: Final = 5
 _AUTOMATIC: Final = frozenset(
     {RevocationState.DUE, RevocationState.FAILING, RevocationState.WAITING}
 )
@@ -150,4 +153,16 @@ def _after_revocations(
             checked = "checked" if revoked.check.checked else f"not checked: {revoked.check.reason}"
             sessions = f", open sessions: {revoked.open_sessions}" if revoked.open_sessions else ""
             notes.append(f"version {version.number} is revoked ({checked}){sessions}")
+    unproven = [
+        str(number)
+        for number, version in zip(sorted(numbers), versions, strict=True)
+        if version is None or version.revoked is None
+    ]
+    # Earlier formats record no revocation at all.
+    if unproven and hook_of(secret) and view.format >= FORMAT_3:
+        more = " or an earlier one" if len(unproven) > _NAMED else ""
+        notes.append(
+            f"it is not known whether version {', '.join(unproven[-_NAMED:])}{more} was revoked; "
+            "check the third party"
+        )
     return NOTHING, "; ".join(notes)

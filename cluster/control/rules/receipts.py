@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from strongroom.cluster.control.policy import Principal, in_reach
+from strongroom.cluster.control.rules.restored import REPORTED
 from strongroom.cluster.protocol.api.exposure import Receipt
 from strongroom.cluster.protocol.api.services import Volume
 from strongroom.cluster.protocol.errors import IntegrityError, NodeNotFound, SecretNotFound
@@ -40,6 +41,8 @@ LIVE: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
 DESTROYED: Final = "destroyed"
 REMOVED: Final = "removed"
 """Of a version: its secret was removed; of a node: its record was removed."""
+LOST: Final = "lost"
+"""Of a version: a node has reported it, and the restored store lacks it."""
 EVICTED: Final = "evicted"
 DAMAGED: Final = "damaged"
 """Of a version: its secret's record is damaged, so it counts as in use."""
@@ -204,6 +207,12 @@ def is_source_damaged(view: View, receipt: ReceiptRecord) -> bool:
     return False
 
 
+def _state_of(secret: VersionedRecord | None, receipt: ReceiptRecord) -> str:
+    if receipt.service_id == REPORTED and not (secret and version_of(secret, receipt.version)):
+        return LOST
+    return version_state(secret, receipt.version)
+
+
 def _receipt_response(view: View, receipt: ReceiptRecord, state: str) -> Receipt:
     is_damaged = is_source_damaged(view, receipt)
     stored = None if is_damaged else view.source(receipt.secret_id)
@@ -213,7 +222,7 @@ def _receipt_response(view: View, receipt: ReceiptRecord, state: str) -> Receipt
         "config": receipt.config,
         "secret_id": receipt.secret_id,
         "version": receipt.version,
-        "version_state": DAMAGED if is_damaged else version_state(secret, receipt.version),
+        "version_state": DAMAGED if is_damaged else _state_of(secret, receipt),
         "live": is_damaged or is_live(secret, receipt.version),
         "revocation_owed": isinstance(secret, SecretRecord)
         and receipt.version != secret.primary.number

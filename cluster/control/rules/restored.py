@@ -35,6 +35,8 @@ PAUSE_ID: Final = name_id(Kind.CLUSTER, "rotations-paused")
 `owner` is the time of the restore, in Unix seconds."""
 DISCARDED: Final = ServiceId("a" * 26)
 """A closed receipt for this service records that an operator discarded a node's lost version."""
+REPORTED: Final = ServiceId("b" + "a" * 25)
+"""A receipt for this service records a version that an evicted node had reported as lost."""
 
 _PAUSED: Final = "rotations are paused after a restore; see `strongroom backup lost`"
 _AWAITED: Final = "a node that has the secret has not returned after the restore or recovery"
@@ -50,6 +52,11 @@ def is_copy(view: View) -> bool:
 def is_inherited(view: View, at_s: float) -> bool:
     """Return whether a time is before this incarnation, whose counter is when it began."""
     return is_copy(view) and at_s <= _get_cluster(view).incarnation_counter
+
+
+def may_lack_receipts(view: View, since_s: float) -> bool:
+    """Return whether a restore or recovery since a time may have lost records of deliveries."""
+    return is_inherited(view, since_s) and _get_cluster(view).first_version > 1
 
 
 def is_new_version(view: View, version: SecretVersion) -> bool:

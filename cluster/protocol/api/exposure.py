@@ -69,6 +69,8 @@ class SecretExposure(NodePaging):
     receipts: list[Receipt]
     left_out: int
     """The number of older receipts that did not fit."""
+    incomplete: NotRequired[bool]
+    """Whether a restore or recovery may have lost records of deliveries."""
 
 
 class SecretDeliveries(TypedDict):
@@ -127,6 +129,8 @@ class NodeExposure(TypedDict):
     eviction: NotRequired[list[EvictionPreview]]
     secrets: NotRequired[list[SecretOutcome]]
     """Empty unless the node is evicted."""
+    incomplete: NotRequired[bool]
+    """Whether a restore or recovery may have lost records of deliveries."""
 
 
 class EvictionReport(TypedDict):
@@ -144,6 +148,8 @@ class EvictionReport(TypedDict):
     secrets: list[SecretOutcome]
     damaged: NotRequired[list[str]]
     """Kinds of records whose damage may leave the report incomplete."""
+    incomplete: NotRequired[bool]
+    """Whether a restore or recovery may have lost records of deliveries."""
 
 
 @operation("GET", "/v1/secrets/{name}/where")

@@ -40,7 +40,7 @@ def _view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, obj
     return {
         "exposure": exposure,
         "preview": _preview(exposure),
-        "warnings": list(cautions.of_removed_secrets(exposure)),
+        "warnings": [*cautions.of_removed_secrets(exposure), *cautions.of_lost_records(exposure)],
         "seen": _state(exposure),
         "defaults": {"rotate": "yes"},
     }
@@ -61,6 +61,7 @@ def _evict(submission: Submission) -> Outcome:
     body = api.Eviction(rotate=entries.text("rotate") == "yes")
     report = submission.change(api.evict_node(entries.text("node"), body=body))
     warnings = [*cautions.of_damage(report), *cautions.of_removed_secrets(exposure)]
+    warnings += cautions.of_lost_records(report)
     return Outcome(f"Node {name} evicted", warnings=warnings, eviction=report)
 
 

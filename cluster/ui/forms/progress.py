@@ -31,7 +31,7 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
         exposure = client.send(show_node_exposure(outcome.eviction["id"]))
         wipe = cautions.describe_wipe(exposure)
         lines.append(Line("good", "the node gets no more secrets and cannot reconnect"))
-        lines.append(Line("warn" if exposure["held"] else "good", wipe))
+        lines.append(Line("good" if cautions.has_wiped(exposure) else "warn", wipe))
         shown["exposure"] = exposure
     if outcome.rotation is not None:
         requested = outcome.rotation.get("requested_operation") or ""

@@ -81,7 +81,7 @@ def test_where_asks_for_one_version(run: Run, manager: Canned, context: Context)
     manager.on("GET /v1/secrets/db/where", (200, {**WHERE, "receipts": []}))
     done = run("secret", "where", "db", "--version", "2")
     assert manager.only().path == "/v1/secrets/db/where?version=2"
-    assert done.err == "strongroom: no node was ever issued secret db\n"
+    assert done.err == "strongroom: no delivery of version 2 of secret db is recorded\n"
     assert run("secret", "where", "db", "--version", "0").code == 2
 
 
@@ -114,9 +114,8 @@ def test_evict_tells_of_the_wipe_and_what_stays(
 ) -> None:
     quiet = {**EVICTED, "secrets": [], "must_rotate": 0}
     manager.on("POST /v1/nodes/n1/evict", (200, quiet))
-    manager.on(
-        f"GET /v1/nodes/{'n' * 26}/exposure", (200, EXPOSURE), (200, {**EXPOSURE, "held": 2})
-    )
+    wiped = {**EXPOSURE, "receipts": [{**ROW, "dropped_at": "2026-01-02T00:00:00.100Z"}]}
+    manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, wiped), (200, {**EXPOSURE, "held": 2}))
     done = run("node", "evict", "n1")
     assert done.code == 0
     assert done.out.splitlines() == [
@@ -226,6 +225,7 @@ def test_evict_prints_its_report_if_damage_hides_the_progress(
         ({"version_state": "retired"}, "no"),
         ({"version_state": "retired", "revocation_owed": True}, "unrevoked"),
         ({"version_state": "removed"}, "unknown"),
+        ({"version_state": "lost"}, "unknown"),
     ],
 )
 def test_exposure_does_not_deny_that_a_value_may_work(
@@ -242,3 +242,14 @@ def test_evict_names_removed_secrets(run: Run, manager: Canned, context: Context
     manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
     manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, {**EXPOSURE, "receipts": receipts}))
     assert "have since been removed: old; " in run("node", "evict", "n1", "--rotate").err
+
+
+@pytest.mark.parametrize("receipts", [[], [{**ROW, "dropped_at": "2026-01-01T12:00:00.000Z"}]])
+def test_no_open_receipt_is_no_report_of_a_wipe(
+    run: Run, manager: Canned, context: Context, receipts: list[object]
+) -> None:
+    manager.on("POST /v1/nodes/n1/evict", (200, {**EVICTED, "incomplete": True}))
+    manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, {**EXPOSURE, "receipts": receipts}))
+    done = run("node", "evict", "n1", "--rotate")
+    assert "whether its agent wiped any is not known" in done.out
+    assert "it is not known what else the node received" in done.err

@@ -1,0 +1,85 @@
+"""What a node reports after a restore counts as its exposure, and outlives its eviction."""
+
+import pytest
+
+from strongroom.cluster.control.operations.exposure import Exposure
+from strongroom.cluster.control.operations.nodes import Evictions
+from strongroom.cluster.hook.contract import HookResult
+from tests.unit.control.duties.test_rotations_nodes_down import run_managers
+from tests.unit.control.lab import ADMIN
+from tests.unit.control.restored_lab import begin_incarnation
+from tests.unit.control.rotation_lab import RotationLab
+from tests.unit.dispatcher.lab import DispatchLab
+from tests.unit.dispatcher.test_lost_files import GONE, call_unadmitted, connected, held, operations
+
+NODE = "node-of-red"
+
+
+@pytest.mark.parametrize("state", ["unadmitted", "admitted", "removed"])
+async def test_reported_secrets_must_be_rotated(lab: DispatchLab, state: str) -> None:
+    node_id = await lab.running("newer")
+    await lab.secret("unassigned")
+    await lab.secret("elsewhere")
+    await begin_incarnation(lab)
+    files = held(lab, "newer", 2), held(lab, "unassigned", 1), held(lab, "late", 1, GONE)
+    # The lab's own operations are those of a manager that has no report in its memory.
+    evictions, exposure = lab.evictions, lab.exposure
+    if state == "unadmitted":
+        await call_unadmitted(lab, node_id, *files)
+        evictions = Evictions(lab.requests, lab.nodes, reported=lab.presence.lost.list_unissued)
+        exposure = Exposure(lab.requests, lab.presence.lost.list_unissued)
+    else:
+        async with connected(lab, node_id, *files):
+            pass
+    if state == "removed":
+        await lab.nodes.remove(lab.context(), NODE)
+    preview = exposure.of_node(ADMIN, NODE)
+    assert [row["secret"] for row in preview["eviction"]] == ["newer", "unassigned"]
+    assert [row["version_state"] for row in preview["receipts"]] == ["lost", "lost", "primary"]
+    for manager in (evictions, lab.evictions):
+        report = (await manager.evict(lab.context(), NODE, rotate=True)).body
+        assert (report["must_rotate"], report["held"]) == (3, 3)
+    assert {one.record.name for one in lab.view.secrets_exposed()} == {"newer", "unassigned"}
+    for name in ("newer", "unassigned"):
+        await lab.rotate(name, b"fresh")
+    await lab.receipts.wiped(node_id)
+    report = (await evictions.evict(lab.context(), NODE, rotate=True)).body
+    assert (report["must_rotate"], report["held"]) == (1, 0)
+
+
+@pytest.mark.parametrize("others", [(), ("one more password",)])
+async def test_lost_password_is_replaced_and_not_called_revoked(
+    lab: DispatchLab, others: tuple[str, ...]
+) -> None:
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    rotating.party.result = HookResult(other_passwords=others)
+    await begin_incarnation(lab)
+    async with connected(lab, rotating.node_id, held(lab, "db", 2, service="web")):
+        await operations(lab).resume(lab.context())
+    evictions = Evictions(lab.requests, lab.nodes, rotating.scheduled)
+    await evictions.evict(lab.context(), "n1", rotate=True)
+    await run_managers(rotating)
+    assert rotating.party.accepted == {rotating.value()} != {b"first"}
+    (row,) = lab.exposure.of_node(ADMIN, "n1")["secrets"]
+    assert (others[0] if others else "not known whether version 2 was revoked") in row["detail"]
+
+
+async def test_report_longer_than_a_transaction_is_stored_whole(lab: DispatchLab) -> None:
+    node_id = await lab.running("db")
+    await begin_incarnation(lab)
+    await call_unadmitted(lab, node_id, *(held(lab, "x", 1, lab.entropy.id()) for _ in range(150)))
+    evictions = Evictions(lab.requests, lab.nodes, reported=lab.presence.lost.list_unissued)
+    assert (await evictions.evict(lab.context(), NODE, rotate=False)).body["held"] == 150
+
+
+@pytest.mark.parametrize("is_migration", [False, True])
+async def test_records_from_before_a_loss_are_incomplete(
+    lab: DispatchLab, is_migration: bool
+) -> None:
+    await lab.running("db")
+    await begin_incarnation(lab, is_restore=False, is_complete=is_migration)
+    await lab.join("new")
+    assert lab.exposure.of_node(ADMIN, NODE)["incomplete"] is not is_migration
+    assert lab.exposure.where(ADMIN, "db")["incomplete"] is not is_migration
+    assert not lab.exposure.of_node(ADMIN, "new")["incomplete"]
