@@ -124,9 +124,6 @@ class AssignmentState:
             i: with_retained_files(service, self._find_mounted(i)) if service.retained else service
             for i, service in services.items()
         }
-        for i, service in services.items():
-            if service.spec_number == KEPT:
-                merged[i] = with_kept_files(service, self._find_mounted(i))
         return {i: service for i, service in merged.items() if service is not None}
 
     def lacks(self, services: Iterable[ServiceAssignment], covers: Covers) -> bool:
@@ -146,7 +143,8 @@ class AssignmentState:
         """
         raised = revision != self.highest
         self.highest = revision
-        self.desired = {i: self._with_known_files(service) for i, service in desired.items()}
+        services = filter(None, map(self._with_known_files, desired.values()))
+        self.desired = {service.service_id: service for service in services}
         self._leased = _with_leases(self.desired.values())
         self._retries = {i: count for i, count in self._retries.items() if i in desired}
         self._failed = {
@@ -265,10 +263,12 @@ class AssignmentState:
     def _drop_values(self, keep: frozenset[VersionKey]) -> None:
         self._staged.keep_only(keep)
 
-    def _with_known_files(self, service: ServiceAssignment) -> ServiceAssignment:
+    def _with_known_files(self, service: ServiceAssignment) -> ServiceAssignment | None:
         """Return a placeholder with the files that the service had, so that their leases apply."""
+        if service.spec_number == KEPT:
+            return with_kept_files(service, self._find_mounted(service.service_id))
         known = self.desired.get(service.service_id)
-        if known is None or not service.fault or service.spec_number == KEPT:
+        if known is None or not service.fault:
             return service
         return msgspec.structs.replace(service, files=known.files)
 

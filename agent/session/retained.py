@@ -12,6 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from strongroom.cluster.protocol.wire import (
+    KEPT,
     RETAINED,
     FileSpec,
     HeldFile,
@@ -37,6 +38,8 @@ def with_retained_files(
     assigned: ServiceAssignment, mounted: ServiceAssignment | None
 ) -> ServiceAssignment | None:
     """Return an assignment with the mounted files that it retains; None if nothing remains."""
+    if assigned.spec_number == KEPT:
+        return assigned  # see `with_kept_files`
     service: ServiceAssignment | None = assigned
     if assigned.spec_number == RETAINED:
         service = None if mounted is None else msgspec.structs.replace(mounted, files=())
@@ -72,7 +75,7 @@ def with_kept_files(
         ):
             inserts = file.template and tuple(_with_lease(one, kept) for one in file.template)
             files.append(msgspec.structs.replace(_with_lease(file, kept), template=inserts))
-    return msgspec.structs.replace(assigned, files=tuple(files), labels=mounted.labels, retained=())
+    return msgspec.structs.replace(assigned, files=tuple(files), labels=mounted.labels)
 
 
 def _with_lease(source: Leased, kept: Mapping[tuple[str, int], KeptVersion]) -> Leased:

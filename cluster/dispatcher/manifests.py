@@ -214,6 +214,8 @@ def placeholder(service: ServiceAssignment, reason: str) -> ServiceAssignment:
         certificate=service.certificate,
         fault=reason,
         signing=service.signing,
+        account=service.account if service.spec_number == wire.KEPT else "",
+        kept=service.kept,
     )
 
 
