@@ -1,0 +1,147 @@
+"""What a node gets for its reports of use, true or not."""
+
+from contextlib import asynccontextmanager
+
+import msgspec
+import pytest
+
+from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
+from strongroom.cluster.control.rules import claims
+from strongroom.cluster.control.rules.held_containers import held_findings, without_files_findings
+from strongroom.cluster.control.rules.task_history import KEPT_TASKS
+from strongroom.cluster.dispatcher import kept_files
+from strongroom.cluster.pki.node_envelope import NodeKeys
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.wire import Use
+from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
+from strongroom.cluster.store.records import CLUSTER_ID, Availability, NodeState
+from strongroom.cluster.store.sealed_store import Replace, Write
+from tests.simulation.running_agent import until
+from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
+from tests.unit.dispatcher.lab import hello_of
+
+
+async def move(lab, replicas=1):
+    """Return the nodes that went down with the tasks of web, then those that have them now."""
+    homes = [await lab.join(f"home{number}") for number in range(replicas)]
+    await lab.secret("db", b"one")
+    await lab.service("web", "db", replicas=replicas)
+    duty = lab.duty()
+    await lab.settle(duty)
+    for home in homes:
+        await lab.mounted("web", home, {"db": 1})
+        await lab.state(home, NodeState.DOWN)
+    others = [await lab.join(f"other{number}") for number in range(replicas)]
+    lab.clock.advance(DOWN_AFTER_S)
+    await lab.settle(duty)
+    assert placed(lab) == set(others)
+    return (*homes, *others)
+
+
+def placed(lab):
+    return {task.record.node_id for task in lab.view.tasks.values()}
+
+
+@asynccontextmanager
+async def reporting(lab, node_id, use):
+    """Yield the link and the Snapshot of a node that reports `use` for web, asked or not."""
+    hello = hello_of(envelope_keys=NodeKeys.generate(node_id).public_keys())
+    hello = msgspec.structs.replace(hello, capabilities=(wire.USE,))
+    async with lab.talk(node_id, hello=hello) as talk:
+        first = await talk.link.next(wire.UseRequest | wire.Snapshot)
+        is_asked = isinstance(first, wire.UseRequest)
+        uses = {lab.view.service_by_name("web").record.id: use}
+        talk.link.say(wire.UseReport(first.number if is_asked else 0, uses))
+        if is_asked:
+            await talk.link.next(wire.Snapshot)
+        await talk.heard()
+        talk.link.say(wire.Resync(()))  # its response is decided after the report
+        yield talk.link, await talk.link.next(wire.Snapshot)
+
+
+@pytest.mark.parametrize("stores", [FIRST_FORMAT, FORMAT_3], indirect=True)
+async def test_task_moves_back_in_every_store_format(lab):
+    home, other = await move(lab)
+    async with reporting(lab, home, Use.RUNNING), reporting(lab, other, Use.IDLE):
+        assert placed(lab) == {home}
+
+
+@pytest.mark.threat("T-186")
+@pytest.mark.parametrize("use", [Use.RUNNING, Use.UNKNOWN])
+async def test_false_report_gets_no_value_and_displaces_no_program(lab, use):
+    home, other = await move(lab)
+    await lab.rotate("db", b"two")
+    async with reporting(lab, home, Use.RUNNING) as (link, _), reporting(lab, other, use):
+        assert placed(lab) == {other}
+        assert not any(isinstance(message, wire.Values) for message in link.sent)
+    assert lab.receipt(home, "db", 2, "web") is None
+    assert lab.receipt(home, "db", 1, "web").dropped_at is None
+
+
+@pytest.mark.threat("T-186")
+async def test_node_without_an_open_claim_gets_nothing(lab):
+    home, other = await move(lab)
+    async with reporting(lab, home, Use.IDLE):
+        pass
+    for liar in (home, await lab.join("stranger")):
+        async with reporting(lab, liar, Use.RUNNING) as (_, sent), reporting(lab, other, Use.IDLE):
+            assert (sent.services, placed(lab)) == ((), {other})
+
+
+@pytest.mark.threat("T-186")
+@pytest.mark.control("T-186", without="cluster/control/rules/claims.py::is_permitted")
+@pytest.mark.parametrize("checks", [True, False])
+async def test_drained_node_cannot_claim_its_task_back(lab, monkeypatch, checks):
+    for module in () if checks else (claims, kept_files):
+        monkeypatch.setattr(module, "is_permitted", lambda *_: True)
+    home, other = await move(lab)
+    await lab.nodes.update(lab.context(), "home0", add_labels={}, availability=Availability.DRAIN)
+    async with reporting(lab, home, Use.RUNNING), reporting(lab, other, Use.IDLE):
+        assert placed(lab) == {other if checks else home}
+
+
+async def test_claim_from_before_a_restore_neither_gives_nor_takes(lab):
+    home, other = await move(lab)
+    stored = lab.view.cluster[CLUSTER_ID]
+    restored = msgspec.structs.replace(
+        stored.record, incarnation_counter=int(lab.clock.now_s()) + 1, previous_incarnation="lost"
+    )
+    await lab.store.commit(Write((Replace(stored, restored),)))
+    for use in (Use.IDLE, Use.RUNNING):
+        async with reporting(lab, home, Use.RUNNING), reporting(lab, other, use):
+            assert placed(lab) == {other}
+            assert claims.reported_claims(lab.view)
+
+
+@pytest.mark.slow
+async def test_each_of_many_nodes_has_its_own_replacement(lab):
+    count = KEPT_TASKS + 1
+    nodes = await move(lab, count)
+    found = [claims.claims_of_node(lab.view, home)[0] for home in nodes[:count]]
+    tasks = [task for claim in found for task in claims.find_replacements(lab.view, claim)]
+    assert sorted(task.node_id for task in tasks) == sorted(nodes[count:])
+
+
+async def test_older_agent_keeps_all_files_or_none(lab):
+    home, _ = await move(lab)
+    async with lab.talk(home, lab.key_of("db")) as talk:
+        (kept,) = (await talk.link.next(wire.Snapshot)).services
+        assert (kept.spec_number, kept.files) == (wire.KEPT, ())
+        assert "home0 keeps" in next(claims.findings(lab.view, ADMIN))["why"]
+        assert "web" not in next(claims.findings(lab.view, DEPLOYER))["why"]
+        await lab.services.update(lab.context(), "web", drafted("web"))
+        assert (await talk.link.next(wire.Delta)).removed == (kept.service_id,)
+
+
+async def test_program_without_files_is_named_to_those_who_see_its_service(lab):
+    def findings(principal):
+        return [one["why"] for one in without_files_findings(lab.view, principal, {})]
+
+    async with lab.talk(await lab.join("n1")) as talk:
+        talk.link.say(wire.UseReport(0, {}, (wire.ProgramWithoutFiles("web", "process 7"),)))
+        await until(lambda: findings(ADMIN))
+        assert findings(ADMIN)[0].startswith("process 7 on node n1 runs without the files of")
+        assert findings(DEPLOYER) == [
+            "programs that run without their files: 1; an admin sees which"
+        ]
+        assert not list(held_findings(lab.view, ADMIN, {}))
