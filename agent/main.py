@@ -35,6 +35,7 @@ from strongroom.agent.programs.service_ids import NodeIds
 from strongroom.agent.programs.use import FindUse, UseReports, unknown_use
 from strongroom.agent.session import effects
 from strongroom.agent.session.client import Closed, Connected, Event, Links, Received, Removed
+from strongroom.agent.session.lapsed import LapsedList
 from strongroom.agent.session.lease import LeaseFile
 from strongroom.agent.session.links import HelloFacts
 from strongroom.agent.session.session import Session
@@ -101,6 +102,7 @@ class Agent:
         self._table = MountTable(config)
         self._boot_id = _BOOT_ID.read_text().strip()
         self._lease_file = LeaseFile(config.run_dir / "lease.json", self._boot_id)
+        self._lapsed_list = LapsedList(config.run_dir / "lapsed.json")
         self._counters = Counters()
         self._ids = NodeIds(config, clock)
         self._last_error = ""
@@ -322,6 +324,7 @@ class Agent:
                 await self._links.send(link, message)
             case effects.Apply():
                 await self._apply(effect)
+                self._lapsed_list.save(self._session.list_lapsed())
             case effects.ReadLogs(link, request):
                 self._logs.answer(link, request)
             case effects.ReportUse(link, asked):
@@ -332,6 +335,7 @@ class Agent:
                 self._counters.lapsed += 1
                 self._table.wipe_lapsed(services)
                 self._follow_commands(without={service.service_id for service in services})
+                self._lapsed_list.save(self._session.list_lapsed())
             case effects.WipeAll(reason):
                 log.warning("agent.wipes_all", reason=reason)
                 self._report(
@@ -346,6 +350,7 @@ class Agent:
                 finally:
                     self._follow_commands()
                 await self._sockets.leave(())
+                self._lapsed_list.save(self._session.list_lapsed())
             case effects.SaveHighest(revision):
                 self._data.save_highest(revision)
             case effects.SaveLease(granted):
@@ -490,6 +495,7 @@ class Agent:
             self._lease_file.load(),
             lambda: self._entropy.uniform(0.0, 1.0),
             self._policies.list_assigned,
+            lapsed=self._lapsed_list.load(),
         )
 
     def _plan_renewal(self, not_before: datetime, not_after: datetime) -> datetime:

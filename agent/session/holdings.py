@@ -18,6 +18,7 @@ import msgspec
 
 from strongroom.agent.session.assignments import share_inserts, version_key
 from strongroom.agent.session.effects import Apply
+from strongroom.agent.session.lapsed import LapsedFiles, as_lapsed, has_lease
 from strongroom.agent.session.retained import list_files, with_kept_files, with_retained_files
 from strongroom.agent.session.staging import StagedValues
 from strongroom.cluster.pki.node_envelope import SealedValue
@@ -112,16 +113,30 @@ class AssignmentState:
         return {file.secret_id: file.name for file in files if not file.config}
 
     def inventory(self) -> list[HeldFile]:
-        """Return the mounted files."""
-        services = filter(None, map(self._find_mounted, sorted(self._in_place)))
+        """Return the mounted files, and those whose lease has ended."""
+        services = filter(None, map(self._find_with_lapsed, sorted(self._in_place)))
         return [file for service in services for file in list_files(service)]
+
+    def lapsed(self) -> LapsedFiles:
+        """Return the files that are not mounted because their lease has ended."""
+        return {i: files for i in self._in_place if (files := self._list_lapsed(i))}
+
+    def adopt_lapsed(self, lapsed: LapsedFiles) -> None:
+        """Take the files of mounted services that lapsed under an earlier process."""
+        for service_id in lapsed.keys() & self._in_place.keys():
+            service = self._in_place[service_id]
+            targets = {file.target for file in service.files}
+            files = (*service.files, *(f for f in lapsed[service_id] if f.target not in targets))
+            self._in_place[service_id] = msgspec.structs.replace(service, files=files)
 
     def with_retained(
         self, services: Mapping[str, ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
         """Return a manifest's services with the mounted files that it says to retain."""
         merged = {
-            i: with_retained_files(service, self._find_mounted(i)) if service.retained else service
+            i: with_retained_files(service, self._find_with_lapsed(i))
+            if service.retained
+            else service
             for i, service in services.items()
         }
         return {i: service for i, service in merged.items() if service is not None}
@@ -233,7 +248,7 @@ class AssignmentState:
     def shortest_lease_s(self) -> float:
         """Return the shortest lease of a file with its own; infinity if there is none."""
         files = (file for service in self._leased for file in service.files)
-        leases = (f.lease_s for f in files if f.wipe_on_lease_loss and f.lease_s is not None)
+        leases = (f.lease_s for f in files if f.wipe_on_lease_loss and f.lease_s)
         return min(leases, default=math.inf)
 
     def clear(self) -> None:
@@ -259,6 +274,17 @@ class AssignmentState:
             return None
         files = tuple(file for file in service.files if version_key(file) in keys)
         return msgspec.structs.replace(service, files=files)
+
+    def _find_with_lapsed(self, service_id: str) -> ServiceAssignment | None:
+        if (service := self._find_mounted(service_id)) is None:
+            return None
+        files = (*service.files, *self._list_lapsed(service_id))
+        return msgspec.structs.replace(service, files=files)
+
+    def _list_lapsed(self, service_id: str) -> tuple[FileSpec, ...]:
+        keys = self._mounted.get(service_id, frozenset())
+        leased = filter(has_lease, self._in_place[service_id].files)
+        return tuple(as_lapsed(file) for file in leased if version_key(file) not in keys)
 
     def _drop_values(self, keep: frozenset[VersionKey]) -> None:
         self._staged.keep_only(keep)
@@ -307,14 +333,7 @@ class AssignmentState:
 
 def _with_leases(services: Iterable[ServiceAssignment]) -> tuple[ServiceAssignment, ...]:
     """Return the services that have a file that ends with a lease."""
-    return tuple(
-        service
-        for service in services
-        if any(
-            file.wipe_on_lease_loss or any(one.wipe_on_lease_loss for one in file.template or ())
-            for file in service.files
-        )
-    )
+    return tuple(service for service in services if any(map(has_lease, service.files)))
 
 
 def version_keys(services: Iterable[ServiceAssignment]) -> frozenset[VersionKey]:

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
+from strongroom.agent.session.lapsed import with_lapsed_inserts
 from strongroom.cluster.protocol.wire import (
     KEPT,
     RETAINED,
@@ -49,9 +50,10 @@ def with_retained_files(
     retained = [file for file in mounted.files if file.secret_id in secret_ids]
     targets = {file.target for file in retained}
     files = [*retained, *(file for file in service.files if file.target not in targets)]
+    files = list(with_lapsed_inserts(_with_present_inserts(files)))
     return msgspec.structs.replace(
         service,
-        files=tuple(sorted(_with_present_inserts(files), key=lambda file: file.target)),
+        files=tuple(sorted(files, key=lambda file: file.target)),
         # The backup may lack the policy that protects these files.
         signing=service.signing or mounted.signing,
         retained=(),

@@ -49,6 +49,7 @@ from typing import Any, ClassVar, Final
 
 from strongroom.agent.session import effects
 from strongroom.agent.session.holdings import AssignmentState, Covers, Verdict
+from strongroom.agent.session.lapsed import LapsedFiles
 from strongroom.agent.session.lease import Grant, Lease
 from strongroom.agent.session.links import (
     ANSWER_LIMIT_S,
@@ -84,10 +85,13 @@ class Session:
         granted: Grant | None,
         draw: Callable[[], float],
         list_policies: Callable[[], Iterable[wire.HeldPolicy]] = tuple,
+        *,
+        lapsed: LapsedFiles | None = None,
     ) -> None:
         self._list_policies = list_policies
         self._facts = facts
         self._holdings = AssignmentState(highest, mounted, facts.staged_bytes, facts.size_bytes)
+        self._holdings.adopt_lapsed(lapsed or {})
         self._failed_since_s: float | None = None
         self._lease = Lease(granted)
         self._links = SessionLinks(self._lease, draw)
@@ -156,6 +160,10 @@ class Session:
     def services_lapsed(self) -> frozenset[str]:
         """The ids of the services that lack such files."""
         return frozenset(service_id for service_id, _ in self._wiped)
+
+    def list_lapsed(self) -> LapsedFiles:
+        """Return the lapsed files that the agent's next process must still report."""
+        return self._holdings.lapsed()
 
     # --- events ---------------------------------------------------------------------------------
 

@@ -136,7 +136,8 @@ def _list(args: Namespace, connection: Connection) -> None:
             "files when they are admitted. If one should have, see docs/how-to/node-trust.md"
         )
     elif not found["lost"]:
-        warn("no node has reported a version that is missing from the store")
+        unknown = "; versions that no node reports are not known" if found.get("restored") else ""
+        warn(f"no node has reported a version that is missing from the store{unknown}")
     _explain_new(found)
     if incomplete := found.get("incomplete"):
         warn(f"these nodes may retain more, which is listed after you decide: {cell(incomplete)}")

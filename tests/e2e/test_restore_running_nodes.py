@@ -125,6 +125,46 @@ def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:
         assert listed(admin) == {}
 
 
+def test_file_whose_lease_ended_gets_no_older_value_before_a_decision() -> None:
+    with empty_cluster() as cluster:
+        site = Site.found(cluster, NEW, NEW)
+        admin, agent = site.admin, site.add_agent(NEW)
+        for name in ("db-pass", "token", "other"):
+            cluster.create_secret(name, b"old")
+        admin.ok("config", "create", "conf", "--template", "-", stdin=TEMPLATE)
+        leased = "--secret=source={},on-lease-loss=wipe".format
+        admin.ok("service", "create", "web", leased("db-pass"), leased("other"), "--config=conf")
+        admin.ok("service", "create", "job", leased("token"))
+        admin.ok("backup", "create", "b")
+        cluster.rotate("db-pass", b"new")
+        cluster.rotate("token", b"new")
+
+        def files() -> list[bytes | None]:
+            in_web = [agent.read("web", one) for one in ("db-pass", "conf", "other")]
+            return [*in_web, agent.read("job", "token")]
+
+        wait_until(lambda: files() == [b"new", b"password=new\n", b"old", b"new"], "it is rotated")
+        agent.stop()
+        admin = restore(site, admin.home / "b", "restored")
+        (agent.run_dir / "lease.json").unlink()  # ends every lease
+        agent.start()
+        wait_until(lambda: files() == [None] * 4, "the files are wiped")
+        agent.stop()
+        agent.start()
+        admit(admin)
+        wait_until(lambda: agent.read("web", "other"), "what the backup has is back")
+        assert files() == [None, None, b"old", None]
+        assert (agent.mount("web") / "..data/..incomplete").exists()
+        assert listed(admin) == dict.fromkeys(("db-pass", "token"), "must be rotated")
+        agent.kill()
+        agent.start()
+        admin.ok("secret", "rotate", "db-pass", "-", stdin=b"third")
+        assert files() == [b"third", b"password=third\n", b"old", None]
+        admin.ok("backup", "lost", "--discard", "token")
+        wait_until(lambda: agent.read("job", "token") == b"old", "the backup's value is back")
+        assert listed(admin) == {}
+
+
 def test_role_of_a_lost_version_is_revoked_only_on_command_and_never_in_a_drill() -> None:
     with on_postgresql() as (fields, admits), empty_cluster() as cluster:
         describe(cluster.base / "hooks", type="postgresql", user="strongroom", **fields)

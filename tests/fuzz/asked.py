@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from strongroom.agent import joining as node_joining
 from strongroom.agent.metrics.listener import MetricsListener
 from strongroom.agent.programs import health_checks, log_keeper, logs
+from strongroom.agent.session.lapsed import LapsedList
 from strongroom.agent.session.lease import LeaseFile
 from strongroom.agent.workload.spiffe import load_svid
 from strongroom.cluster.api import routes_audit
@@ -122,6 +123,10 @@ def _lease(path: Path) -> None:
     LeaseFile(path, CANARY.decode()).load()
 
 
+def _lapsed(path: Path) -> None:
+    LapsedList(path).load()
+
+
 def _svid(data: bytes) -> None:
     """Read a service's certificate, key and authorities out of its mount."""
     parts = data.split(b"\0", len(CERTIFICATE_TARGETS) - 1)
@@ -144,6 +149,7 @@ def _stated(data: bytes) -> None:
 
 
 _LEASE: Final = b'{"boot_id":"c4n4ry77","sent_s":1.5,"lease_s":60.0}'
+_LAPSED: Final = b'{"id":[["db","id","c4n4ry77",2,null,null,256,true,0.0]]}'
 _PROBLEM: Final = b'{"code":"not_found","message":"c4n4ry77"}'
 _REPLY: Final = msgspec.json.encode(
     {
@@ -203,6 +209,7 @@ TARGETS: Final = (
         may_echo=True,  # the caller logs the error's class alone
     ),
     Target("lease", on_file(_lease), (_LEASE,)),
+    Target("lapsed", on_file(_lapsed), (_LAPSED,)),
     Target("tombstone", text(migration.parse_tombstone), (_TOMBSTONE,)),
     Target(
         "engine-members", voters_in, (_MEMBERS,), declared=(ValueError,), words=_JSON_WORDS,

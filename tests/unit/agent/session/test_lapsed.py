@@ -1,0 +1,60 @@
+"""The agent reports the versions whose lease has ended, until a manager no longer retains them."""
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strongroom.agent.session.holdings import AssignmentState
+from strongroom.agent.session.lapsed import LapsedList
+from strongroom.agent.session.lease import Grant, Lease
+from strongroom.cluster.protocol.wire import (
+    FileSpec,
+    RevisionPair,
+    ServiceAssignment,
+    ServiceResult,
+)
+from tests.unit.agent.session.test_retained import file, service, template
+
+LEASED = msgspec.structs.replace(file("db", 2), wipe_on_lease_loss=True)
+REVISION = RevisionPair(2, "restored", 1)
+
+
+def covers(spec: FileSpec) -> bool:
+    return Lease(Grant(0.0, 60.0)).covers(spec, 0.0)
+
+
+def apply_without_files(state: AssignmentState, assigned: ServiceAssignment) -> None:
+    desired = state.with_retained({"id": assigned})
+    assert not state.lacks(desired.values(), covers)
+    state.accept(REVISION, desired)
+    assert state.work(REVISION, covers).services[0].files == ()
+    state.settle([ServiceResult("id", (), spec_number=1)], complete=False)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_lapsed_version_is_reported_and_never_requested(tmp_path: Path, restarts: bool) -> None:
+    state = AssignmentState(None, [service(LEASED)])
+    state.lapse(lambda _file: False)
+    for _ in range(2):
+        if restarts:
+            LapsedList(tmp_path / "list").save(state.lapsed())
+            state = AssignmentState(None, [service()])
+            state.adopt_lapsed(LapsedList(tmp_path / "list").load())
+        assert ("db", 2) in [(one.name, one.version) for one in state.inventory()]
+        apply_without_files(state, service(template(1), retained=("db",)))
+        assert state.uncovered(covers) == {("id", "db"), ("id", "conf")}
+        assert state.held() == ()
+        assert state.shortest_lease_s() > 0
+    apply_without_files(state, service())
+    assert (state.inventory(), state.lapsed()) == ([], {})
+
+
+def test_list_that_could_not_be_saved_is_saved_the_next_time(tmp_path: Path) -> None:
+    saved, files = LapsedList(tmp_path / "missing" / "list"), {"id": (LEASED,)}
+    saved.save(files)
+    (tmp_path / "missing").mkdir()
+    saved.save(files)
+    assert saved.load() == files
+    (tmp_path / "missing" / "list").write_bytes(b"[")
+    assert saved.load() == {}
