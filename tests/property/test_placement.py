@@ -230,6 +230,14 @@ def test_one_service_alone_is_judged_as_among_all(world: World) -> None:
         view.put(Stored(record, 1, 1))
     told = {skipped.service_id: _missing(skipped.reason) for skipped in world.place().skipped}
     alone = {s.id: shortage_reason(view, s) for s in world.services}
+    # Placement skips no task of a global service that has no node to go to.
+    changes = world.place()
+    after = {
+        task.service_id for task in (*world.tasks, *changes.create) if task not in changes.remove
+    }
+    nowhere = {key for key, reason in alone.items() if reason.startswith("it runs on no node")}
+    assert not nowhere & after
+    alone = {key: reason for key, reason in alone.items() if key not in nowhere}
     assert {key: _missing(reason) for key, reason in alone.items() if reason} == told
 
 

@@ -132,7 +132,7 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
                 f"it is missing on {len(unchecked)} of the nodes that fit: it has a signing "
                 f"policy, and their agents cannot check images; {_TO_CHECK_IMAGES}"
             )
-        if able and not fitting:
+        if not (here & fitting or ready):
             return f"it runs on no node: {_obstacle(view, service, statuses)}"
         return left_out(in_conflict) if in_conflict else ""
     down = {i for i, status in statuses.items() if status.state is NodeState.DOWN}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.store.records import Availability
+from strongroom.cluster.store.records import Availability, NodeState
 from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines
 from tests.unit.control.lab import AUDITOR, ControlLab, drafted
 
@@ -68,3 +68,14 @@ async def test_services_of_others_that_fit_nowhere_do_not_slow_inspect(lab: Cont
             run.append(lines.run)
     few, many = run
     assert many - few <= 5 * 60
+
+
+async def test_global_service_without_a_node_says_why(lab: ControlLab) -> None:
+    await lab.service("web", is_global=True, constraints=("node.name==n2",))
+    assert "the cluster has no node" in lab.services.waiting(AUDITOR, "web")
+    await lab.join("n1")
+    assert "no node satisfies node.name" in lab.services.waiting(AUDITOR, "web")
+    node_id = await lab.join("n2")
+    assert lab.services.waiting(AUDITOR, "web") == ""
+    await lab.state(node_id, NodeState.DOWN)
+    assert "start its agent" in lab.services.waiting(AUDITOR, "web")
