@@ -399,7 +399,7 @@ def _archives(args: Namespace) -> int:
     rows = response["archives"]
     print_rows(args, rows, _ARCHIVES)
     if not rows:
-        warn("this manager has exported nothing yet")
+        warn("this manager has no export files")
     if response.get("whole") is not True:
         return complain("an export file is damaged or missing; see docs/how-to/audit.md#integrity")
     return ExitCode.DONE

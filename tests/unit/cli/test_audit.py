@@ -242,7 +242,7 @@ def test_archives_name_what_is_broken_and_the_exit_code_says_it(run: Run, admin:
     assert "damaged or missing; see docs/how-to/audit.md#integrity" in done.err
     assert run("audit", "archives", "-q", "--admin-socket", admin.endpoint).out == "1.links\n"
     empty = run("audit", "archives", "--admin-socket", admin.endpoint)
-    assert (empty.code, empty.err) == (0, "strongroom: this manager has exported nothing yet\n")
+    assert (empty.code, empty.err) == (0, "strongroom: this manager has no export files\n")
 
 
 @pytest.mark.parametrize(
