@@ -29,7 +29,14 @@ def list_files(service: ServiceAssignment) -> list[HeldFile]:
     """Return a mounted service's files for an Inventory, those of one secret together."""
     return sorted(
         HeldFile(
-            service.service_id, service.name, f.secret_id, f.version, f.name, f.target, f.config
+            service.service_id,
+            service.name,
+            f.secret_id,
+            f.version,
+            f.name,
+            f.target,
+            f.config,
+            is_lapsed=f.lease_s == 0,
         )
         for f in service.files
     )

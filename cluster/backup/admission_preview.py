@@ -60,7 +60,9 @@ def _list_for_node(
 ) -> Iterator[NewDelivery]:
     assigned = assignments_of(view, NodeId(node.id), without=damaged)
     known = report or LostFiles(NodeId(node.id))
-    held = known.issued | {(f.service_id, f.secret_id, f.version) for f in known.unissued}
+    held = known.issued | {
+        (f.service_id, f.secret_id, f.version) for f in known.unissued if not f.is_lapsed
+    }
     retained = {(f.service_id, f.secret_id) for f in known.select_retained(view, assigned)}
     mounted = {service_id for service_id, _, _ in held}
 

@@ -68,7 +68,11 @@ def _add_part(lost: LostFiles, view: View, reported: Iterable[wire.HeldFile], li
     lost.unissued |= unissued.intersection(taken)
     node = view.nodes.get_intact(lost.node_id)
     if node is not None and node.record.waits and len(lost.issued) < MAX_FILES:
-        lost.issued |= {(f.service_id, f.secret_id, f.version) for f in files if f not in unissued}
+        lost.issued |= {
+            (f.service_id, f.secret_id, f.version)
+            for f in files
+            if f not in unissued and not f.is_lapsed
+        }
 
 
 def _files_in(hello: wire.Hello) -> Iterator[wire.HeldFile]:
@@ -93,6 +97,7 @@ def _with_valid_names(file: wire.HeldFile) -> wire.HeldFile:
         _valid_or_empty(check_name, file.name),
         _valid_or_empty(check_target, file.target),
         file.config,
+        file.is_lapsed,
     )
 
 

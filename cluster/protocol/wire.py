@@ -254,6 +254,8 @@ class HeldFile(msgspec.Struct, frozen=True, array_like=True, order=True):
     name: str
     target: str
     config: bool
+    is_lapsed: bool = False
+    """Whether it was wiped at the end of its lease. 0.3.0 ignores this."""
 
 
 class HeldPolicy(msgspec.Struct, frozen=True, array_like=True):

@@ -151,6 +151,9 @@ def test_file_whose_lease_ended_gets_no_older_value_before_a_decision() -> None:
         wait_until(lambda: files() == [None] * 4, "the files are wiped")
         agent.stop()
         agent.start()
+        wait_until(lambda: listed(admin), "it is listed before admission")
+        new = admin.ok("backup", "lost", "--new")
+        assert ("other:1" in new, "db-pass" in new) == (True, False)
         admit(admin)
         wait_until(lambda: agent.read("web", "other"), "what the backup has is back")
         assert files() == [None, None, b"old", None]

@@ -41,7 +41,9 @@ def test_lapsed_version_is_reported_and_never_requested(tmp_path: Path, restarts
             LapsedList(tmp_path / "list").save(state.lapsed())
             state = AssignmentState(None, [service()])
             state.adopt_lapsed(LapsedList(tmp_path / "list").load())
-        assert ("db", 2) in [(one.name, one.version) for one in state.inventory()]
+        assert ("db", 2, True) in [
+            (one.name, one.version, one.is_lapsed) for one in state.inventory()
+        ]
         apply_without_files(state, service(template(1), retained=("db",)))
         assert state.uncovered(covers) == {("id", "db"), ("id", "conf")}
         assert state.held() == ()
