@@ -81,7 +81,7 @@ def _list(args: Namespace) -> int:
     if not args.quiet and args.format != "json":
         _print_root_rotation(args, leftovers)
     if not leftovers and not args.quiet:
-        warn("nothing is left to remove or accept")
+        warn("nothing is left to remove or accept, as far as the store records who made what")
     return ExitCode.DONE
 
 
