@@ -54,9 +54,8 @@ class UseReports:
         self._removed = {int(one.name) for one in self._markers.glob("*") if one.name.isdecimal()}
         """The devices of removed mounts that programs may still have."""
         self._kept: Collection[str] = ()
-        self._link = -1
-        self._request = UseRequest(0, ())
-        self._sent = UseReport(0, {})
+        self._sent: dict[int, UseReport] = {}
+        """The last report by link, which also shows what that manager asked."""
         self._is_due = True
         self._look_at_s = 0.0
         self.follow(())
@@ -72,20 +71,22 @@ class UseReports:
 
     def respond(self, link: int, request: UseRequest, now_s: float) -> UseReport:
         """Return the present state; `report` returns its later changes."""
-        self._link, self._request = link, request
-        return self._look(now_s)
+        sent = self._sent[link] = self._look(request)
+        is_asked = any(report.uses for report in self._sent.values())
+        self._is_due, self._look_at_s = is_asked or bool(sent.without_files), now_s + PERIOD_S
+        return sent
 
     def report(self, link: int, now_s: float) -> UseReport | None:
         """Return the state if it differs from what was last sent over `link`."""
-        if link > self._link:
-            self._link, self._request, self._sent = link, UseRequest(0, ()), UseReport(0, {})
-        if link != self._link or not self._is_due or now_s < self._look_at_s:
+        if not self._is_due or now_s < self._look_at_s:
             return None
-        before = self._sent
-        return None if self._look(now_s) == before else self._sent
+        self._sent = {number: sent for number, sent in self._sent.items() if number >= link}
+        before = self._sent.get(link, UseReport(0, {}))
+        after = self.respond(link, UseRequest(before.number, tuple(before.uses)), now_s)
+        return None if after == before else after
 
-    def _look(self, now_s: float) -> UseReport:
-        asked = self._request.service_ids
+    def _look(self, request: UseRequest) -> UseReport:
+        asked = request.service_ids
         mounted = self._table.mounted
         present = {i: mounted[i].name for i in asked if i in mounted}
         uses = dict.fromkeys(asked, Use.IDLE)
@@ -98,9 +99,7 @@ class UseReports:
             deprived = sorted(set(self._find_without_files(users)))[:MAX_HELD_CONTAINERS]
         else:
             uses |= {i: self._find_given_use(name) for i, name in present.items()}
-        self._is_due, self._look_at_s = bool(asked or deprived), now_s + PERIOD_S
-        self._sent = UseReport(self._request.number, uses, tuple(deprived))
-        return self._sent
+        return UseReport(request.number, uses, tuple(deprived))
 
     def _find_use(self, service_id: str, users: MountUsers) -> Use:
         mount, service = self._table.mount_of(service_id), self._table.get_mounted(service_id)
