@@ -4,7 +4,15 @@ import asyncio
 
 import pytest
 
-from strongroom.cluster.protocol.api import exposure, nodes, restrictions, secrets, services, status
+from strongroom.cluster.protocol.api import (
+    exposure,
+    nodes,
+    previews,
+    restrictions,
+    secrets,
+    services,
+    status,
+)
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import Use
@@ -189,6 +197,14 @@ def test_each_restriction_takes_kept_files_for_good(seed):
 
     async def story(cluster):
         web = await keeping(cluster)
+        for preview in (
+            previews.preview_node(web.home, body=nodes.NodeChange(availability="drain")),
+            restrictions.preview_reservation(web.home, body=change("team=red", is_on=True)),
+            restrictions.preview_confinement(
+                "db", body=change(f"node.name!={web.home}", is_on=True)
+            ),
+        ):
+            assert [task["node"] for task in (await web.send(preview))["tasks"]] == [web.home]
         for restrict in (drain, reserve, confine, constrain):
             for is_on in (True, False):
                 await restrict(web, is_on)

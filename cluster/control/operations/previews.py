@@ -15,6 +15,7 @@ from strongroom.cluster.control.operations.secrets import SECRETS, Secrets, with
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.requests import R, RequestContext, Requests
+from strongroom.cluster.control.rules.claims import kept_tasks
 from strongroom.cluster.control.rules.constraints import parse_constraint, unfit
 from strongroom.cluster.control.rules.restrictions import confined_secrets, explain_refusal
 from strongroom.cluster.protocol.api import previews as api
@@ -116,6 +117,7 @@ def _excluded_services(view: View, node: NodeRecord) -> Iterator[ServiceRecord]:
     tasks = {
         str(task.record.service_id): task.record for task in view.tasks_of_node(NodeId(node.id))
     }
+    tasks |= {task.service_id: task for task in kept_tasks(view) if task.node_id == node.id}
     for service in (stored.record for stored in view.services.intact(frozenset(tasks))):
         secrets = confined_secrets(view, service.spec)
         if (held := view.holds.spec(tasks[service.id])) is not None:

@@ -12,6 +12,7 @@ from strongroom.cluster.control.operations.nodes import get_node
 from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
+from strongroom.cluster.control.rules.claims import kept_tasks
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.reserved_labels import tagged_services
 from strongroom.cluster.control.rules.restrictions import (
@@ -98,6 +99,7 @@ def _reserve(
     require_format(view, FORMAT_3, "reserving a node")
     node = replace(before, reserved_for=labels)
     ids = frozenset(task.record.service_id for task in view.tasks_of_node(NodeId(node.id)))
+    ids |= {task.service_id for task in kept_tasks(view) if task.node_id == node.id}
     services = (one.record for one in view.services.intact(ids))
     leaving = [(service, node) for service in services if not accepts(node, service.spec.labels)]
     tagged = tagged_services(view, set(labels) - set(before.reserved_for))
@@ -164,8 +166,10 @@ def _tasks_with(view: View, secret: SecretRecord) -> Iterator[tuple[ServiceRecor
     receipts = (one.record for one in view.receipts_of_secret(SecretId(secret.id)))
     holding = {task_id(r.service_id, r.node_id): r.service_id for r in receipts if not r.dropped_at}
     service_ids = view.service_ids_with_secret(secret.id).union(holding.values())
+    kept = kept_tasks(view)
     for service in (one.record for one in view.services.intact(service_ids)):
-        for task in (one.record for one in view.tasks_of_service(ServiceId(service.id))):
+        placed = (one.record for one in view.tasks_of_service(ServiceId(service.id)))
+        for task in (*placed, *(one for one in kept if one.service_id == service.id)):
             held = view.holds.spec(task)
             references = (*service.spec.references, *(held.spec.references if held else ()))
             if task.id in holding or any(one.secret_id == secret.id for one in references):

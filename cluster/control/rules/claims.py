@@ -92,6 +92,11 @@ def reported_claims(view: View) -> list[Claim]:
     ]
 
 
+def kept_tasks(view: View) -> list[TaskRecord]:
+    """Return the ended tasks whose files a ready node keeps, for previews of restrictions."""
+    return [claim.as_task() for claim in reported_claims(view)]
+
+
 def _claims_in(view: View, histories: Iterable[Stored[TaskHistoryRecord]]) -> Iterator[Claim]:
     for history in histories:
         if (service := view.services.get_intact(history.record.id)) is not None:

@@ -96,7 +96,8 @@ async def test_drained_node_cannot_claim_its_task_back(lab, monkeypatch, checks)
         monkeypatch.setattr(module, "is_permitted", lambda *_: True)
     home, other = await move(lab)
     await lab.nodes.update(lab.context(), "home0", add_labels={}, availability=Availability.DRAIN)
-    async with reporting(lab, home, Use.RUNNING), reporting(lab, other, Use.IDLE):
+    async with reporting(lab, home, Use.RUNNING) as (_, sent), reporting(lab, other, Use.IDLE):
+        assert len(sent.services) == (0 if checks else 1)
         assert placed(lab) == {other if checks else home}
 
 
