@@ -31,9 +31,12 @@ log = structlog.get_logger(__name__)
 
 SESSION_PATH = "/v1/session"
 OPEN_TIMEOUT_S = 10.0
+QUICK_OPEN_TIMEOUT_S = 1.5
 SEND_TIMEOUT_S = 5.0
-CLOSE_TIMEOUT_S = 2.0
-PING_PERIOD_S = 10.0
+CLOSE_TIMEOUT_S = 1.0
+PING_PERIOD_S = 4.0
+PING_TIMEOUT_S = 8.0
+"""With the period and the close, a manager that has gone silent is left within 13 s."""
 EARLY_PAUSE_S = 60.0
 """The pause between renewals of a certificate that is not valid yet."""
 _QUEUE_LENGTH = 4
@@ -190,6 +193,7 @@ class Links:
         self._turn: list[str] = []
         """The managers to try, the next one last."""
         self._tried = ""
+        self._quick_attempts = 0
 
     def open(self, delay_s: float = 0.0) -> None:
         """Open a link to the next manager after `delay_s`; Connected or Closed(None) follows."""
@@ -275,7 +279,7 @@ class Links:
         log.info("link.opened", link=number, manager=address)
         await self.events.put(Connected(number))
         try:
-            await self._read(number, connection)
+            await self._read(number, connection, address)
         finally:
             self._links.pop(number, None)
             connection.transport.abort()
@@ -301,10 +305,10 @@ class Links:
             compression=None,  # frame sizes would reveal how well a value compresses
             max_size=wire.MAX_MESSAGE_BYTES,
             max_queue=_QUEUE_LENGTH,
-            open_timeout=OPEN_TIMEOUT_S,
+            open_timeout=self._take_open_timeout_s(),
             close_timeout=CLOSE_TIMEOUT_S,
             ping_interval=PING_PERIOD_S,
-            ping_timeout=PING_PERIOD_S,
+            ping_timeout=PING_TIMEOUT_S,
             proxy=None,  # ignore proxy variables of the environment
             user_agent_header=None,
             logger=_SILENT,
@@ -347,7 +351,7 @@ class Links:
             log.info("identity.returned")
         return self.identity
 
-    async def _read(self, number: int, connection: ClientConnection) -> None:
+    async def _read(self, number: int, connection: ClientConnection, address: str) -> None:
         try:
             async for frame in connection:
                 if not isinstance(frame, bytes):
@@ -359,11 +363,26 @@ class Links:
                     # chose it.
                     session_id = message.session_id if is_id(message.session_id) else ""
                     log.info("session.opened", link=number, session_id=session_id)
+                elif isinstance(message, wire.Lease):
+                    self._note_serving(address)
                 await self.events.put(Received(number, message))
         except (WebSocketException, OSError):
             return
         except ClusterError as error:
             log.warning("link.malformed", link=number, code=error.code)
+
+    def _note_serving(self, address: str) -> None:
+        """Prepare for the loss of this manager: all others are tried before it.
+
+        Of five managers, a second one may be silent too, and must not use up the lease.
+        """
+        self.failure, self._turn, self._tried = "", [], address
+        minority = (len(self._managers or self.identity.managers) - 1) // 2
+        self._quick_attempts = minority - 1
+
+    def _take_open_timeout_s(self) -> float:
+        self._quick_attempts -= 1
+        return QUICK_OPEN_TIMEOUT_S if self._quick_attempts >= 0 else OPEN_TIMEOUT_S
 
     def _next_manager(self) -> str:
         """Return each manager once in random order, then again in another order.

@@ -21,6 +21,8 @@ from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import FileSpec, Inserted
 
 _REQUESTS_PER_LEASE: Final = 3
+_OPEN_REQUESTS: Final = 64
+"""Limit of the requests that are remembered; a link stays open through an outage of any length."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +65,7 @@ class Lease:
         """Record a request sent over `link` now, and return its number."""
         self._number += 1
         self._asked[self._number] = (link, now_s)
+        self._asked.pop(self._number - _OPEN_REQUESTS, None)
         self._newest_s[link] = now_s
         return self._number
 
@@ -88,9 +91,12 @@ class Lease:
         return newest_s is None or now_s >= newest_s + lease_s / _REQUESTS_PER_LEASE
 
     def is_unanswered(self, link: int, lease_s: float, now_s: float) -> bool:
-        """Return whether a request over `link` has had no answer for two thirds of a lease."""
+        """Return whether a request over `link` has had no answer for a third of a lease.
+
+        The last third then remains to find another manager.
+        """
         oldest = min((sent for on, sent in self._asked.values() if on == link), default=now_s)
-        return now_s - oldest >= lease_s * (1 - 1 / _REQUESTS_PER_LEASE)
+        return now_s - oldest >= lease_s / _REQUESTS_PER_LEASE
 
     def forget(self, link: int) -> None:
         """Drop the requests sent over a link that is gone."""

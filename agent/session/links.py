@@ -1,7 +1,8 @@
 """Tracks a session's links: the current one, its successor, renewal, and reconnecting (pure).
 
-The successor is the link that is opened with a renewed certificate. `agent.session.session` handles
-the messages and has the theory of operation. Must not read a clock, draw randomness or do any IO.
+The successor is the link that is opened with a renewed certificate, or in search of a manager that
+serves. `agent.session.session` handles the messages and has the theory of operation. Must not read
+a clock, draw randomness or do any IO.
 """
 
 from collections.abc import Callable
@@ -15,6 +16,7 @@ from strongroom.cluster.protocol import templates
 from strongroom.cluster.protocol.wire import (
     FORMAT,
     INVENTORY,
+    MAJORITY,
     PARTS,
     SIGNED_IMAGES,
     USE,
@@ -54,6 +56,8 @@ class Link:
     received: RevisionPair | None = None
     """The revision that the next Delta must build on; None before the first Snapshot."""
     resyncs: int = 0
+    is_cut_off: bool = False
+    """Whether the manager has reported that it has no majority."""
     on_change_results: bool = False
     """Whether the manager accepts OnChangeResult."""
     capabilities: tuple[str, ...] = ()
@@ -96,7 +100,14 @@ class HelloFacts:
             renders=True,
             renews_early=True,
             names=held.names,
-            capabilities=(PARTS, INVENTORY, USE, *sorted(templates.CAPABILITIES), *enforced),
+            capabilities=(
+                PARTS,
+                INVENTORY,
+                USE,
+                MAJORITY,
+                *sorted(templates.CAPABILITIES),
+                *enforced,
+            ),
             held_parts=held_parts,
             size_bytes=self.size_bytes,
             assignments_bytes=self.assignments_bytes,
@@ -105,11 +116,13 @@ class HelloFacts:
 
 @dataclass(slots=True)
 class Renewal:
-    """A certificate renewal: first requested, then waiting for a link with the new certificate."""
+    """The replacement of the current link; a certificate renewal begins with a request."""
 
     asked_until_s: float | None = None
     successor_at_s: float | None = None
     successor: int | None = None
+    has_certificate: bool = False
+    """Whether a new certificate needs the successor, even if the current link serves."""
 
     @property
     def is_under_way(self) -> bool:
@@ -202,11 +215,20 @@ class SessionLinks:
         """Make `link` the current one and close the previous one, which is no longer needed."""
         if link.number == self._number:
             return []
+        reason = "renewed" if self.renewal.has_certificate else "another manager serves"
         old, self._number, self.renewal = self._number, link.number, Renewal()
         if old is None or self._links.pop(old, None) is None:
             return []
         self._lease.forget(old)
-        return [effects.Close(old, "renewed")]
+        return [effects.Close(old, reason)]
+
+    def search(self, now_s: float, *, is_needed: bool) -> None:
+        """Try other managers beside the current link, or stop trying."""
+        renewal = self.renewal
+        if is_needed and len(self._links) == 1 and renewal.successor_at_s is None:
+            renewal.successor_at_s = now_s
+        elif not (is_needed or renewal.has_certificate):
+            renewal.successor_at_s = None
 
     def tick_renewal(self, now_s: float) -> _Todo:
         """Drop a certificate request that got no answer in time; open the successor when due."""
@@ -222,15 +244,11 @@ class SessionLinks:
         """Remove a link, and reconnect unless another link remains."""
         del self._links[number]
         self._lease.forget(number)
-        if number == self.renewal.successor:
-            self.renewal = Renewal(successor_at_s=now_s + self.backoff.next_s())
-            return []
-        self._number, self.renewal.asked_until_s = None, None
-        if self.renewal.successor is not None:
-            self._number, self.renewal = self.renewal.successor, Renewal()
-            return []
-        self.renewal = Renewal()
-        return self._lost(reason, now_s)
+        if number != self._number:
+            self.renewal.successor = None
+            return self._lost(reason, now_s)
+        self._number, self.renewal = max(self._links, default=None), Renewal()
+        return [] if self._links else self._lost(reason, now_s)
 
     def _lost(self, reason: str, now_s: float) -> _Todo:
         if self._links:

@@ -3,8 +3,8 @@
 Theory of operation
 -------------------
 A *link* is one WebSocket to one manager, identified by a number. There is one current link. While
-the certificate is renewed there is also a successor, which becomes current when its first Snapshot
-is accepted. The phases of a link:
+the certificate is renewed, or the manager has no majority or grants no lease, there is also a
+successor, which becomes current when its first Snapshot is accepted. The phases of a link:
 
     OPENING    --Welcome-->   SYNCING    --Snapshot-->   STREAMING   --Resync sent-->   SYNCING
 
@@ -67,6 +67,8 @@ from strongroom.cluster.protocol.wire import RevisionPair, ServiceAssignment, Se
 
 RETRY_FAILED_S: Final = 15.0
 RENEWAL_RETRY_S: Final = 30.0
+OLDER_MANAGER_LEASE_S: Final = 18.0
+"""A manager that does not report a lost majority gets requests as if the lease were this short."""
 _INCOMPLETE: Final = "a manifest is incomplete"
 
 _Todo = list[effects.Effect]
@@ -287,6 +289,10 @@ class Session:
     def _managers(self, _link: Link, message: wire.Managers, _now_s: float) -> _Todo:
         return [effects.StoreManagers(message.managers, message.join_addresses)]
 
+    def _note_majority(self, link: Link, message: wire.MajorityState, now_s: float) -> _Todo:
+        link.is_cut_off = message.is_lost
+        return [] if message.is_lost else [self._ask_lease(link, now_s)]
+
     def _stage(self, link: Link, message: wire.Values, now_s: float) -> _Todo:
         link.waits_until_s = now_s + ANSWER_LIMIT_S
         self._holdings.stage(staged(message, link.suite, link.session_id))
@@ -348,7 +354,7 @@ class Session:
     def _certificate(self, link: Link, message: wire.Certificate, now_s: float) -> _Todo:
         if self._links.renewal.asked_until_s is None or not self._links.is_current(link):
             return []
-        self._links.renewal = Renewal(successor_at_s=now_s + ANSWER_LIMIT_S)
+        self._links.renewal = Renewal(successor_at_s=now_s + ANSWER_LIMIT_S, has_certificate=True)
         return [effects.StoreCertificate(message), effects.OpenSuccessor()]
 
     def _service_certificate(
@@ -462,8 +468,11 @@ class Session:
         if link.phase is Phase.OPENING:
             return []
         lease_s = min(link.lease_s, self._holdings.shortest_lease_s())
-        if self._lease.is_unanswered(link.number, lease_s, now_s):
-            return self._links.leave(link, "the lease is not renewed", now_s)
+        if wire.MAJORITY not in link.capabilities:
+            lease_s = min(lease_s, OLDER_MANAGER_LEASE_S)
+        if self._links.is_current(link):
+            is_silent = self._lease.is_unanswered(link.number, lease_s, now_s)
+            self._links.search(now_s, is_needed=link.is_cut_off or is_silent)
         if self._lease.is_due(link.number, lease_s, now_s):
             return [self._ask_lease(link, now_s)]
         return []
@@ -485,6 +494,7 @@ class Session:
     _WELCOMED: ClassVar[_Table] = {
         **_ALWAYS,
         wire.Managers: _managers,
+        wire.MajorityState: _note_majority,
         wire.Values: _stage,
         wire.ManifestPart: _collect_part,
         wire.Snapshot: _snapshot,

@@ -10,8 +10,8 @@ limits and certificates do not apply there.
 
 import asyncio
 import hashlib
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 from urllib.parse import quote
@@ -33,7 +33,7 @@ from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.control.rules.authorities import must_renew
-from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
+from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NoQuorum
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import Revision, is_id
 from strongroom.cluster.store.records import ManagerState
@@ -95,6 +95,23 @@ class Edge:
     async def principal(self, request: Request) -> Principal:
         """Wait until this manager has caught up, and return the caller with their current
         rights."""
+        if self.store.majority.is_lost:
+            self._refuse_operator(request)
+        return await self.last_known_principal(request)
+
+    def _refuse_operator(self, request: Request) -> None:
+        """Raise NoQuorum for an operator: the majority may have changed the records, and may have
+        removed or added this operator."""
+        caller = caller_of(request.scope)
+        if caller is None or caller.identity.kind is not Kind.OPERATOR:
+            return
+        with suppress(ClusterError):
+            principal_of(caller, self.store.view)  # only a known operator learns where to go on
+            request.scope[MANAGERS] = _list_managers(self.store.view)
+        raise NoQuorum
+
+    async def last_known_principal(self, request: Request) -> Principal:
+        """Return the caller even without a majority, for a read of this manager's own state."""
         await self.catch_up(request)
         address = request.client.host if request.client else "unknown"
         principal = principal_of(caller_of(request.scope), self.store.view, address)
@@ -148,10 +165,19 @@ class Edge:
             "request-digest", hashlib.sha256(content).hexdigest()
         ).hex()
 
-    def waiting(self, principal: Principal, wait_s: float) -> AbstractContextManager[None]:
-        """Reserve a slot for a long poll while the block runs; none is needed without a wait."""
+    @asynccontextmanager
+    async def waiting(self, principal: Principal, wait_s: float) -> AsyncIterator[None]:
+        """Reserve a slot for a long poll while the block runs; none is needed without a wait.
+
+        The wait ends with NoQuorum when this manager is cut off, so the client tries another one.
+        """
         busy = "too many requests are waiting on this manager; try again later, or without `wait`"
-        return self._waiting.held(principal, busy) if wait_s else nullcontext()
+        if not wait_s:
+            yield
+            return
+        with self._waiting.held(principal, busy):
+            async with self.store.majority.required():
+                yield
 
     async def catch_up(self, request: Request) -> None:
         """Wait until this manager has the revision that the caller has seen: read-your-writes on
@@ -188,7 +214,7 @@ def labels_of(pairs: Sequence[str]) -> dict[str, str]:
 class LocalEdge(Edge):
     """The edge of the admin socket, whose callers are all local root."""
 
-    async def principal(self, request: Request) -> Principal:
+    async def last_known_principal(self, request: Request) -> Principal:
         """Wait until this manager has caught up, and return local root."""
         await self.catch_up(request)
         self.store.view.cluster.check()  # no response can be given without the incarnation

@@ -165,6 +165,10 @@ class Router(APIRouter):
         """Register a handler that gets the authenticated caller."""
         return self._register(operation, self._principal, self._edge)
 
+    def read_own_state(self, operation: Operation[P, R]) -> Register[Principal, P, R | Result[R]]:
+        """Register a handler as `read` does, which also responds without a majority."""
+        return self._register(operation, self._last_known_principal, self._edge)
+
     def read_file(self, operation: Operation[P, bytes]) -> Register[Principal, P, Response]:
         """Register a handler that gets the authenticated caller and returns a file."""
         return self._register(operation, self._principal, self._edge)
@@ -196,6 +200,9 @@ class Router(APIRouter):
 
     def _principal(self, request: Request) -> Awaitable[Principal]:
         return self._require_edge().principal(request)
+
+    def _last_known_principal(self, request: Request) -> Awaitable[Principal]:
+        return self._require_edge().last_known_principal(request)
 
     def _context(self, request: Request) -> Awaitable[RequestContext]:
         return self._require_edge().context(request)

@@ -38,7 +38,7 @@ def routes(
     async def admit_node(
         context: RequestContext, name: str, *, wait: float = 0.0
     ) -> Result[enrolment_api.AdmittedNode]:
-        with edge.waiting(context.principal, wait):
+        async with edge.waiting(context.principal, wait):
             await enrolment.wait_for_call(context.principal, name, wait)
         return await enrolment.admit_node(context, name)
 

@@ -150,11 +150,11 @@ def routes(
     """Return the routes for running the cluster."""
     router = Router(edge)
 
-    @router.read(status_api.read_status)
+    @router.read_own_state(status_api.read_status)
     async def read_status(principal: Principal) -> status_api.Status:
         return await status.read(principal)
 
-    @router.read(manager_api.list_managers)
+    @router.read_own_state(manager_api.list_managers)
     async def list_managers(principal: Principal) -> manager_api.ManagerList:
         return {"managers": await status.managers(principal)}
 
@@ -266,7 +266,7 @@ def unlock_key_routes(edge: Edge, keys: UnlockKeys) -> Router:
 
     @router.read(key_api.list_unlock_keys)
     async def list_unlock_keys(principal: Principal, *, wait: float = 0.0) -> key_api.UnlockKeyList:
-        with edge.waiting(principal, wait):
+        async with edge.waiting(principal, wait):
             return await long_poll(
                 edge.store.view, lambda: keys.list(edge.current(principal)), _is_everywhere, wait
             )

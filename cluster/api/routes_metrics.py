@@ -22,7 +22,7 @@ def routes(edge: Edge, requests: Requests, read: Read) -> Router:
 
     @router.file(api.read_metrics)
     async def read_metrics(request: Request) -> Response:
-        principal = await edge.principal(request)
+        principal = await edge.last_known_principal(request)
         requests.check(principal, Action.METRICS_READ, Resource("metrics"))
         return _text(await read())
 

@@ -180,7 +180,7 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
     async def inspect_rotation(
         principal: Principal, name: str, *, wait: float = 0.0, operation: str = ""
     ) -> rotations.RotationStatus:
-        with edge.waiting(principal, wait):
+        async with edge.waiting(principal, wait):
             return await long_poll(
                 edge.store.view,
                 lambda: scheduled.inspect(edge.current(principal), name, operation),

@@ -150,7 +150,7 @@ def rollout_routes(edge: Edge, rollouts: RolloutStatus, actions: RolloutActions)
             stepwise = progress["policy"] is not None and after is not None
             return progress["done"] or (stepwise and progress["step"] != after)
 
-        with edge.waiting(principal, wait):
+        async with edge.waiting(principal, wait):
             return await long_poll(
                 edge.store.view,
                 lambda: rollouts.inspect(edge.current(principal), rollout_id, since),

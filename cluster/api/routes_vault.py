@@ -17,7 +17,7 @@ from strongroom.cluster.control.operations.secrets import Secrets
 from strongroom.cluster.control.pages import Paging
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.protocol.api.secrets import Secret
-from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied
+from strongroom.cluster.protocol.errors import ClusterError, NoQuorum, NotFound, PermissionDenied
 
 _MOUNT: Final = {"type": "kv", "path": "secret/", "options": {"version": "2"}}
 _METADATA_ONLY: Final = (
@@ -32,7 +32,10 @@ def routes(edge: Edge, secrets: Secrets) -> Router:
 
     async def answer(request: Request) -> Response:
         """Respond as Vault does, also to errors."""
-        principal = await edge.principal(request)
+        try:
+            principal = await edge.principal(request)
+        except NoQuorum as error:
+            return json_response({"errors": [error.message]}, error.status)
         try:
             data = _read(secrets, principal, request.method, request.url.path)
         except ClusterError as error:

@@ -2,7 +2,8 @@
 
 Wakes the sessions that a change affects. Writes a node's status record when its session opens, and
 when it has had none for `DOWN_AFTER_S`. A node that fails over opens its next session within a
-second, so a closed session alone does not mean that the node is down.
+second, so a closed session alone does not mean that the node is down. If the record of a connected
+node says that it is down, or names a session that its agent has abandoned, it is written again.
 
 Two agents with one identity run after a machine was cloned. If a session opens while another agent
 of the node has one, that agent gets its assignments again. If it responds, both run. The record
@@ -13,6 +14,7 @@ lacks.
 """
 
 import asyncio
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
@@ -86,6 +88,10 @@ class Presence:
     manager_id: ManagerId
     _sessions: dict[NodeId, list["AgentSession"]] = field(default_factory=dict)
     _gone_since: dict[NodeId, float] = field(default_factory=dict)
+    _statuses: dict[str, NodeStatusRecord] = field(default_factory=dict)
+    """What each open session has recorded, by its id."""
+    _doubted: dict[str, tuple[NodeStatusRecord, int]] = field(default_factory=dict)
+    """By session id: the record that contradicts it, and its count of messages at that time."""
     _later: dict[NodeId, Incarnation] = field(default_factory=dict)
     """The incarnations that nodes say they obey, where this manager's is not later."""
     acks: AckWatch = field(init=False)
@@ -117,19 +123,19 @@ class Presence:
             serial=session.serial if has_format_2 else "",
             checks_images=session.checks_images if self.store.view.format >= FORMAT_3 else None,
         )
+        await self.store.update(partial(self._write_ready, session, status))
+        self._statuses[session.session_id] = status
 
-        def decide(view: View) -> Write:
-            before = view.node_statuses.get(status.id)
-            if self.store.keyring.format < FORMAT_2:
-                return _write(before, status)
-            seen = before.record if before is not None else None
-            lost = seen.lost if seen is not None else ()
-            # A new session does not show that the node applies anything.
-            since = seen.unacknowledged_since if seen and seen.state is NodeState.READY else None
-            after = msgspec.structs.replace(status, lost=lost, unacknowledged_since=since)
-            return _write(before, self.lost.with_lost_versions(after, session.lost))
-
-        await self.store.update(decide)
+    def _write_ready(self, session: "AgentSession", status: NodeStatusRecord, view: View) -> Write:
+        before = view.node_statuses.get(status.id)
+        if self.store.keyring.format < FORMAT_2:
+            return _write(before, status)
+        seen = before.record if before is not None else None
+        lost = seen.lost if seen is not None else ()
+        # A new session does not show that the node applies anything.
+        since = seen.unacknowledged_since if seen and seen.state is NodeState.READY else None
+        after = msgspec.structs.replace(status, lost=lost, unacknowledged_since=since)
+        return _write(before, self.lost.with_lost_versions(after, session.lost))
 
     async def advance_revision(self, node_id: NodeId) -> None:
         """Write a node's status again, unchanged, so that its next manifest has a new revision."""
@@ -142,6 +148,7 @@ class Presence:
 
     def closed(self, session: "AgentSession") -> None:
         """Remove a session; its node stays ready for another `DOWN_AFTER_S`."""
+        self._statuses.pop(session.session_id, None)
         sessions = self._sessions.get(session.node_id, [])
         if session in sessions:
             sessions.remove(session)
@@ -242,10 +249,8 @@ class Presence:
                 is_other = False
             elif newest is not None:
                 is_other = session.agent != newest.agent
-            elif after.agent:
-                is_other = _digest(session.agent) != after.agent
             else:
-                is_other = session.agent[:1] != (after.boot_id,)
+                is_other = not _is_same_agent(session, after)
             if is_other and not after.rival and after.state is NodeState.READY:
                 session.repeat(is_probe=True)
             elif was_contested:
@@ -272,11 +277,15 @@ class Presence:
                 await self.store.update(partial(_with_image_check, session))
 
     async def run(self) -> None:
-        """Mark nodes down that left this manager and opened no session on any other."""
+        """Keep the status records in line with the sessions of this manager."""
         while True:
             await asyncio.sleep(SWEEP_S)
+            if self.store.majority.is_lost:
+                self._gone_since.clear()  # no node can open a session meanwhile
+                continue
             try:
                 await self._sweep()
+                await self._reconcile()
                 await self._settle_rivals()
                 await self.lost.resume_rotations()
                 await self.record_image_checks()
@@ -284,7 +293,51 @@ class Presence:
             except ClusterError as error:
                 log.warning("presence.sweep_postponed", code=error.code)
 
+    async def _reconcile(self) -> None:
+        """Record connected nodes as ready again, once their agents have sent another message.
+
+        An open connection alone proves nothing: its agent may have lost it and moved on.
+        """
+        earlier, self._doubted = self._doubted, {}
+        confirmed = []
+        for session, record in self._contradicted_sessions():
+            seen, received = earlier.get(session.session_id, (None, 0))
+            if seen != record:
+                received = session.received
+                session.request_message()
+            self._doubted[session.session_id] = (record, received)
+            if session.received > received:
+                confirmed.append(self._record_again(session, record))
+        await asyncio.gather(*confirmed)
+
+    def _contradicted_sessions(self) -> Iterator[tuple["AgentSession", NodeStatusRecord]]:
+        """Yield the newest session of each node whose record is down, or of another session."""
+        for node_id, (*_, session) in self._sessions.items():
+            stored = self.store.view.node_statuses.get_intact(node_id)
+            if stored is None or session.session_id not in self._statuses:
+                continue
+            record = stored.record
+            if record.state is not NodeState.READY or (
+                record.session_id != session.session_id
+                and not record.rival
+                and _is_same_agent(session, record)
+            ):
+                yield session, record
+
+    async def _record_again(self, session: "AgentSession", wrong: NodeStatusRecord) -> None:
+        def decide(view: View) -> Write | None:
+            stored = view.node_statuses.get(session.node_id)
+            status = self._statuses.get(session.session_id)
+            if status is None or stored is None or stored.record != wrong:
+                return None
+            status = msgspec.structs.replace(status, since=self.clock.now_s())
+            return self._write_ready(session, status, view)
+
+        await self.store.update(decide)
+        session.wake()  # it writes the report of its container engine again
+
     async def _sweep(self) -> None:
+        """Mark nodes down that left this manager and opened no session on any other."""
         now = self.clock.monotonic_s()
         ours = {
             NodeId(stored.record.id): stored.record
@@ -301,6 +354,12 @@ class Presence:
             elif now - self._gone_since[node_id] >= DOWN_AFTER_S:
                 await mark_down(self.store, ours[node_id], self.clock)
                 del self._gone_since[node_id]
+
+
+def _is_same_agent(session: "AgentSession", status: NodeStatusRecord) -> bool:
+    if status.agent:
+        return _digest(session.agent) == status.agent
+    return session.agent[:1] == (status.boot_id,)
 
 
 def _digest(agent: tuple[object, ...]) -> str:

@@ -5,6 +5,8 @@ requests). The *pusher* waits for a change that affects the node and delivers it
 receipts, waits for a barrier, decides again from the view at that revision, and only then opens and
 sends values. So all that is sent is authorised by the state after the request. Source: ADR 0006,
 docs/explanation/sessions.md.
+
+A third task sends the agent to the other managers when this one is cut off from the majority.
 """
 
 import asyncio
@@ -51,6 +53,7 @@ from strongroom.cluster.protocol.errors import (
     Conflict,
     Evicted,
     IntegrityError,
+    NoQuorum,
     PermissionDenied,
     SessionExpired,
     TransactionTooLarge,
@@ -124,6 +127,8 @@ class AgentSession:
     """Whether the agent enforces signing policies."""
     lost: LostFiles = field(init=False)
     """The node's files that a restored store did not deliver."""
+    received: int = 0
+    """The number of messages since the Hello; a new one shows that the agent is still there."""
     _probe: bool = False
     """Whether an ack of the next manifest means that two agents run with the node's identity."""
     _sent: dict[str, wire.ServiceAssignment] = field(default_factory=dict)
@@ -157,6 +162,7 @@ class AgentSession:
     _wake: asyncio.Event = field(default_factory=asyncio.Event)
     _wiped: asyncio.Event = field(default_factory=asyncio.Event)
     _renewals: int = 0
+    _is_message_wanted: bool = False
     _health: HealthNotes = field(init=False)
     _logs: LogCalls = field(default_factory=LogCalls)
     _manifest_due: bool = False
@@ -183,6 +189,11 @@ class AgentSession:
         self._probe |= is_probe
         self.wake()
 
+    def request_message(self) -> None:
+        """Have the agent send a lease request now; an older agent sends it when it is due."""
+        self._is_message_wanted = wire.MAJORITY in self._abilities.capabilities
+        self.wake()
+
     async def fetch_logs(
         self, service_id: ServiceId, tail: int, after_s: float | None
     ) -> wire.LogChunk:
@@ -193,13 +204,14 @@ class AgentSession:
         """Serve the session until the connection ends or the node is evicted."""
         hello = await self._open()
         try:
-            await self.parts.presence.opened(self, hello)
+            async with self.parts.store.majority.required():
+                await self.parts.presence.opened(self, hello)
             self.wake()
             async with asyncio.TaskGroup() as group:
-                reader = group.create_task(self._read())
-                pusher = group.create_task(self._push())
-                done, _ = await asyncio.wait((reader, pusher), return_when=asyncio.FIRST_COMPLETED)
-                for task in {reader, pusher} - done:
+                jobs = (self._read(), self._push(), self._report_majority())
+                tasks = [group.create_task(job) for job in jobs]
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                for task in tasks:
                     task.cancel()
         except* (SessionExpired, Evicted) as group_error:
             log.info(
@@ -250,7 +262,7 @@ class AgentSession:
                 join_addresses=managers.join_addresses,
                 suite=self._recipient.suite,
                 on_change_results=True,
-                capabilities=(wire.PARTS, wire.ENGINE_REPORTS, wire.USE),
+                capabilities=(wire.PARTS, wire.ENGINE_REPORTS, wire.USE, wire.MAJORITY),
             )
         )
         hello = await self._receive_held(hello)
@@ -289,11 +301,27 @@ class AgentSession:
             held |= dict.fromkeys(assigned.intersection(part.held))
         return msgspec.structs.replace(hello, held=tuple(held))
 
+    async def _report_majority(self) -> None:
+        """Tell the agent when the majority is lost or back.
+
+        Ends a session that has delivered nothing yet, and that of an older agent, which tries
+        another manager only after this one has refused it.
+        """
+        majority = self.parts.store.majority
+        while True:
+            await majority.wait_until_lost()
+            if self._base is None or wire.MAJORITY not in self._abilities.capabilities:
+                raise NoQuorum
+            await self.link.send(wire.MajorityState(is_lost=True))
+            await majority.wait_until_reached()
+            await self.link.send(wire.MajorityState(is_lost=False))
+
     # --- reader ---
 
     async def _read(self) -> None:
         while True:
             message = await self.link.receive()
+            self.received += 1
             self._require_own_certificate()
             match message:
                 case wire.Ack() as ack:
@@ -422,6 +450,9 @@ class AgentSession:
             await self._wake.wait()
             self._wake.clear()
             self._require_own_certificate()
+            if self._is_message_wanted:
+                self._is_message_wanted = False
+                await self.link.send(wire.MajorityState(self.parts.store.majority.is_lost))
             try:
                 await self._deliver()
                 self.parts.store.view.suspensions.resume_deliveries(self.node_id)

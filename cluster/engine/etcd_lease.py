@@ -37,6 +37,8 @@ ROLL_S = 60
 """How long a lease accepts new request ids; a short time limits how many expire at once."""
 MARGIN_S = 60
 CALL_S = 2.0
+WRITE_S: Final = 8.0
+"""The time limit of a campaign's writes, which wait for the disks of a majority."""
 SHORTEST_TTL_S = 2
 RETRY_S: Final = 0.2
 RECHECK_S: Final = 5.0
@@ -72,7 +74,7 @@ class RollingLease:
 
 async def grant(channel: EtcdChannel, ttl_s: int) -> int:
     """Return a new lease's id. Raises AioRpcError."""
-    reply = await channel.ask(LEASE_GRANT, pb.LeaseGrantRequest(TTL=ttl_s), timeout_s=CALL_S)
+    reply = await channel.ask(LEASE_GRANT, pb.LeaseGrantRequest(TTL=ttl_s), timeout_s=WRITE_S)
     return reply.ID
 
 
@@ -104,6 +106,10 @@ class EtcdDuty:
         """The compare that fails once the duty is lost."""
         return self._guard
 
+    def confirm(self, revision: int) -> None:
+        """Record the revision at which the duty's key was written."""
+        self._guard = Held(self._guard.key, revision)
+
     @property
     def is_over(self) -> bool:
         """Whether the duty was lost or resigned."""
@@ -126,7 +132,8 @@ class EtcdDuty:
     async def _keep(self) -> None:
         """Renew the lease three times per TTL, until it is gone or a renewal is too late."""
         try:
-            pause_s = self._ttl_s / 3
+            # The time that the grant took is part of the first third.
+            pause_s = max(0.0, self._until_s - self._clock.boottime_s() - self._ttl_s * 2 / 3)
             while (left_s := self._until_s - self._clock.boottime_s()) > 0:
                 await asyncio.sleep(min(pause_s, left_s))
                 sent_s = self._clock.boottime_s()
@@ -192,16 +199,18 @@ class EtcdCampaigns:
             return None
         sent_s = self._clock.boottime_s()
         lease = await grant(self._channel, ttl_s)
+        # Renewals begin now: on slow disks the lease could end before the key is written.
+        duty = EtcdDuty(self._channel, self._clock, Held(name, 0), lease, ttl_s, sent_s)
         revision = None
         try:
             revision = await self._take(name, holder, lease)
         finally:
             if revision is None:
-                await revoke(self._channel, lease)
+                await duty.resign()
         if revision is None:
             return None
-        guard = Held(name, revision)
-        return EtcdDuty(self._channel, self._clock, guard, lease, ttl_s, sent_s)
+        duty.confirm(revision)
+        return duty
 
     async def _take(self, name: bytes, holder: str, lease: int) -> int | None:
         """Return the revision at which this process took the duty, None if another holds it."""
@@ -215,7 +224,7 @@ class EtcdCampaigns:
             success=[pb.RequestOp(request_put=put)],
             failure=[pb.RequestOp(request_range=pb.RangeRequest(key=key))],
         )
-        reply = await self._channel.ask(TXN, request, timeout_s=CALL_S)
+        reply = await self._channel.ask(TXN, request, timeout_s=WRITE_S)
         if reply.succeeded:
             return reply.header.revision
         holding = reply.responses[0].response_range.kvs

@@ -10,7 +10,7 @@ also holds a liveness campaign of its own, which ends soon after the manager die
 A barrier is not enough, because reads still work when the disk is full. Each test commits a small
 record and waits until the view is up to date, as every delivery of a secret has to. Readiness
 follows the last result at once. The duties are given up only after several seconds of failure, so
-that a short delay does not move them.
+that a short delay does not move them. A slow test has not failed while the engine has a leader.
 """
 
 import asyncio
@@ -43,6 +43,7 @@ from strongroom.cluster.engine.interface import (
 )
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
+from strongroom.cluster.manager.slow_writes import SlowWrites
 from strongroom.cluster.protocol.errors import ClusterError, StorageFull
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.sign_on.ldap.check import DirectoryDuty
@@ -54,9 +55,11 @@ from strongroom.cluster.system import Clock, Entropy
 log = structlog.get_logger(__name__)
 
 WRITE_TEST_S: Final = 3.0
-"""Between two tests, and the time limit of each."""
+"""Between two tests, and the time limit of each without a leader."""
+SLOW_TEST_S: Final = 15.0
+"""The time limit of a test while there is a leader."""
 GIVE_UP_S: Final = 8.0
-"""More than one test and the pause before it can take."""
+"""More than one test without a leader and the pause before it can take."""
 NO_QUORUM: Final = "the record cannot be written: no quorum"
 FULL: Final = "the record cannot be written: the engine is full"
 BEHIND: Final = "the record cannot be written: this manager does not see what it wrote"
@@ -94,10 +97,12 @@ class Writability:
         self._last_success_s = self.clock.monotonic_s()
         self._key = self.store.keyring.stream_key(f"writable/{self.manager_id}", 0)
 
-    async def run(self) -> None:
+    async def run(self, slow_writes: SlowWrites) -> None:
         """Test repeatedly until cancelled."""
         while True:
+            began_s = self.clock.monotonic_s()
             await self.look()
+            await slow_writes.note(self.clock.monotonic_s() - began_s, is_written=not self.reason)
             await asyncio.sleep(WRITE_TEST_S)
 
     async def look(self) -> None:
@@ -105,8 +110,6 @@ class Writability:
         before, self.reason = self.reason, await self._try()
         if not self.reason:
             self._last_success_s = self.clock.monotonic_s()
-        # Else each write would wait until its time is up, and might take effect long after.
-        self.store.is_cut_off = self.reason == NO_QUORUM and self.is_lost()
         if self.reason != before:
             event = log.warning if self.reason else log.info
             event("store.writability", writable=not self.reason, reason=self.reason)
@@ -116,9 +119,29 @@ class Writability:
         return bool(self.reason) and self.clock.monotonic_s() - self._last_success_s >= GIVE_UP_S
 
     async def _try(self) -> str:
-        reason = NO_QUORUM
+        test = asyncio.create_task(self._write(), name="write-test")
+        try:
+            while True:
+                await asyncio.wait([test], timeout=WRITE_TEST_S)
+                if test.done():
+                    return test.result()
+                if not (await self._has_leader() or test.done()):
+                    return NO_QUORUM
+        finally:
+            test.cancel()
+
+    async def _has_leader(self) -> bool:
         try:
             async with asyncio.timeout(WRITE_TEST_S):
+                status = await self.engine.status()
+        except (TimeoutError, ClusterError):
+            return False
+        return bool(status.leader) or status.kind == "sqlite"
+
+    async def _write(self) -> str:
+        reason = NO_QUORUM
+        try:
+            async with asyncio.timeout(SLOW_TEST_S):
                 status = await self.engine.status()
                 if status.alarms:
                     return FULL if _is_full(status.alarms) else ALARM
@@ -127,6 +150,7 @@ class Writability:
                 )
                 if not isinstance(outcome, Committed):
                     return NO_QUORUM
+                await self.store.majority.wait_until_reached()  # its probe may end a moment later
                 reason = BEHIND
                 await self.store.barrier()
         except StorageFull:

@@ -78,6 +78,8 @@ class ClusterStatus:
     presence: Presence
     why_unwritable: Callable[[], str] = str
     """Returns why no record can be written, "" while one can."""
+    why_slow: Callable[[], str] = str
+    """Returns why writes are slow, "" while they are not."""
 
     def check(self, principal: Principal) -> None:
         """Raise PermissionDenied unless the caller may read the status."""
@@ -86,6 +88,8 @@ class ClusterStatus:
     async def read(self, principal: Principal) -> Status:
         """Return the whole status, for an operator."""
         self.check(principal)
+        if self._withholds_records(principal):
+            return {**await self.summary(principal), "expiring": [], "advice": []}
         expiring = _unless_damaged(lambda: self._expiring(principal)) or []
         summary = await self.summary(principal, findings(expiring))
         advice = _unless_damaged(lambda: advise_on_shared_nodes(self.store.view, principal)) or []
@@ -130,6 +134,10 @@ class ClusterStatus:
             "findings": [*self._findings(principal, engine, holders, etcd_version), *more],
         }
 
+    def _withholds_records(self, principal: Principal) -> bool:
+        """Return whether the caller gets only this manager's own state: they may be removed."""
+        return self.store.majority.is_lost and principal.role is not Role.LOCAL_ROOT
+
     def _expiring(self, principal: Principal) -> list[ExpiringVersion]:
         # Only the secrets that the caller may see are read, so that one team with many secrets does
         # not slow the status for all others; for who sees all, those that may expire.
@@ -159,6 +167,7 @@ class ClusterStatus:
 
     async def _holders(self) -> Mapping[str, str]:
         try:
+            self.store.majority.check()
             holders = await self.started.engine.holders()
         except ClusterError:
             own = self.presence.manager_id
@@ -220,6 +229,17 @@ class ClusterStatus:
         view = self.store.view
         if reason := self.why_unwritable():
             yield _unhealthy(f"nothing can be changed or issued: {reason}")
+        if reason := self.why_slow():
+            yield _weak(reason)
+        if self._withholds_records(principal):
+            yield _unhealthy(
+                f"manager {self.config.name} reaches no majority, so it shows only its own state; "
+                "if the other managers run, check the network between them"
+            )
+            with suppress(IntegrityError):
+                yield from self._managers_found(live_managers(holders), engine.kind)
+            yield from self._engine_found(engine, etcd_version)
+            return
         engines = self.presence.engine_states()
         # Each source is a generator, so it reads the view only in the loop below.
         sources: tuple[Iterable[Finding], ...] = (

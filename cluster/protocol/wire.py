@@ -43,6 +43,8 @@ INVENTORY: Final = "inventory"
 """Capability: an agent responds to InventoryRequest, and obeys `ServiceAssignment.retained`."""
 USE: Final = "use"
 """Capability: an agent responds to UseRequest and obeys `kept`, a manager accepts UseReport."""
+MAJORITY: Final = "majority"
+"""Capability: an agent accepts MajorityState, a manager sends it."""
 MAX_INVENTORY_PARTS: Final = 128
 """Limit of the Inventory messages for one request."""
 MAX_HELD_CONTAINERS: Final = 64
@@ -600,6 +602,16 @@ class Lease(msgspec.Struct, frozen=True, tag="lease"):
     lease_s: float
 
 
+class MajorityState(msgspec.Struct, frozen=True, tag="majority"):
+    """Reports whether the manager is cut off from the majority.
+
+    If it is, the agent tries the other managers and keeps this session meanwhile. If not, the agent
+    responds with a LeaseRequest.
+    """
+
+    is_lost: bool
+
+
 class Wipe(msgspec.Struct, frozen=True, tag="wipe"):
     """Orders an evicted agent to wipe all files; it answers with an empty Ack."""
 
@@ -644,6 +656,7 @@ FromManager = (
     | LogRequest
     | UseRequest
     | Lease
+    | MajorityState
     | Wipe
     | Refusal
 )

@@ -17,7 +17,6 @@ from strongroom.cluster.protocol.errors import (
     IntegrityError,
     InvariantViolation,
     Locked,
-    NoQuorum,
     OpenFailed,
     OutcomeUnknown,
     StaleVersion,
@@ -46,6 +45,7 @@ from strongroom.cluster.store.key_epochs import (
     load_wrapped_keyring,
     reseal,
 )
+from strongroom.cluster.store.majority import Majority
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
     AuditEntry,
@@ -126,8 +126,8 @@ class SealedStore:
         tick_key = cell.keyring.stream_key(f"tick/{manager_id}", 0)
         self._barrier = Barrier(engine, self.view, self._commits, tick_key, entropy)
         self._turn = asyncio.Lock()
-        self.is_cut_off = False
-        """Whether no quorum has answered for so long that writes are refused at once."""
+        self.majority = Majority()
+        """While it is lost, writes and barriers are refused at once."""
         self._running: asyncio.Task[None] | None = None
 
     @classmethod
@@ -239,6 +239,7 @@ class SealedStore:
         `since`: the `moment` at which the caller began, if writes acknowledged before that are
         enough. If this manager has committed a write since then, the engine is not asked.
         """
+        self.majority.check()
         return await self._barrier.wait(since)
 
     async def catch_up(self, seen: Revision) -> None:
@@ -386,8 +387,8 @@ class SealedStore:
         return keyring.wrap(self.root_key, self._entropy)
 
     async def _submit(self, pending: Pending) -> int:
-        if self.is_cut_off:
-            raise NoQuorum
+        # Else the write would wait until its time is up, and might take effect long after.
+        self.majority.check()
         if any(fault.kind == KEYRING for fault in self.view.faults):
             # Every write compares the stored keyring, and would wait for one that opens.
             raise IntegrityError(

@@ -26,6 +26,7 @@ def picture(client: PageClient, _commands: Commands, query: Mapping[str, str]) -
     """
     chosen = query.get("secret", "").strip()
     seen_at, is_answered = "", True
+    managers: list[Manager] = []
     try:
         managers = [
             Manager(one["name"], one["api_address"], one["state"], one["leader"])
@@ -36,11 +37,12 @@ def picture(client: PageClient, _commands: Commands, query: Mapping[str, str]) -
     except Unavailable:
         is_answered = False
         if KEPT in client.kept:
-            managers, topology, at = client.kept[KEPT]
+            known, topology, at = client.kept[KEPT]
             topology, seen_at = _unconnected(topology), at.strftime("%H:%M")
         else:
-            managers, topology = _of_context(client.managers), _NOTHING_KNOWN
-        managers = list(client.each(_alone, managers))
+            known, topology = _of_context(client.managers), _NOTHING_KNOWN
+        # A manager without a majority lists the managers, but not the nodes.
+        managers = managers or list(client.each(_alone, known))
     return {
         "picture": drawing.picture(managers, topology, chosen, is_answered=is_answered),
         "topology": topology,

@@ -46,7 +46,7 @@ ALLOWED = {
     "former.checkpoint_digest": "of a checkpoint, which is no secret",
     "cluster/control/requests.py: (record.caller, record.digest) != "
     "(context.principal.name, context.digest)": "keyed, of the caller's own request",
-    "cluster/dispatcher/presence.py: _digest(session.agent) != after.agent": (
+    "cluster/dispatcher/presence.py: _digest(session.agent) == status.agent": (
         "of an agent's boot id and public keys"
     ),
     "cluster/seal/unlock.py: aead.digest(content) != digest": "tells accidents in one's own file",

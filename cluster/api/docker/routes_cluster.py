@@ -22,10 +22,10 @@ def add_cluster(router: DockerRouter, edge: Edge, status: StatusSource) -> None:
 
     @router.file(api.docker_ping, head=True)
     async def ping(request: Request) -> Response:
-        status.check(await edge.principal(request))
+        status.check(await edge.last_known_principal(request))
         return PlainTextResponse("OK", headers=HANDSHAKE)
 
-    @router.query(api.docker_version)
+    @router.read_own_state(api.docker_version)
     async def version(principal: Principal) -> api.DockerVersion:
         status.check(principal)
         return {

@@ -17,6 +17,7 @@ from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.protocol.api.events import Attributes, EventLine
 from strongroom.cluster.protocol.errors import HistoryGone, InvalidRequest
 from strongroom.cluster.protocol.ids import Revision, ServiceId
+from strongroom.cluster.store.majority import Majority
 from strongroom.cluster.store.record_history import AuditedChange, RecordHistory, RevisionChanges
 from strongroom.cluster.store.records import (
     Kind,
@@ -132,7 +133,8 @@ class Events:
 
         Without `since`: from now on with `follow`, else everything that is kept. `who` is called
         again before each revision is sent, so a stream ends when the rights are revoked. Raises
-        PermissionDenied, HistoryGone, InvalidRequest; the stream may end with HistoryGone as well.
+        PermissionDenied, HistoryGone, InvalidRequest; the stream may end with HistoryGone as well,
+        or with NoQuorum.
         """
         store = self._requests.store
         self._requests.check(who(), Action.EVENT_LIST, RESOURCE)
@@ -171,7 +173,9 @@ class Events:
         elif up_to is None:
             # The client can resume from here even if the connection is lost at once.
             yield {"revision": str(store.revision(reached))}
-        async with contextlib.aclosing(_with_keepalive(past.revisions())) as revisions:
+        async with contextlib.aclosing(
+            _with_keepalive(past.revisions(), store.majority)
+        ) as revisions:
             async for batch in revisions:
                 found: list[EventLine] = []
                 if batch is not None:
@@ -252,14 +256,15 @@ def _line(revision: str, event: Event, audited: AuditedChange) -> EventLine:
 
 
 async def _with_keepalive(
-    revisions: AsyncGenerator[RevisionChanges, None],
+    revisions: AsyncGenerator[RevisionChanges, None], majority: Majority
 ) -> AsyncGenerator[RevisionChanges | None, None]:
     """Yield each revision, and None after each `KEEPALIVE_S` without one."""
     coming: asyncio.Task[RevisionChanges | None] | None = None
     try:
         while True:
             coming = coming or asyncio.create_task(_next(revisions))
-            await asyncio.wait((coming,), timeout=KEEPALIVE_S)
+            async with majority.required():
+                await asyncio.wait((coming,), timeout=KEEPALIVE_S)
             if not coming.done():
                 yield None
                 continue

@@ -180,11 +180,11 @@ async def test_who_waits_for_all_he_can_keeps_no_admin_from_waiting(lab: ApiLab)
     await lab.ask("POST", "/v1/secrets?name=db", b"v")
     path = "/v1/secrets/db/rotation"
     auditor = Principal(None, f"spiffe://{TRUST_DOMAIN}/operator/aud", Role.AUDITOR)
-    with contextlib.ExitStack() as polls:
+    async with contextlib.AsyncExitStack() as polls:
         assert (await lab.ask("GET", f"{path}?wait=1", as_="aud")).status == 200
         with contextlib.suppress(TooManyRequests):
             while True:
-                polls.enter_context(lab.cases.edge.waiting(auditor, 30.0))
+                await polls.enter_async_context(lab.cases.edge.waiting(auditor, 30.0))
         for name, query, status in (
             ("aud", "?wait=1", 429),
             ("aud", "", 200),

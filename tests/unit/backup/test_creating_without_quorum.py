@@ -16,11 +16,11 @@ from tests.unit.backup.test_schedule import DAY_S, files, schedule_of, scheduled
 async def test_root_gets_a_backup_that_is_audited_later(lab: BackupLab) -> None:
     await lab.add_secret("db")
     store, cases = lab.founded.store, lab.founded.cases
-    store.is_cut_off = True
+    store.majority.record(is_lost=True)
     path = await lab.write(await lab.backups.create(LOCAL_ROOT))
     assert read_cover(path).head.without_quorum
     assert verified(path, lab.founded.unlock_key).records["secret"] == 1
-    store.is_cut_off = False
+    store.majority.record(is_lost=False)
     await cases.refusals.flush(store)
     (entry,) = (await cases.audit.read(ADA, AuditFilter(action="backup")))["entries"]
     assert (entry["caller"], entry["allowed"]) == ("local-root", True)
@@ -32,7 +32,7 @@ async def test_listing_and_restore_say_that_it_may_be_stale(
     lab: BackupLab, capsys: pytest.CaptureFixture[str], is_cut_off: bool
 ) -> None:
     """Its time is when it was written, so it looks newer than backups that have newer data."""
-    lab.founded.store.is_cut_off = is_cut_off
+    lab.founded.store.majority.record(is_lost=is_cut_off)
     path = await lab.write(await lab.backups.create(LOCAL_ROOT))
     assert main(["backup", "ls", str(path.parent)]) == 0
     assert ("written without a quorum" in capsys.readouterr().out) is is_cut_off
@@ -45,9 +45,9 @@ async def test_such_a_backup_can_be_continued(lab: BackupLab) -> None:
     """Its revision is that of its newest record, so the increment repeats a later link."""
     await lab.add_secret("db")
     await lab.create()
-    lab.founded.store.is_cut_off = True
+    lab.founded.store.majority.record(is_lost=True)
     base = await lab.write(await lab.backups.create(LOCAL_ROOT), "base")
-    lab.founded.store.is_cut_off = False
+    lab.founded.store.majority.record(is_lost=False)
     await lab.add_secret("later")
     found = verified(base, lab.founded.unlock_key, await lab.create_increment(base, "increment"))
     assert (found.records["secret"], found.links) == (2, 4)
@@ -59,7 +59,7 @@ async def test_operator_gets_no_backup_that_is_not_audited(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The majority may have removed this operator."""
-    lab.founded.store.is_cut_off = True
+    lab.founded.store.majority.record(is_lost=True)
     with pytest.raises(NoQuorum, match="backup create DIRECTORY --admin-socket"):
         await lab.create()
     monkeypatch.setattr(creating, "require_local_caller", lambda *_arguments: None)
@@ -71,13 +71,13 @@ async def test_schedule_writes_one_and_deletes_nothing(lab: BackupLab) -> None:
     backups = scheduled(lab, schedule)
     await backups.attempt(schedule)
     await lab.add_secret("db")
-    lab.founded.store.is_cut_off = True
+    lab.founded.store.majority.record(is_lost=True)
     for _day in range(3):
         lab.founded.clock.advance(DAY_S)
         await backups.attempt(schedule)
     _before, last = files(schedule)
     assert verified(last, lab.founded.unlock_key).records["secret"] == 1
-    lab.founded.store.is_cut_off = False
+    lab.founded.store.majority.record(is_lost=False)
     await lab.founded.cases.refusals.flush(lab.founded.store)
     await backups.attempt(schedule)
     (only,) = files(schedule)

@@ -19,8 +19,8 @@ from strongroom.cluster.protocol.errors import Conflict, NoQuorum, StorageFull
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.store.records import NodeState
-from strongroom.cluster.store.sealed_store import Create, SealedStore, Write
-from tests.support.stores import StoreLab, node, sqlite_lab
+from strongroom.cluster.store.sealed_store import SealedStore
+from tests.support.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import TRUST_DOMAIN, ControlLab
 
 PATIENCE_S = 30.0
@@ -258,23 +258,6 @@ async def test_duties_are_given_up_only_after_a_while(
     assert not looking.is_lost()
 
 
-async def test_writes_are_refused_at_once_while_there_is_no_quorum(
-    stores: StoreLab, store: SealedStore, engine: Failing, looking: Writability
-) -> None:
-    """Else each would wait until its time is up, and might take effect when the quorum is back."""
-    engine.outcome = OutcomeUnknown("lost")
-    await looking.look()
-    await store.commit(Write((Create(node("short")),)))
-    stores.clock.advance(duties.GIVE_UP_S)
-    await looking.look()
-    with pytest.raises(NoQuorum):
-        await store.commit(Write((Create(node("long")),)))
-    engine.outcome = None
-    await looking.look()
-    await store.commit(Write((Create(node("back")),)))
-    assert set(store.view.nodes) == {"short", "back"}
-
-
 async def test_view_that_lags_behind_writes_is_reported(
     looking: Writability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -282,6 +265,6 @@ async def test_view_that_lags_behind_writes_is_reported(
     await looking.look()
     assert looking.reason == ""
     await looking.store.close()
-    monkeypatch.setattr(duties, "WRITE_TEST_S", 0.3)
+    monkeypatch.setattr(duties, "SLOW_TEST_S", 0.3)
     await looking.look()
     assert looking.reason == duties.BEHIND

@@ -25,8 +25,11 @@ def revision(number: int, counter: int = 1, unique: str = "first") -> RevisionPa
     return RevisionPair(counter, unique, number)
 
 
-def welcome(lease_s: float = 60.0) -> wire.Welcome:
-    return wire.Welcome(wire.FORMAT, "s", "m1", lease_s, ("m:1",), ("m:2",), EnvelopeSuite.X25519)
+def welcome(
+    lease_s: float = 60.0, capabilities: tuple[str, ...] = (wire.MAJORITY,)
+) -> wire.Welcome:
+    addresses, suite = (("m:1",), ("m:2",)), EnvelopeSuite.X25519
+    return wire.Welcome(wire.FORMAT, "s", "m1", lease_s, *addresses, suite, False, capabilities)
 
 
 def opened(session: Session, link: int = 1) -> Session:
@@ -342,3 +345,31 @@ def test_answer_about_a_services_certificate_is_handed_on(
     early = new_session()
     early.on_connected(1, 0.0)
     assert kinds(early.on_message(1, message, 0.0)) == [effects.Close, effects.Reconnect]
+
+
+def test_older_manager_that_grants_nothing_is_left_only_for_one_that_serves() -> None:
+    session = new_session()
+    session.on_connected(1, 0.0)
+    session.on_message(1, welcome(capabilities=()), 0.0)
+    session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
+    session.on_message(1, wire.Lease(1, 60.0), 0.0)
+    attempts = []
+    for now_s in range(1, 600):
+        todo = kinds(session.on_tick(now_s))
+        assert effects.Close not in todo
+        if effects.OpenSuccessor in todo:
+            attempts.append(now_s)
+            assert session.on_closed(None, now_s) == []
+    assert attempts[0] < 15
+    assert attempts[-1] > 590
+    opened(session, link=2)
+    assert effects.Close in kinds(session.on_message(2, wire.Snapshot(revision(2), ()), 600.0))
+    assert session.synced_link == 2
+
+
+def test_end_of_a_surplus_link_leaves_the_current_one() -> None:
+    session = opened(new_session())
+    session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
+    opened(opened(session, link=2), link=3)
+    assert session.on_closed(2, 0.0) == session.on_closed(3, 0.0) == []
+    assert session.synced_link == 1

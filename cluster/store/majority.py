@@ -1,0 +1,126 @@
+"""Whether this manager is cut off from the majority, and the waits that end when it is.
+
+Only a read that the majority confirms proves contact. Such reads also time out on slow disks, so a
+member that still knows a leader gets more time. Time is counted in ticks of the event loop: a
+process that was stalled has not tried, and must not conclude anything from the silence.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Final
+
+import structlog
+
+from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.protocol.errors import ClusterError, NoQuorum
+
+log = structlog.get_logger(__name__)
+
+TICK_S: Final = 1.0
+CUT_OFF_S: Final = 10.0
+"""Without a confirmed read, if there was no leader for the last `LEADERLESS_S` either."""
+LEADERLESS_S: Final = 5.0
+CUT_OFF_WITH_LEADER_S: Final = 30.0
+RETRY_S: Final = 0.1
+
+
+class Majority:
+    """A manager's contact with the majority; `MajorityWatch` keeps it current."""
+
+    def __init__(self) -> None:
+        self._reached = asyncio.Event()
+        self._reached.set()
+        self._blocks: set[asyncio.Timeout] = set()
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether this manager is cut off."""
+        return not self._reached.is_set()
+
+    def record(self, *, is_lost: bool) -> None:
+        """Set the state; a loss interrupts every block under `required`."""
+        if not is_lost:
+            self._reached.set()
+            return
+        self._reached.clear()
+        while self._blocks:
+            self._blocks.pop().reschedule(0)
+
+    def check(self) -> None:
+        """Raise NoQuorum if this manager is cut off."""
+        if self.is_lost:
+            raise NoQuorum
+
+    @contextlib.asynccontextmanager
+    async def required(self) -> AsyncIterator[None]:
+        """Run a block, and interrupt it with NoQuorum as soon as this manager is cut off."""
+        self.check()
+        block = asyncio.timeout(None)
+        try:
+            async with block:
+                self._blocks.add(block)
+                yield
+        except TimeoutError:
+            if block.expired():
+                raise NoQuorum from None
+            raise
+        finally:
+            self._blocks.discard(block)
+
+    async def wait_until_lost(self) -> None:
+        """Wait until this manager is cut off."""
+        with contextlib.suppress(NoQuorum):
+            async with self.required():
+                await asyncio.Future()
+
+    async def wait_until_reached(self) -> None:
+        """Wait until this manager reaches a majority."""
+        await self._reached.wait()
+
+
+class MajorityWatch:
+    """Probes a replicated engine, and records the result in `majority`."""
+
+    def __init__(self, engine: Engine, majority: Majority) -> None:
+        self._engine = engine
+        self._majority = majority
+        self._unconfirmed_s = 0.0
+        self._leaderless_s = 0.0
+
+    async def run(self) -> None:
+        """Probe until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._probe_reads())
+            group.create_task(self._probe_leader())
+            while True:
+                await asyncio.sleep(TICK_S)
+                self._tick()
+
+    def _tick(self) -> None:
+        self._unconfirmed_s += TICK_S
+        self._leaderless_s += TICK_S
+        limit_s = CUT_OFF_S if self._leaderless_s >= LEADERLESS_S else CUT_OFF_WITH_LEADER_S
+        if self._unconfirmed_s >= limit_s and not self._majority.is_lost:
+            log.warning("store.majority_lost")
+            self._majority.record(is_lost=True)
+
+    async def _probe_reads(self) -> None:
+        while True:
+            try:
+                await self._engine.barrier()
+            except ClusterError:
+                await asyncio.sleep(RETRY_S)
+                continue
+            self._unconfirmed_s = self._leaderless_s = 0.0
+            if self._majority.is_lost:
+                log.info("store.majority_reached")
+                self._majority.record(is_lost=False)
+            await asyncio.sleep(TICK_S)
+
+    async def _probe_leader(self) -> None:
+        while True:
+            await asyncio.sleep(TICK_S)
+            with contextlib.suppress(ClusterError):
+                if self._unconfirmed_s > TICK_S and (await self._engine.status()).leader:
+                    self._leaderless_s = 0.0

@@ -1,0 +1,56 @@
+"""What operators get from a manager that is cut off."""
+
+import asyncio
+
+import pytest
+
+from strongroom.cluster.api import routes_vault
+from strongroom.cluster.api.application import application
+from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.control.operations.events import EventFilter
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.protocol.errors import NoQuorum
+from strongroom.cluster.protocol.identity import Kind
+from tests.unit.api.lab import ApiLab, ask, caller_of
+
+ADMIN = Principal(None, "ada", Role.ADMIN)
+
+
+@pytest.mark.threat("T-182")
+async def test_operator_reads_no_record(lab: ApiLab) -> None:
+    await lab.ask("POST", "/v1/secrets?name=payroll", b"value")
+    lab.store.majority.record(is_lost=True)
+    for path in ("secrets", "secrets/payroll", "secrets/absent", "nodes", "events?follow=true"):
+        for name in ("ada", "added-by-the-majority"):
+            response = await lab.ask("GET", f"/v1/{path}", as_=name)
+            assert (response.status, response.body["code"]) == (503, "no_quorum")
+    assert (await lab.ask("DELETE", "/v1/secrets/absent")).status == 503
+    vault = application("vault", routes_vault.routes(lab.cases.edge, lab.cases.secrets))
+    response = await ask(
+        vault, "GET", "/v1/secret/metadata", caller=caller_of(Kind.OPERATOR, "ada")
+    )
+    assert (response.status, response.body) == (503, {"errors": [NoQuorum.default_message]})
+    lab.store.majority.record(is_lost=False)
+    assert b"payroll" in (await lab.ask("GET", "/v1/secrets")).content
+
+
+@pytest.mark.control("T-182", without="cluster/api/edge.py::Edge._refuse_operator")
+async def test_without_the_refusal_old_records_are_listed(lab: ApiLab, monkeypatch) -> None:
+    await lab.ask("POST", "/v1/secrets?name=payroll", b"value")
+    lab.store.majority.record(is_lost=True)
+    assert b"payroll" not in (await lab.ask("GET", "/v1/secrets")).content
+    monkeypatch.setattr(Edge, "_refuse_operator", lambda *_: None)
+    assert b"payroll" in (await lab.ask("GET", "/v1/secrets")).content
+
+
+async def test_open_stream_and_long_poll_end(lab: ApiLab) -> None:
+    async def poll() -> None:
+        async with lab.cases.edge.waiting(ADMIN, 30.0):
+            await asyncio.sleep(30)
+
+    lines = await lab.cases.events.open(lambda: ADMIN, EventFilter(), follow=True)
+    await anext(lines)
+    waits = asyncio.gather(poll(), anext(lines), return_exceptions=True)
+    await asyncio.sleep(0)
+    lab.store.majority.record(is_lost=True)
+    assert [type(result) for result in await waits] == [NoQuorum, NoQuorum]

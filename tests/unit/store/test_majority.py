@@ -1,0 +1,74 @@
+"""When a manager counts as cut off, and what the store does then."""
+
+import asyncio
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from strongroom.cluster.protocol.errors import NoQuorum
+from strongroom.cluster.store import majority
+from strongroom.cluster.store.majority import Majority, MajorityWatch
+from strongroom.cluster.store.steps import Create, Write
+from tests.simulation.skipping_loop import SkippingLoop
+from tests.support.stores import StoreLab, node
+
+
+class Unconfirming:
+    """An engine whose reads time out; without a `leader` its status hangs too."""
+
+    def __init__(self, leader: str | None) -> None:
+        self._leader = leader
+
+    async def barrier(self) -> int:
+        await asyncio.sleep(5)
+        raise NoQuorum
+
+    async def status(self) -> SimpleNamespace:
+        if self._leader is None:
+            await asyncio.Future()
+        return SimpleNamespace(leader=self._leader)
+
+
+@pytest.mark.parametrize(("leader", "after_s"), [("", 10), (None, 10), ("m2", 30)])
+def test_member_that_knows_a_leader_gets_more_time(leader, after_s) -> None:
+    async def measure() -> float:
+        state, loop = Majority(), asyncio.get_running_loop()
+        began_s = loop.time()
+        watch = asyncio.create_task(MajorityWatch(Unconfirming(leader), state).run())
+        await asyncio.wait_for(state.wait_until_lost(), 60)
+        watch.cancel()
+        return loop.time() - began_s
+
+    with asyncio.Runner(loop_factory=SkippingLoop) as runner:
+        assert round(runner.run(measure())) == after_s
+
+
+async def test_stall_of_the_process_does_not_count(monkeypatch) -> None:
+    for name, seconds in (("TICK_S", 0.001), ("CUT_OFF_S", 0.02), ("LEADERLESS_S", 0.01)):
+        monkeypatch.setattr(majority, name, seconds)
+    state = Majority()
+    watch = asyncio.create_task(MajorityWatch(Unconfirming(""), state).run())
+    await asyncio.sleep(0)
+    time.sleep(0.05)  # noqa: ASYNC251  # the stall
+    await asyncio.sleep(0.002)
+    assert not state.is_lost
+    await state.wait_until_lost()
+    watch.cancel()
+
+
+async def test_other_timeouts_pass_through() -> None:
+    with pytest.raises(TimeoutError):
+        async with Majority().required():
+            raise TimeoutError
+
+
+async def test_writes_are_refused_at_once_while_there_is_no_quorum(lab: StoreLab) -> None:
+    """Else each would wait until its time is up, and might take effect when the quorum is back."""
+    store = await lab.open("m1")
+    store.majority.record(is_lost=True)
+    with pytest.raises(NoQuorum):
+        await store.commit(Write((Create(node("cut-off")),)))
+    store.majority.record(is_lost=False)
+    await store.commit(Write((Create(node("back")),)))
+    assert set(store.view.nodes) == {"back"}
