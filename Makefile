@@ -100,6 +100,14 @@ stories: venv tools ## Type random operator actions on a real cluster and check 
 stories-planted: venv tools ## Plant bugs and show that random stories find each (ARGS="NAME ...")
 	@tools/keep_ownership.sh $(PY) -m tests.stories.planted $(ARGS)
 
+.PHONY: simulate
+simulate: venv ## Play random stories with faults on a cluster in one process, in simulated time (MINUTES=20 SEED=7)
+	@tools/keep_ownership.sh $(PY) -m tests.simulation --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+
+.PHONY: simulate-planted
+simulate-planted: venv ## Plant bugs and show that the simulation finds each (ARGS="NAME ...")
+	@tools/keep_ownership.sh $(PY) -m tests.simulation.planted $(ARGS)
+
 AGENTS ?= 1000
 SECRETS ?= 10000
 SERVICES ?= 200

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from tests.stories import fault_actions as faults
 from tests.stories.key_actions import (
     rotate_authority,
     rotate_store_key,
@@ -45,7 +46,7 @@ from tests.stories.team_actions import (
     toggle_guest,
     toggle_reservation,
 )
-from tests.support.running import Credential, wait_until
+from tests.support.running import Credential
 
 SECONDS: Final = {
     "default": None, "0s": 0.0, "25m": 25 * MINUTE, "70m": 70 * MINUTE, "1h": HOUR, "2h": 2 * HOUR,
@@ -63,6 +64,7 @@ def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
     """`secret rotate --generate`: replaces the value now, or says that it is queued."""
     model, one = story.model, story.model.secrets[secret]
     require(one.hook or one.period_s)
+    _require_delivered(story, one)
     line = f"secret rotate {secret} --generate{_overlap_flag(overlap)}"
     operator = _operator(one, by)
     if _is_denied(story, line, operator, one):
@@ -86,7 +88,7 @@ def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
     one.queued = True
     if done.code == 0:
         _expect_replaced(story, one)
-    elif is_behind_overlap and one.value not in one.exposed:
+    elif is_behind_overlap and not is_urgent and one.value not in one.exposed:
         said = done.stdout + done.stderr
         expect("queued" in said and "--overlap 0s" in said, "queue-not-explained", said)
 
@@ -95,6 +97,7 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     """`secret rotate` with a new value, the current one, or an earlier one."""
     one = story.model.secrets[secret]
     require(not story.model.is_hook_down(one))
+    _require_delivered(story, one)
     history = [version.value for _, version in sorted(one.versions.items()) if version.value]
     require(value != "earlier" or len(history) > 1)
     typed = {"current": one.value, "earlier": history[-2:][0], "first": history[0]}.get(value)
@@ -106,7 +109,7 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     if one.hook:
         story.stage.change_redis_user(secret, f">{typed}")
     done = story.run_and_wait(f"{line} --format json", by=operator, stdin=typed)
-    if typed != one.value:
+    if typed != one.value and done.code == 0:
         _expect_replaced(story, one)
     if typed in one.marked:
         expect("evicted" in done.stderr, "exposure-not-reported", "no warning of an exposed value")
@@ -122,6 +125,7 @@ def roll_back(story: Story, secret: str, back: str, by: str) -> None:
     number = earlier[int(back) - 1]
     value = one.versions[number].value
     require(value)
+    _require_delivered(story, one)
     line = f"secret rollback {secret} --to {number}"
     operator = "admin" if one.hook else _operator(one, by)
     if _is_denied(story, line, operator, one):
@@ -134,11 +138,11 @@ def roll_back(story: Story, secret: str, back: str, by: str) -> None:
         one.revoked.discard(value)
         one.add_unmanaged(value)
     done = story.run_and_wait(line, 0, 1, by=operator)
-    if done.code:  # a value beyond `keep` is destroyed a moment after its version retires
+    if done.code == 1:  # a value beyond `keep` is destroyed a moment after its version retires
         destroyed = story.stage.observe(story.model).secrets[secret].destroyed
         expect(number in destroyed, "exit-1", done.stderr)
         return
-    if value != one.value:
+    if value != one.value and done.code == 0:
         _expect_replaced(story, one)
     one.set_by_hand(number, value, 0.0, story.model.now, time.time())
 
@@ -190,6 +194,12 @@ def add_waiting_secrets(story: Story, count: str) -> None:
         )
 
 
+def _require_delivered(story: Story, secret: Secret) -> None:
+    """The model knows a generated value only once a node has it."""
+    if story.model.away:
+        require(secret.value and not story.seen.secrets[secret.name].is_busy)
+
+
 def _overlap_flag(overlap: str) -> str:
     return "" if overlap == "default" else f" --overlap {overlap}"
 
@@ -208,13 +218,16 @@ def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: st
 
 
 def _expect_replaced(story: Story, secret: Secret) -> None:
-    """Check a command's claim that no node has the model's primary value any more."""
-    files = story.stage.read_files()
-    for node, service, referred, pin in story.model.references():
-        if referred is secret and pin is None:
-            is_replaced = files.get((node, service, secret.name)) != secret.value
-            detail = f"exit code 0, but {node}/{service}/{secret.name} has the old value"
-            expect(is_replaced, "false-success", detail)
+    """Check a command's claim that a node has a new value, and none that is up has the old one."""
+    model, files = story.model, story.stage.read_files()
+    detail = f"exit code 0, but every node of {secret.name} is away"
+    had_tasks = any(place in files for place in model.followers(secret))
+    expect(not (had_tasks and model.is_out_of_reach(secret)), "success-on-no-node", detail)
+    for place in model.followers(secret):
+        is_replaced = place[0] in model.away or files.get(place) != secret.value
+        expect(
+            is_replaced, "false-success", f"exit code 0, but {'/'.join(place)} has the old value"
+        )
 
 
 # Services.
@@ -228,6 +241,8 @@ def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
     if version == "previous":
         require(number and one.versions[number].value)
         require(model.now < one.versions[number].valid_until)
+    require(node not in model.away)
+    _require_delivered(story, one)
     existing = model.services.get(name)
     require(existing or number)
     require(existing is None or existing.references != {secret: number})
@@ -277,7 +292,10 @@ def evict(story: Story, node: str) -> None:
     """`node evict --rotate`: at exit 0, what the node had is refused or listed in `must_rotate`."""
     model = story.model
     _require_spare(story, node)
-    story.stage.stolen[node] = Credential.of_node(story.stage.agents[node].data_dir)
+    require(model.nodes[node].missed <= model.nodes[node].had)
+    for one in model.secrets.values():
+        _require_delivered(story, one)
+    story.stage.stolen[node] = Credential.of_node(story.stage.base / node / "data")
     line = f"node evict {node} --rotate --format json"
     if model.redis_runs:
         done = story.run_and_wait(line)
@@ -308,14 +326,14 @@ def _expect_useless(model: Model, seen: Observation, secret: Secret, stolen: set
     # A pinned file stays after its password is revoked.
     pinned = {(node, name, one.name) for node, name, one, pin in model.references() if pin}
     for place, content in seen.files.items():
-        if secret.hook and place in pinned:
+        if (secret.hook and place in pinned) or place[0] in model.away:
             continue
         if place[2] == secret.name and not model.nodes[place[0]].evicted:
             expect(content not in stolen, "stolen-value-in-use", f"{what} {'/'.join(place)} has it")
 
 
 def join(story: Story, node: str) -> None:
-    require(story.model.nodes[node].evicted)
+    require(story.model.nodes[node].evicted and node not in story.model.away)
     story.stage.note(f"{node} joins again with an empty data directory")
     story.stage.join(node)
     story.model.nodes[node] = Node()
@@ -363,24 +381,15 @@ def toggle_member(story: Story, team: str) -> None:
 
 
 def restart_manager(story: Story, how: str) -> None:
-    story.stage.note(f"{how} the manager, start and unlock it")
-    getattr(story.stage.manager, how)()
-    story.stage.start_manager(story.model.keys.unlock)
+    story.stage.restart_manager(how, story.model.keys.unlock)
 
 
 def restart_agent(story: Story, node: str, how: str) -> None:
-    stage = story.stage
-    require(not story.model.nodes[node].evicted)
-    stage.note(f"restart the agent of {node} ({how})")
-    getattr(stage.agents[node], how)()
-    if node not in story.model.awaited:
-        wait_until(
-            lambda: stage.call("GET", "/v1/status")["sessions_here"] < story.seen.ready_nodes,
-            f"the session of {node} ends",
-        )
+    require(not story.model.nodes[node].evicted and node not in story.model.away)
+    story.stage.note(f"restart the agent of {node} ({how})")
+    story.stage.restart_agent(node, how)
     if how == "lose_power" and story.model.recovery:
         story.model.recovery.lose_files(node)
-    stage.agents[node].start()
 
 
 def stop_redis(story: Story) -> None:
@@ -441,10 +450,13 @@ def pass_time(story: Story, duration: str) -> None:
 class Action:
     perform: Callable[..., None]
     weight: int
+    """On real processes; `steps.SIMULATED` has those of the simulation."""
     choices: Mapping[str, tuple[str, ...]]
     """For each argument its values: the simplest first, likelier ones repeated."""
     fits_recovery: bool = False
     """Whether it is also done between a restore and the last decision about lost values."""
+    fits_absence: bool = True
+    """Whether it is also done while a node is away."""
 
 
 _SECRET: Final = {"secret": ("db", "cache", "api-key", "cookie")}
@@ -457,6 +469,20 @@ _VERSION: Final = {"version": ("primary", "primary", "previous", "none")}
 _BACKUP: Final = {"backup": ("newest", "oldest")}
 _ROLE: Final = {"role": ("control", "control", "workload")}
 _WHICH: Final = {"which": ("first", "last")}
+_LEASE: Final = {"seconds": ("30", "30", "60")}
+_MANAGER_FAULT: Final = {
+    "which": ("m1", "m2", "m3", "duties", *NODES),  # a node stands for the manager of its session
+    "how": (
+        "cut", "cut", "cut", "isolated", "stopped", "locked", "lagging", "far-behind",
+        "writing-late",
+    ),
+    "seconds": ("0", "0", "12", "16", "28", "45"),
+}  # fmt: skip
+_NODE_FAULT: Final = {
+    "nodes": (*NODES, "n1+n2", "n2+n3"),
+    "how": ("stopped", "isolated"),
+    "seconds": ("0", "32", "65", "180"),
+}
 
 ACTIONS: Final = {
     action.perform.__name__: action
@@ -464,7 +490,7 @@ ACTIONS: Final = {
         Action(rotate_generated, 14, _SECRET | _OVERLAP | _BY),
         Action(rotate_by_hand, 6, _SECRET | _VALUE | _OVERLAP | _BY),
         Action(roll_back, 5, _SECRET | {"back": ("1", "1", "2")} | _BY),
-        Action(give_up, 14, _SECRET),
+        Action(give_up, 14, _SECRET, fits_absence=False),
         Action(set_overlap, 2, _SECRET | {"overlap": ("1h", "0s", "2h")}),
         Action(set_keep, 2, _SECRET | {"keep": ("0", "0", "3")}),
         Action(prune, 3, _SECRET | _BY),
@@ -486,12 +512,18 @@ ACTIONS: Final = {
         Action(
             restart_agent, 2, _NODE | {"how": ("kill", "stop", "lose_power")}, fits_recovery=True
         ),
-        Action(stop_redis, 3, {}),
+        Action(stop_redis, 3, {}, fits_absence=False),
         Action(start_redis, 10, {}),
         Action(restart_redis, 1, {}),
         Action(add_password, 2, _SECRET),
-        Action(remove_passwords, 6, _SECRET),
-        Action(pass_time, 8, {"duration": ("70m", "70m", "25m", "200m")}, fits_recovery=True),
+        Action(remove_passwords, 6, _SECRET, fits_absence=False),
+        Action(
+            pass_time,
+            8,
+            {"duration": ("70m", "70m", "25m", "200m")},
+            fits_recovery=True,
+            fits_absence=False,
+        ),
         Action(create_backup, 5, {"kind": ("whole", "increment")}),
         Action(restore, 4, _BACKUP | {"key": ("unlock", "recovery")}, fits_recovery=True),
         Action(admit, 24, {"node": ("all", *NODES)}, fits_recovery=True),
@@ -502,5 +534,13 @@ ACTIONS: Final = {
         Action(toggle_recovery_key, 2, {}),
         Action(rotate_store_key, 2, {"key": ("record", "root")}, fits_recovery=True),
         Action(rotate_authority, 2, _ROLE | {"wait": ("yes", "no", "no")}, fits_recovery=True),
+        Action(faults.toggle_lease, 0, _SECRET | _LEASE, fits_absence=False),
+        Action(faults.fail_manager, 0, _MANAGER_FAULT),
+        Action(faults.repair_manager, 0, {}),
+        Action(faults.lose_majority, 0, {"seconds": ("8", "25", "90")}),
+        Action(faults.toggle_slow_disks, 0, {}),
+        Action(faults.fail_nodes, 0, _NODE_FAULT),
+        Action(faults.repair_nodes, 0, {}),
+        Action(faults.wait, 0, {"seconds": ("5", "20", "65")}),
     )
 }

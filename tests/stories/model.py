@@ -8,9 +8,10 @@ generated value, the moment of a scheduled rotation) it learns from an observati
 import copy
 import math
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
+from tests.stories.outages import Outages
 from tests.stories.recovery import Keys, Place, Recovery
 
 MINUTE: Final = 60.0
@@ -30,6 +31,8 @@ class Violation:
     detail: str
     waits_for_timer: bool = False
     """A manager's timer may end it, so moving the calendar a little saves waiting."""
+    is_final: bool = False
+    """No wait can make up for it."""
 
 
 @dataclass
@@ -44,6 +47,8 @@ class Version:
     """A rotation with the hook replaced it, so the managers have to revoke it."""
     may_wait: bool = False
     """An operator ended the attempts or stored its value again: reporting it is then enough."""
+    awaits_task: bool = False
+    """It must go on working until a task has its successor."""
 
 
 @dataclass
@@ -115,6 +120,7 @@ class Secret:
         lengths = [self.overlap_s if one is None else one for one in overlaps]
         is_exposed = left.value in self.exposed
         left.valid_until = 0.0 if is_exposed else earliest + min(one or 0.0 for one in lengths)
+        left.awaits_task = not is_exposed and 0 not in overlaps
         # Without an overlap, `previous` holds a version until the next rotation.
         unset = math.inf if self.has_previous_file else 0.0
         left.ends_at = latest + max(unset if one is None else one for one in lengths)
@@ -144,7 +150,7 @@ class Secret:
     def cut_overlaps(self, now: float, *, certainly: bool) -> None:
         """Note that running overlaps may end now, or `certainly` do."""
         for number, version in self.versions.items():
-            version.valid_until = 0.0
+            version.valid_until, version.awaits_task = 0.0, False
             if certainly and number != self.primary:
                 version.ends_at = min(version.ends_at, now)
 
@@ -158,6 +164,8 @@ class Service:
     references: dict[str, int | None]
     previous_references: dict[str, int | None] = field(default_factory=dict)
     with_previous: tuple[str, ...] = ()
+    lease_s: float = 0.0
+    """Of its files, if they are wiped without one."""
 
 
 @dataclass
@@ -168,6 +176,8 @@ class Node:
     """A team."""
     had: set[tuple[str, int]] = field(default_factory=set)
     """Each secret and version that was seen in its files."""
+    missed: set[tuple[str, int]] = field(default_factory=set)
+    """Those that may have been sent while it was away."""
 
 
 @dataclass(frozen=True)
@@ -212,6 +222,13 @@ class Observation:
     """Node, service, secret and version of each file in `backup lost`."""
     distrust: tuple[str, ...] = ()
     """Which certificates of a service its other tasks reject."""
+    monotonic_s: float = 0.0
+    sessions: Mapping[str, str | None] = field(default_factory=dict)
+    """The manager of each node that is reported as ready."""
+    interrupted: frozenset[Place] = frozenset()
+    """The files that were missing at any moment since the cluster was last at rest."""
+    listing_managers: frozenset[str] = frozenset()
+    """The managers without a majority that list secrets."""
 
 
 @dataclass(frozen=True)
@@ -244,6 +261,12 @@ class Model:
     recovery: Recovery | None = None
     turn: Turn | None = None
     """Until the cluster is at rest after a member's command."""
+    outages: Outages = field(default_factory=Outages)
+
+    @property
+    def away(self) -> set[str]:
+        """The nodes that are isolated or stopped."""
+        return {*self.outages.nodes}
 
     @property
     def awaited(self) -> set[str]:
@@ -268,6 +291,21 @@ class Model:
             for name, node in nodes
             if not node.drained and not node.evicted and node.reserved_for in {None, service.team}
         ]
+
+    def nodes_for_placed(self) -> set[str]:
+        return {*self.nodes_of(replace(self.services[PLACED], nodes=NODES))}
+
+    def followers(self, secret: Secret) -> list[Place]:
+        """Return the files that follow a secret's primary version."""
+        return [
+            (node, service, secret.name)
+            for node, service, referred, pin in self.references()
+            if referred is secret and pin is None
+        ]
+
+    def is_out_of_reach(self, secret: Secret) -> bool:
+        """Return whether only nodes that are away could receive a new version."""
+        return bool(self.away) and all(place[0] in self.away for place in self.followers(secret))
 
     def begin_turn(self, member: str, files: Mapping[Place, str]) -> None:
         secrets = self.secrets.values()
@@ -307,7 +345,7 @@ class Model:
         model = copy.deepcopy(self)
         if model.recovery and not (model.awaited or model.recovery.kept() or seen.lost):
             model.recovery = None
-        if not model.nodes_of(model.services[PLACED]):
+        if not {*model.nodes_of(model.services[PLACED])} - model.outages.disturbed:
             model.services[PLACED].nodes = seen.placed
         for secret in model.secrets.values():
             if not model.awaited:
@@ -315,14 +353,22 @@ class Model:
             model._learn_value(secret, seen)
             if secret.hook:
                 _follow_revocations(secret, seen.logins[secret.name])
-        for node, service, secret, pin in model.references():
-            content = seen.files.get((node, service, secret.name))
-            if node in model.awaited or content != secret.versions[pin or secret.primary].value:
-                continue  # after a restore, it has not received the store's version
-            model.nodes[node].had.add((secret.name, pin or secret.primary))
-            if secret.before and (node, service, secret.name + PREVIOUS) in seen.files:
-                model.nodes[node].had.add((secret.name, secret.before))
+        model._note_deliveries(seen)
         return model
+
+    def _note_deliveries(self, seen: Observation) -> None:
+        for node, service, secret, pin in self.references():
+            content = seen.files.get((node, service, secret.name))
+            if node in self.away:
+                if node in self.outages.sent_to:
+                    self.nodes[node].missed.add((secret.name, pin or secret.primary))
+                continue
+            if node in self.awaited or content != secret.versions[pin or secret.primary].value:
+                continue  # after a restore, it has not received the store's version
+            self.nodes[node].had.add((secret.name, pin or secret.primary))
+            if secret.before and (node, service, secret.name + PREVIOUS) in seen.files:
+                self.nodes[node].had.add((secret.name, secret.before))
+        self.outages.sent_to = {*seen.sessions}
 
     def _follow_rotations(self, secret: Secret, seen: Observation) -> None:
         report = seen.secrets[secret.name]
@@ -341,7 +387,7 @@ class Model:
                 secret.replace_primary(number, overlaps, self.now, seen.now).owed = secret.hook
         secret.next_at = report.next_at
         can_wait = secret.overlap_may_run(seen.now) or self.is_hook_down(secret)
-        can_wait |= self.recovery is not None
+        can_wait |= self.recovery is not None or self.is_out_of_reach(secret)
         if not can_wait or (secret.primary > newest and len(overlaps) == 1):
             secret.requests.clear()
 

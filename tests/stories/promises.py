@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from tests.stories import recovery_promises, team_promises
+from tests.stories import outage_promises, recovery_promises, team_promises
 from tests.stories.model import (
     MEMBERS,
     MINUTE,
@@ -29,7 +29,7 @@ def find_violations(model: Model, seen: Observation) -> list[Violation]:
         found += _check_exposure(model, secret, seen)
         if secret.hook:
             found += _check_needed_passwords(model, secret, seen)
-        if secret.hook and not model.recovery:
+        if secret.hook and not (model.recovery or model.is_out_of_reach(secret)):
             found += _check_old_passwords(model, secret, seen)
     if model.is_backup_due and not any("a backup is due" in one for one in seen.findings):
         found.append(Violation("backup-not-due", "a key has changed, and status asks for none"))
@@ -39,6 +39,7 @@ def find_violations(model: Model, seen: Observation) -> list[Violation]:
         *_check_files(model, seen),
         *recovery_promises.check_lost_list(model, seen),
         *recovery_promises.check_reported_versions(model, seen),
+        *outage_promises.find_violations(model, seen),
     ]
 
 
@@ -67,6 +68,7 @@ def _check_files(model: Model, seen: Observation) -> Iterator[Violation]:
             place = node, service, secret.name + PREVIOUS
             allowed[place] = _previous_contents(model, secret, seen.now, seen.files.get(place))
     allowed = recovery_promises.allow_held_files(model, allowed)
+    allowed = outage_promises.allow_held_files(model, allowed)
     for place in sorted(allowed.keys() | seen.files.keys()):
         content, expected = seen.files.get(place), allowed.get(place, {None})
         if content not in expected:
@@ -155,7 +157,7 @@ def _check_rotation(model: Model, secret: Secret, seen: Observation) -> Iterator
     if report.primary != secret.primary:
         detail = f"version {report.primary} of {name} is primary, expected {secret.primary}"
         yield Violation("wrong-primary", detail)
-    if model.recovery:
+    if model.recovery or model.is_out_of_reach(secret):
         return
     is_due = report.next_at <= seen.now or (secret.queued and not secret.overlap_may_run(seen.now))
     if report.is_busy and not is_down:
@@ -195,7 +197,8 @@ def _check_access(model: Model, seen: Observation) -> Iterator[Violation]:
             yield Violation("wrong-access", detail)
     for node in sorted(seen.admitted):
         yield Violation("evicted-node-admitted", f"the old certificate of {node} opens a session")
-    expected_nodes = sum(not node.evicted for node in model.nodes.values()) - len(model.awaited)
+    members = {name for name, node in model.nodes.items() if not node.evicted}
+    expected_nodes = len(members - model.awaited - model.away)
     if seen.ready_nodes != expected_nodes:
         detail = f"{seen.ready_nodes} nodes are ready and connected, expected {expected_nodes}"
         yield Violation("node-not-ready", detail)
@@ -205,7 +208,7 @@ def _check_services(model: Model, seen: Observation) -> Iterator[Violation]:
     nodes = model.nodes_of(model.services[PLACED])
     if nodes and [*seen.placed] != nodes:
         yield Violation("task-moved", f"{PLACED} was on {nodes[0]}, and is on {seen.placed}")
-    elif not nodes and not model.awaited:
+    elif not nodes and not model.awaited and model.nodes_for_placed() - model.away:
         yield Violation("task-not-placed", f"{PLACED} has no node")
     for one in seen.distrust:
         yield Violation("certificate-rejected", one)

@@ -35,7 +35,7 @@ def create_backup(story: Story, kind: str) -> None:
 
 
 def restore(story: Story, backup: str, key: str) -> None:
-    """Lose the manager with its disk, and restore a backup while the agents run.
+    """Lose every manager with its disk, and restore a backup while the agents run.
 
     The unlock key opens it if it has no recovery key.
     """
@@ -57,13 +57,15 @@ def restore(story: Story, backup: str, key: str) -> None:
     model.keys = _keys_after_restore(story, chosen.model.keys, key)
     held = _held_files(story, model, survivors)
 
-    stage.lose_manager()
+    stage.lose_managers()
     _forget_ended_overlaps(story, held)
     for name in sorted(lost.nodes.keys() - survivors):
         stage.note(f"switch {name} off: it was evicted, or has joined since the backup")
         stage.agents[name].lose_power()
     passwords = _restore_passwords(story, chosen, model)
-    line = f"backup restore {' '.join(chosen.files)} --engine sqlite --context admin"
+    line = (
+        f"backup restore {' '.join(chosen.files)} --engine {stage.cluster.engine} --context admin"
+    )
     line += f" --{key}-key-file {chosen.model.keys.valid()[key]}"
     line += f" --new-unlock-key-file {model.keys.unlock}" if key == "recovery" else ""
     done = stage.run_as_root(line)
@@ -72,6 +74,7 @@ def restore(story: Story, backup: str, key: str) -> None:
     model.recovery = Recovery(held, survivors, distrusting, passwords)
     story.model, story.increment_base = model, None
     _admit_rights(story)
+    stage.join_managers(model.keys.unlock)
     for name in sorted(in_backup - survivors):
         _evict_again(story, name)
 

@@ -67,7 +67,7 @@ def check_reported_versions(model: Model, seen: Observation) -> Iterator[Violati
     """A file has the bytes of the version that `service ps` calls mounted."""
     recovery = model.recovery
     for place, number in sorted(seen.mounted.items()):
-        if place[0] in model.awaited or model.nodes[place[0]].evicted:
+        if place[0] in model.awaited | model.away or model.nodes[place[0]].evicted:
             continue
         version, content = model.secrets[place[2]].versions.get(number), seen.files.get(place)
         held = recovery.files.get(place) if recovery else None

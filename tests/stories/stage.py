@@ -1,26 +1,21 @@
-"""The real cluster of a story: one manager, three agents, two teams and Redis, and a shell."""
+"""What a story is played on: managers, three agents, two teams and Redis, and a shell."""
 
+import abc
 import base64
 import contextlib
 import json
 import math
 import shlex
-import shutil
-import ssl
 import time
 from collections.abc import Iterator
-from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from strongroom.agent.identity import DataDirectory
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
-from strongroom.cluster.protocol import wire
 from tests.faults.certificates import FILES as CERTIFICATE_FILES
-from tests.faults.certificates import CertificateSet, find_distrust, trust_each_other
+from tests.faults.certificates import CertificateSet, find_distrust
 from tests.faults.certificates import look as look_at_certificate
-from tests.stories.clock import set_offset
 from tests.stories.model import (
     HOUR,
     MEMBERS,
@@ -35,20 +30,14 @@ from tests.stories.model import (
 )
 from tests.stories.recovery import Place
 from tests.stories.redis_server import HOOK_PASSWORD, HOOK_USER, RedisServer
-from tests.support.attacker import RawSession, hello
 from tests.support.command_line import CommandLine, Done
 from tests.support.kept_open import KeptOpen
 from tests.support.running import (
-    SCRIPTS,
-    AgentProcess,
     Credential,
-    RunningCluster,
-    empty_cluster,
-    node_id_of,
 )
 
 PROGRAM_HOOK: Final = "accept-all"
-_ACCOUNTS: Final = {"db": "first-db", "cache": "first-cache"}
+ACCOUNTS: Final = {"db": "first-db", "cache": "first-cache"}
 _SET_UP: Final = (
     "team create blue --member alice --grant team=blue:control",
     "team create red --member bob --grant team=red:control",
@@ -89,32 +78,81 @@ def initial_model(now: float) -> Model:
     return Model(now, secrets, services)
 
 
-class Stage:
+class Stage(abc.ABC):
     """Types commands, keeps their transcript, and observes from outside."""
 
-    def __init__(self, cluster: RunningCluster, redis: RedisServer) -> None:
-        self.cluster, self.redis = cluster, redis
-        cluster.manager_flags = ("--hook-directory", str(self._write_hooks()))
-        self.manager = cluster.add_manager()
-        self.connections = KeptOpen(self.manager.api)
-        self.agents: dict[str, AgentProcess] = {}
+    pauses_s = (0.0, 0.01, 0.02, 0.03, 0.05, 0.08, 0.12, 0.2, 0.3, 0.5)
+    """Before each observation after a step; the last one is repeated."""
+
+    def __init__(self, base: Path, shell: CommandLine, redis: RedisServer) -> None:
+        self.base, self.redis = base, redis
+        self.addresses: dict[str, tuple[str, str]] = {}
+        """Of each manager's API and join listener."""
+        self.contexts = ContextFiles(read_settings(shell.env))
         self.stolen: dict[str, Credential] = {}
         """The certificate that each node had when it was last evicted."""
         self.transcript: list[str] = []
         self.offset_s = 0.0
-        self._shell = CommandLine(cluster.base / "home", cluster.env)
-        self.former_operators: dict[str, Credential] = {}
-        """The certificates that operators had when the manager was last lost."""
+        self._shell = shell
+        self._connections: dict[str, KeptOpen] = {}
         self._credentials: dict[str, Credential] = {}
-        self._wakes = 0
+        self._revision = ""
+        """That the last command has seen: no observation is older."""
+        self._wakes = self._rests = 0
+
+    @abc.abstractmethod
+    def join(self, node: str) -> None:
+        """Start a node with an empty data directory."""
+
+    @abc.abstractmethod
+    def restart_agent(self, node: str, how: str) -> None: ...
+
+    @abc.abstractmethod
+    def secrets_directory(self, node: str) -> Path: ...
+
+    @abc.abstractmethod
+    def list_ended(self) -> list[str]:
+        """Return the managers and nodes that have ended by themselves."""
+
+    @abc.abstractmethod
+    def list_healthy(self) -> list[str]:
+        """Return the managers that must serve."""
+
+    @abc.abstractmethod
+    def move_calendar(self, seconds: float) -> None: ...
+
+    @abc.abstractmethod
+    def is_admitted(self, credential: Credential) -> bool:
+        """Return whether a node's certificate opens a session."""
+
+    def may_skip_timers(self) -> bool:
+        """Return whether the calendar may be moved to end a wait for a manager's timer."""
+        return True
+
+    def note_rest(self, _seen: Observation) -> None:
+        """Note that every promise holds."""
+        self._rests += 1
+
+    @property
+    def observed(self) -> str:
+        """The manager that is asked: another one for each step."""
+        healthy = self.list_healthy()
+        return healthy[self._rests % len(healthy)]
+
+    def connect(self, manager: str) -> KeptOpen:
+        return self._connections.setdefault(manager, KeptOpen(self.addresses[manager][0]))
+
+    def disconnect(self) -> None:
+        while self._connections:
+            self._connections.popitem()[1].close()
+
+    def close(self) -> None:
+        self.disconnect()
+        self.redis.kill()
 
     def set_up(self) -> None:
+        """Fill a new cluster, which has its nodes and the context `admin`."""
         self.redis.start()
-        # The shortest lifetime, because each step of an authority's rotation takes a fifth of it.
-        init = ("init", "--engine", "sqlite", "--context", "admin", "--service-ttl", "20s")
-        self._as_root(*init, key_file="unlock.key")
-        for node in NODES:
-            self.join(node)
         for member in MEMBERS.values():
             self.enrol(member)
         self.call("POST", "/v1/secrets?name=timer", b"unused")
@@ -127,112 +165,56 @@ class Stage:
         words = shlex.split(line)
         done = self._shell.run("--context", by, *words, stdin=stdin.encode())
         self._credentials.pop(by, None)  # any command may renew it
+        self._revision = self.contexts.seen(by).revision
         pipe = f"printf {stdin} | " if stdin else ""
         context = "" if by == "admin" else f"--context {by} "
         code = f"  # exit {done.code}" if done.code else ""
-        self.transcript.append(f"{pipe}strongroom {context}{line}{code}")
+        self.record(f"{pipe}strongroom {context}{line}{code}")
         return done
-
-    def run_as_root(self, line: str) -> Done:
-        """Type a `strongroom` command on the manager's machine."""
-        self.transcript.append(f"sudo strongroom {line}")
-        return self._shell.run(*shlex.split(line), "--admin-socket", str(self.manager.admin_socket))
-
-    def run_on_node(self, node: str, line: str) -> Done:
-        """Type a `strongroom-agent` command; `{data}` and `{run}` are the agent's directories."""
-        agent = self.agents[node]
-        self.transcript.append(f"ssh {node} strongroom-agent {line.format(data='DIR', run='DIR')}")
-        words = shlex.split(line.format(data=agent.data_dir, run=agent.run_dir))
-        # Not preloaded, because `export` writes only to a pipe.
-        return self._shell.run_program(str(SCRIPTS / "strongroom-agent"), *words)
 
     def enrol(self, member: str) -> None:
         token = self.call("POST", "/v1/operators", {"name": member, "role": "member"})["token"]
-        enrol = ("operator", "enrol", "--manager", self.manager.join, "--context", member)
+        _, address = self.addresses[self.observed]
+        enrol = ("operator", "enrol", "--manager", address, "--context", member)
         self._shell.ok(*enrol, stdin=token.encode())
+
+    def record(self, line: str) -> None:
+        self.transcript.append(line)
 
     def note(self, what: str) -> None:
         """Add to the transcript what is no command."""
-        self.transcript.append(f"# {what}")
+        self.record(f"# {what}")
 
     def change_redis_user(self, account: str, rule: str) -> None:
         self.redis.change_user(account, rule)
-        self.transcript.append(f"redis-cli ACL SETUSER {account} '{rule}'; redis-cli ACL SAVE")
-
-    def join(self, node: str) -> None:
-        """Start a node with an empty data directory."""
-        if old := self.agents.get(node):
-            old.lose_power()
-            shutil.rmtree(old.data_dir)
-            self.cluster.agents.remove(old)
-        agent = AgentProcess(node, self.cluster.base / node, self.cluster.env)
-        self.agents[node] = agent
-        self.cluster.agents.append(agent)
-        token = self.call("POST", "/v1/tokens", {"role": "worker", "name": node})["token"]
-        agent.join(token, [self.manager.join])
-        agent.start()
-
-    def start_manager(self, key_file: str) -> None:
-        self.connections.close()
-        self.manager.start()
-        self._as_root("unlock", key_file=key_file)
-
-    def lose_manager(self) -> None:
-        """Start an empty manager at the same address; operators lose their contexts."""
-        self.note("kill the manager, wipe its data directory, and start it")
-        files = ContextFiles(read_settings(self._shell.env))
-        self.former_operators = {name: self._credential(name) for name in files.names()}
-        for name in files.names():
-            files.remove(name)
-        self._credentials.clear()
-        self.connections.close()
-        self.manager.kill()
-        shutil.rmtree(self.manager.base / "data")
-        self.manager.start()
-
-    def node_ids(self) -> dict[str, str]:
-        return {name: node_id_of(self._node_credential(name)) for name in self.agents}
-
-    def is_trusted(self, node: str) -> bool:
-        """Return whether a node and the manager accept each other's authority."""
-        return trust_each_other(self._node_credential(node), self._credential("admin"))
-
-    def is_operator(self, credential: Credential) -> bool:
-        with contextlib.suppress(OSError):
-            response = self.connections.call(self._trusting(credential), "GET", "/v1/secrets")
-            return response.status == 200
-        return False
-
-    def find_authorities(self, role: str) -> list[str]:
-        rows = self.call("GET", "/v1/authorities")["authorities"]
-        return [row["id"] for row in rows if row["role"] == role]
-
-    def find_rotation(self, role: str) -> dict[str, Any] | None:
-        """Return the new authority of a role while it replaces the old one."""
-        rows = self.call("GET", "/v1/authorities")["authorities"]
-        return next((row for row in rows if row["role"] == role and row["step"]), None)
+        self.record(f"redis-cli ACL SETUSER {account} '{rule}'; redis-cli ACL SAVE")
 
     def pass_time(self, seconds: float) -> None:
         """Move the calendar. Duties sleep on monotonic timers, so a change wakes them."""
+        self.move_calendar(math.ceil(seconds))
         self.offset_s += math.ceil(seconds)
-        set_offset(self.offset_s)
         self._wakes += 1
         self.call("PATCH", "/v1/secrets/timer", {"keep": self._wakes % 2})
 
-    def call(self, method: str, path: str, body: Any = None, by: str = "admin") -> dict[str, Any]:
+    def call(
+        self, method: str, path: str, body: Any = None, by: str = "admin", at: str = ""
+    ) -> dict[str, Any]:
         """Send a request that is no part of the story. Raises ConnectionError if it fails."""
-        response = self.connections.call(self._credential(by), method, path, body)
+        headers = {"strongroom-revision": self._revision} if self._revision else {}
+        connection = self.connect(at or self.observed)
+        response = connection.call(self.credential(by), method, path, body, headers)
         if response.status >= 300:
             raise ConnectionError(f"{method} {path}: {response.status} {response.body}")
         return response.body
 
     def observe(self, model: Model) -> Observation:
         """Look at everything once: first whether the managers are busy, then at the results."""
-        rotations = {name: self.call("GET", f"/v1/secrets/{name}/rotation") for name in _ACCOUNTS}
+        began_s = time.monotonic()
+        rotations = {name: self.call("GET", f"/v1/secrets/{name}/rotation") for name in ACCOUNTS}
         rows = self.call("GET", "/v1/secrets")["secrets"]
         files = self.read_files()
         logins = {}
-        for name in _ACCOUNTS:
+        for name in ACCOUNTS:
             in_files = {content for place, content in files.items() if place[2] == name}
             known = model.secrets[name].known_values() | in_files
             logins[name] = self.redis.accepted_passwords(name, known)
@@ -242,20 +224,28 @@ class Stage:
             for name in (model.services if model.is_restored else [PLACED])
         }
         lost = self.call("GET", "/v1/lost-versions")["lost"] if model.is_restored else []
-        served = {*model.nodes_of(model.services["web"])} - model.awaited
+        served = {*model.nodes_of(model.services["web"])} - model.awaited - model.away
         certificates = {
             node: one for node, one in self.read_certificates().items() if node in served
         }
         missing = [f"web has no certificate on {node}" for node in served - certificates.keys()]
+        names = {one["id"]: one["name"] for one in status["managers"]}
+        nodes = self.call("GET", "/v1/nodes")["nodes"]
+        sessions = {
+            one["name"]: names.get(one["manager"]) for one in nodes if one["state"] == "ready"
+        }
+        ready = status["nodes"]["ready"] - len(sessions.keys() & model.away)
         return Observation(
+            monotonic_s=began_s,
+            sessions=sessions,
             now=time.time(),
             files=files,
             logins=logins,
             visible={member: self.list_secrets(member) for member in MEMBERS.values()},
-            admitted=frozenset(name for name, one in self.stolen.items() if self._is_admitted(one)),
+            admitted=frozenset(name for name, one in self.stolen.items() if self.is_admitted(one)),
             secrets={row["name"]: _secret_report(row, rotations.get(row["name"])) for row in rows},
             findings=tuple(finding["why"] for finding in status["findings"]),
-            ready_nodes=min(status["nodes"]["ready"], status["sessions_here"]),
+            ready_nodes=ready,
             placed=tuple(one["node"] for one in tasks[PLACED] if one["desired_state"] == "running"),
             mounted=dict(_mounted_versions(tasks)),
             lost=frozenset(_lost_files(lost)),
@@ -263,70 +253,47 @@ class Stage:
         )
 
     def read_certificates(self) -> dict[str, CertificateSet]:
-        found = {node: look_at_certificate(one.mount("web")) for node, one in self.agents.items()}
+        found = {node: look_at_certificate(self.secrets_directory(node) / "web") for node in NODES}
         return {node: one for node, one in found.items() if one is not None}
 
     def read_files(self) -> dict[tuple[str, str, str], str]:
         """Return every file of every service, also on nodes that should have none."""
         files = {}
-        for node, agent in self.agents.items():
-            for service in _visible_entries(agent.run_dir / "secrets"):
+        for node in NODES:
+            for service in _visible_entries(self.secrets_directory(node)):
                 for file in _visible_entries(service):
-                    content = agent.read(service.name, file.name)
-                    if content is not None and file.name not in CERTIFICATE_FILES:
-                        files[node, service.name, file.name] = content.decode(errors="replace")
+                    with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+                        if file.name not in CERTIFICATE_FILES:
+                            files[node, service.name, file.name] = file.read_text(errors="replace")
         return files
 
     def save_logs(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
-        for process in (self.manager, self.redis, *self.agents.values()):
-            shutil.copy(process.log, directory / f"{process.name}.log")
         with contextlib.suppress(OSError):
             said = {path: self.call("GET", f"/v1/{path}") for path in ("status", "secrets")}
             (directory / "reports.json").write_text(json.dumps(said, indent=1))
 
-    def _as_root(self, *words: str, key_file: str) -> None:
-        socket = str(self.manager.admin_socket)
-        self._shell.ok(*words, "--unlock-key-file", key_file, "--admin-socket", socket)
-
-    def _credential(self, operator: str) -> Credential:
+    def credential(self, operator: str) -> Credential:
         if operator not in self._credentials:
-            context = ContextFiles(read_settings(self._shell.env)).load(operator)
+            context = self.contexts.load(operator)
             control = tuple(map(base64.b64decode, context.control))
             chain, key = context.chain_pem.encode(), context.key_pem.reveal()
             self._credentials[operator] = Credential(chain, key, control)
         return self._credentials[operator]
 
-    def _node_credential(self, node: str) -> Credential:
-        identity = DataDirectory(self.agents[node].data_dir).load_identity()
-        if identity is None:
-            return Credential(b"", b"", ())
-        return Credential(identity.chain_pem, identity.key_pem, identity.bundle.control)
-
-    def _trusting(self, credential: Credential) -> Credential:
-        """Whoever has an old certificate does not insist on the manager's old authority."""
-        return replace(credential, control=self._credential("admin").control)
-
     def list_secrets(self, member: str) -> frozenset[str]:
-        response = self.connections.call(self._credential(member), "GET", "/v1/secrets")
+        response = self.connect(self.observed).call(self.credential(member), "GET", "/v1/secrets")
         if response.status == 403:
             return frozenset()
+        if response.status != 200:
+            raise ConnectionError(f"{member} lists secrets: {response.status} {response.body}")
         return frozenset(row["name"] for row in response.body["secrets"])
 
-    def _is_admitted(self, credential: Credential) -> bool:
-        with (
-            contextlib.suppress(ConnectionError, ssl.SSLError),
-            contextlib.closing(RawSession(self.manager, self._trusting(credential))) as session,
-        ):
-            session.send(hello())
-            return isinstance(session.receive(), wire.Welcome)
-        return False
-
-    def _write_hooks(self) -> Path:
-        directory = self.cluster.base / "hooks"
+    def write_hooks(self) -> Path:
+        directory = self.base / "hooks"
         directory.mkdir(mode=0o755)
         files = {"redis.password": HOOK_PASSWORD, PROGRAM_HOOK: "#!/bin/sh\ncat >/dev/null\n"}
-        for name in _ACCOUNTS:
+        for name in ACCOUNTS:
             fields = {
                 "type": "redis", "address": self.redis.socket, "user": HOOK_USER,
                 "password_file": "redis.password", "account": name, "secret": name,
@@ -336,19 +303,6 @@ class Stage:
             (directory / name).write_text(content)
             (directory / name).chmod(0o700 if name == PROGRAM_HOOK else 0o600)
         return directory
-
-
-@contextlib.contextmanager
-def new_stage() -> Iterator[Stage]:
-    """Give a cluster that is set up; every process ends and every mount goes afterwards."""
-    set_offset(0)
-    with empty_cluster() as cluster:
-        redis = RedisServer(cluster.base / "redis", _ACCOUNTS)
-        stage = Stage(cluster, redis)
-        with stage.connections, contextlib.ExitStack() as stack:
-            stack.callback(redis.kill)
-            stage.set_up()
-            yield stage
 
 
 def _visible_entries(directory: Path) -> list[Path]:

@@ -1,7 +1,7 @@
 """Steps as data: drawn from a seed, written as text, and reduced to a short failing sequence."""
 
 import random
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -9,8 +9,19 @@ from tests.stories.actions import ACTIONS
 
 _ALWAYS: Final = frozenset({
     "rotate_generated", "pass_time", "start_redis", "join", "activate", "create_backup", "admit",
-    "discard_lost",
+    "discard_lost", "fail_manager", "repair_manager", "repair_nodes", "toggle_lease",
 })  # fmt: skip
+ON_PROCESSES: Final = {name: action.weight for name, action in ACTIONS.items() if action.weight}
+SIMULATED: Final = {
+    "rotate_generated": 12, "rotate_by_hand": 6, "roll_back": 6, "give_up": 3, "set_overlap": 1,
+    "set_keep": 1, "prune": 2, "pin": 8, "remove_service": 2, "evict": 4, "join": 8, "drain": 2,
+    "activate": 6, "change_grant": 5, "toggle_member": 3, "toggle_reservation": 5,
+    "toggle_confinement": 6, "toggle_guest": 5, "borrow_label": 2, "restart_agent": 2,
+    "stop_redis": 1, "start_redis": 10, "pass_time": 2, "toggle_lease": 5, "fail_manager": 16,
+    "repair_manager": 14, "lose_majority": 2, "toggle_slow_disks": 1, "fail_nodes": 7,
+    "repair_nodes": 16, "wait": 5,
+}  # fmt: skip
+"""Weights. Actions that need etcd, the admin socket or child processes are left out."""
 
 
 @dataclass(frozen=True)
@@ -46,16 +57,18 @@ def parse_steps(text: str) -> list[Step]:
     return steps
 
 
-def draw_steps(seed: int, without: Sequence[str] = ()) -> Iterator[Step]:
+def draw_steps(
+    seed: int, without: Sequence[str] = (), table: Mapping[str, int] = ON_PROCESSES
+) -> Iterator[Step]:
     """Yield steps without end. They depend on the seed and the table alone.
 
     Each story leaves some actions out and prefers one secret, which makes long chains of related
     steps likelier than uniform draws do (Groce et al., "Swarm Testing", ISSTA 2012).
     """
     draws = random.Random(seed)
-    names = [name for name in ACTIONS if draws.random() < 0.65 or name in _ALWAYS]
+    names = [name for name in table if draws.random() < 0.65 or name in _ALWAYS]
     names = [name for name in names if name not in without]
-    weights = [ACTIONS[name].weight for name in names]
+    weights = [table[name] for name in names]
     preferred = draws.choice(("db", "db", "db", "cache", "cache", "api-key", "cookie"))
     while True:
         (name,) = draws.choices(names, weights)

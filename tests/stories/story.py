@@ -1,6 +1,7 @@
 """A story in progress: the cluster, its model, and the wait until the two agree."""
 
 import time
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -58,6 +59,8 @@ class Story:
     """Whether a usage error means a flag that this release lacks."""
     short_patience_s: dict[str, float] = field(default_factory=dict)
     """How long differences of some kinds may last instead."""
+    ignored: Collection[str] = ()
+    """Kinds of violations at rest."""
     seen: Observation = field(init=False)
     """The last observation in which every promise held."""
     backups: list[Backup] = field(default_factory=list)
@@ -87,39 +90,49 @@ class Story:
 
     def run_and_wait(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
         """Type a command that waits for the nodes."""
+        if self.model.away:
+            codes = (*(codes or (0,)), STILL_WAITING)
         return self.run(f"{line} --timeout {self.patience_s:.0f}s", *codes, by=by, stdin=stdin)
 
-    def settle(self) -> None:
-        """Wait until every promise holds. Raises ViolationError if one stays broken."""
-        began, pause_s = time.monotonic(), 0.01
-        timer_steps = iter(_TIMER_STEPS_S)
+    def settle(self, after_s: float = 0.0) -> None:
+        """Wait until every promise holds. Raises ViolationError if one stays broken.
+
+        `after_s`: the first part of the patience passes without an observation.
+        """
+        began, pauses = time.monotonic(), iter(self.stage.pauses_s)
+        timer_steps = iter(_TIMER_STEPS_S if self.stage.may_skip_timers() else ())
+        time.sleep(after_s)
         while True:
+            pause_s = next(pauses, self.stage.pauses_s[-1])
+            time.sleep(pause_s)
             violations = self._compare()
             if not violations and not self._pass_near_deadline():
                 self.model.turn = None
+                self.model.outages.returning.clear()
+                self.stage.note_rest(self.seen)
                 return
+            if final := [one for one in violations if one.is_final]:
+                raise ViolationError(final[0])
             limits = [self.short_patience_s.get(one.kind, self.patience_s) for one in violations]
             if violations and time.monotonic() - began > limits[0]:
                 raise ViolationError(violations[0])
             waits = violations and all(one.waits_for_timer for one in violations)
-            if waits and pause_s > 0.05 and (seconds := next(timer_steps, 0)):
+            if waits and pause_s >= self.stage.pauses_s[4] and (seconds := next(timer_steps, 0)):
                 self.stage.pass_time(seconds)
-                pause_s = 0.02
-            time.sleep(pause_s)
-            pause_s = min(1.5 * pause_s, 0.5)
+                pauses = iter(self.stage.pauses_s[2:])
 
     def _compare(self) -> list[Violation]:
         """Observe once; if every promise holds, go on from what was seen."""
         stage = self.stage
-        for process in (stage.manager, *stage.agents.values()):
-            may_end = process is not stage.manager and self.model.nodes[process.name].evicted
-            expect(process.running or may_end, "process-ended", f"{process.name} has ended")
+        for name in stage.list_ended():
+            may_end = name in self.model.nodes and self.model.nodes[name].evicted
+            expect(may_end, "process-ended", f"{name} has ended")
         try:
             seen = stage.observe(self.model)
         except OSError as error:
             return [Violation("no-response", repr(error))]
         model = self.model.follow(seen)
-        violations = find_violations(model, seen)
+        violations = [one for one in find_violations(model, seen) if one.kind not in self.ignored]
         if not violations:
             note_refused_passwords(model, seen)
             self.model, self.seen = model, seen

@@ -52,8 +52,13 @@ def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
     listed = {(one["service"], one["node"]) for one in preview["tasks"]}
     listed = {one for one in listed if one[0] not in model.unhealthy_services}
     is_exact = (listed, preview["hidden_tasks"]) == (seen, len(ending - seen))
-    expect(is_exact, "wrong-preview", f"{sorted(ending)} end, but the preview is {preview}")
-    if ending:
+    # Whether a node that is away still has its tasks, or has got new ones, depends on the moment.
+    expect(
+        is_exact or model.away,
+        "wrong-preview",
+        f"{sorted(ending)} end, but the preview is {preview}",
+    )
+    if ending and not model.away:
         story.run(line, 1, by=operator)
     story.run(f"{line} --yes", by=operator)
     after.turn = model.turn
@@ -74,7 +79,7 @@ def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
         return
     story.run(f"{line} --detach", by=member)
     model.services[name] = Service(team, (node,), {secret: None})
-    if not model.nodes_of(model.services[name]):
+    if not (model.nodes_of(model.services[name]) or node in model.away):
 
         def decided() -> str:
             response = story.stage.call("GET", f"/v1/services/{name}/tasks", by=member)

@@ -13,7 +13,7 @@ from tests.stories.recovery import Place
 
 def check_foreign_files(model: Model, seen: Observation) -> Iterator[Violation]:
     turn = model.turn
-    if turn is None:
+    if turn is None or model.away:  # leases end, and tasks move
         return
     (other,) = (team for team, member in MEMBERS.items() if member != turn.member)
     if model.allows(turn.member, "control", other):

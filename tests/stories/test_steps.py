@@ -5,7 +5,14 @@ from itertools import islice
 import pytest
 
 from tests.stories.actions import ACTIONS
-from tests.stories.steps import draw_steps, format_steps, parse_steps, shrink
+from tests.stories.steps import (
+    ON_PROCESSES,
+    SIMULATED,
+    draw_steps,
+    format_steps,
+    parse_steps,
+    shrink,
+)
 
 
 def drawn(seed, count=40, **more):
@@ -33,7 +40,12 @@ def test_a_seed_draws_the_same_steps_and_another_seed_others():
 
 
 def test_every_action_is_drawn_unless_it_is_left_out():
-    steps = (step for seed in range(40) for step in drawn(seed, 100, without=["evict"]))
+    steps = (
+        step
+        for table in (ON_PROCESSES, SIMULATED)
+        for seed in range(40)
+        for step in drawn(seed, 100, without=["evict"], table=table)
+    )
     assert {step.action for step in steps} == ACTIONS.keys() - {"evict"}
 
 

@@ -6,6 +6,7 @@ A handshake takes most of the processor time of a test's request, on both sides.
 import contextlib
 import http.client
 import ssl
+from collections.abc import Mapping
 from typing import Self
 
 from tests.support.api_schema import validate_in_tests
@@ -26,14 +27,23 @@ class KeptOpen(contextlib.ExitStack):
     def __enter__(self) -> Self:
         return self
 
-    def call(self, credential: Credential, method: str, path: str, body: Body = None) -> Answer:
+    def call(
+        self,
+        credential: Credential,
+        method: str,
+        path: str,
+        body: Body = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> Answer:
         """Return the answer of the API. A manager ends what was idle: then ask once more."""
         try:
-            return self._ask(credential, method, path, body)
+            return self._ask(credential, method, path, body, headers or {})
         except ENDED:
-            return self._ask(credential, method, path, body)
+            return self._ask(credential, method, path, body, headers or {})
 
-    def _ask(self, credential: Credential, method: str, path: str, body: Body) -> Answer:
+    def _ask(
+        self, credential: Credential, method: str, path: str, body: Body, sent: Mapping[str, str]
+    ) -> Answer:
         if credential not in self._connections:
             opened = http.client.HTTPSConnection(
                 self._address, context=credential.context(), timeout=60
@@ -42,7 +52,7 @@ class KeptOpen(contextlib.ExitStack):
             self.callback(opened.close)
         connection = self._connections[credential]
         try:
-            connection.request(method, path, as_content(body))
+            connection.request(method, path, as_content(body), sent)
             reply = connection.getresponse()
             headers = {name.lower(): value for name, value in reply.getheaders()}
             content = reply.read()
