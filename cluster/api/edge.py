@@ -114,7 +114,12 @@ class Edge:
         """Return the caller even without a majority, for a read of this manager's own state."""
         await self.catch_up(request)
         address = request.client.host if request.client else "unknown"
-        principal = principal_of(caller_of(request.scope), self.store.view, address)
+        try:
+            principal = principal_of(caller_of(request.scope), self.store.view, address)
+        except ClusterError:
+            if self.store.majority.is_lost:
+                self._refuse_operator(request)
+            raise
         # A refusal has the revision that it was decided at, so that the client does not read an
         # older state from another manager afterwards. Unauthenticated clients do not get it.
         if principal.identity is not None:

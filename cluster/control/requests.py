@@ -45,6 +45,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     QuotaReached,
     RequestIdReused,
+    TokenRefused,
     Unauthenticated,
     Unavailable,
 )
@@ -453,6 +454,8 @@ class Requests:
             await self.store.update(write)
         except PermissionDenied as error:
             self.note_refusal(principal, action, resource, reason_of(error) if explained else "")
+            if isinstance(error, TokenRefused):
+                self.store.majority.check()  # the majority may have created the token since
             raise
         return responses[-1]
 

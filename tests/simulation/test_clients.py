@@ -1,0 +1,61 @@
+"""The real client against real managers, of which one is stopped or cut off."""
+
+import asyncio
+
+import pytest
+
+from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.client.context_files import ContextFiles, read_settings
+from strongroom.cluster.client.enrolment import enrol
+from strongroom.cluster.protocol.api import operators, secrets
+from strongroom.cluster.protocol.api.status import read_status
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.system import Clock, Entropy
+from tests.simulation.cluster import simulate
+
+
+@pytest.fixture
+def files(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    return ContextFiles(read_settings())
+
+
+async def enrol_bob(cluster):
+    """Return the context of a new admin, who enrols with all join addresses, m1's first."""
+    body = operators.OperatorDraft(name="bob", role="admin")
+    token = (await cluster.send(operators.add_operator(body=body), "m2"))["token"]
+    addresses = [manager.config.join_address for manager in cluster.managers.values()]
+    return await asyncio.to_thread(enrol, addresses, SecretBytes(token.encode()), "bob")
+
+
+async def command(files, request):
+    def send():
+        return Connection(files, files.load("bob"), Clock(), Entropy()).send(request)
+
+    return await asyncio.to_thread(send)
+
+
+def test_any_response_teaches_the_other_managers(files):
+    async def story(cluster):
+        bob = await enrol_bob(cluster)
+        files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
+        await command(files, secrets.list_secrets())
+        await cluster.stop_manager("m1")
+        created = await command(files, secrets.create_secret(body=SecretBytes(b"v"), name="db"))
+        assert created["version"] == 1
+
+    simulate(story, 1)
+
+
+def test_an_operator_whom_a_cut_off_manager_does_not_know_loses_no_command(files):
+    async def story(cluster):
+        with cluster.cut_off("m1"):
+            await asyncio.sleep(20)
+            await enrol_bob(cluster)
+            first = (cluster.managers["m1"].config.api_address,)
+            files.remember("bob", files.seen("bob")._replace(given=first))
+            assert (await command(files, read_status()))["manager"] != "m1"
+            await command(files, secrets.create_secret(body=SecretBytes(b"v"), name="db"))
+            assert len((await command(files, secrets.list_secrets()))["secrets"]) == 1
+
+    simulate(story, 1)
