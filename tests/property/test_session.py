@@ -22,7 +22,7 @@ def scripts(size: int, *, leased: bool = True) -> st.SearchStrategy[list[Step]]:
     steps = st.one_of(
         st.tuples(st.just("commit"), states),
         st.tuples(st.sampled_from(["deliver", "repeat", "drop"]), st.integers(0, 20)),
-        st.tuples(st.sampled_from(["cut", "restart", "follow"]), st.integers(0, 20)),
+        st.tuples(st.sampled_from(["cut", "restart", "follow", "renew"]), st.integers(0, 20)),
         st.tuples(st.just("tick"), st.sampled_from([0.5, 5.0, 70.0])),
     )
     return st.lists(steps, max_size=size)
@@ -59,6 +59,8 @@ def play(world: World, history: History, script: list[Step]) -> None:
                 world.cut(sorted(world.wires)[n % len(world.wires)])
             case "restart", _:
                 world.restart()
+            case "renew", _:
+                world.run(world.session.on_renewal_due(b"request", world.now_s))
             case "tick", float(seconds):
                 world.tick(seconds)
                 assert not world.overdue()
