@@ -221,7 +221,7 @@ def _in_place(
     if status.error:
         return False
     if rollout.what is RolloutKind.ROTATE:
-        return _holds(status, rollout.secret_id, rollout.version)
+        return _holds(status, facts.spec_of(task), rollout.secret_id, rollout.version)
     return _holds_spec(task, status, facts, rollout.spec_number or 0)
 
 
@@ -231,14 +231,24 @@ def _is_back(
     if status.error:
         return False
     if rollout.what is RolloutKind.ROTATE:
-        return _holds(status, rollout.secret_id, rollout.before_version)
+        return _holds(status, facts.spec_of(task), rollout.secret_id, rollout.before_version)
     return _holds_spec(task, status, facts, rollout.back_spec_number or 0)
 
 
 def _holds(
-    status: TaskStatusRecord, secret_id: SecretId | None, version: VersionNumber | None
+    status: TaskStatusRecord,
+    spec: ServiceSpec | None,
+    secret_id: SecretId | None,
+    version: VersionNumber | None,
 ) -> bool:
-    return any((m.secret_id, m.version) == (secret_id, version) for m in status.mounted)
+    mounted = [one.version for one in status.mounted if one.secret_id == secret_id]
+    if version is None or version not in mounted:
+        return False
+    references = [one for one in (spec.references if spec else ()) if one.secret_id == secret_id]
+    if not any(one.previous for one in references):
+        return True
+    # Until a rollback arrives, a task has its version only as `NAME.previous`, beside a later one.
+    return max(mounted) <= max(one.version or version for one in references)
 
 
 def _holds_spec(task: TaskRecord, status: TaskStatusRecord, facts: Facts, number: int) -> bool:
