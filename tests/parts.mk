@@ -41,6 +41,9 @@ part-upgrade: ## Rolling upgrades from every earlier release, its API, and progr
 part-stories: ## Four stories with a fixed seed
 	@$(MAKE) stories SEED=1 ARGS="--stories 4 --patience 90 --shrink 8"
 
+part-simulate: ## Ten stories with faults on the simulated cluster, with a fixed seed
+	@$(MAKE) simulate SEED=1 ARGS="--stories 10 --shrink 8"
+
 # One decoder of each package is fuzzed: that fails if the fuzzer instruments none of their code.
 part-package: ## The wheel, the fuzzer's view of the code, and a client generated from the OpenAPI file
 	@$(MAKE) test-wheel ARGS=tests/unit/seal
@@ -76,8 +79,8 @@ part-inputs: ## More inputs for every property, decoder and route
 	@$(MAKE) fuzz SECONDS_EACH=1
 	@$(MAKE) fuzz-api
 
-part-random: ## Three minutes each of stories and of faults, with fresh seeds
-	@$(MAKE) stories faults SEED=$$RANDOM
+part-random: ## Three minutes each of stories, of the simulation and of faults, with fresh seeds
+	@$(MAKE) stories simulate faults SEED=$$RANDOM
 
 # The root has no servers, so tests are skipped there.
 part-readme: ## `make lab` and `make test` in a minimal root

@@ -38,6 +38,7 @@ jobs:
           - release
           - upgrade
           - stories
+          - simulate
           - package
           - newest-python
           - extended

@@ -35,6 +35,7 @@ from tests.stories.recovery_actions import (
     create_backup,
     delay_admission,
     discard_lost,
+    recover_quorum,
     replace_lost,
     restore,
 )
@@ -381,7 +382,7 @@ def toggle_member(story: Story, team: str) -> None:
 
 
 def restart_manager(story: Story, how: str) -> None:
-    story.stage.restart_manager(how, story.model.keys.unlock)
+    story.stage.restart_manager(how, story.model.keys.unlock, story.stage.observed)
 
 
 def restart_agent(story: Story, node: str, how: str) -> None:
@@ -534,6 +535,7 @@ ACTIONS: Final = {
         Action(toggle_recovery_key, 2, {}),
         Action(rotate_store_key, 2, {"key": ("record", "root")}, fits_recovery=True),
         Action(rotate_authority, 2, _ROLE | {"wait": ("yes", "no", "no")}, fits_recovery=True),
+        Action(recover_quorum, 3, {}),
         Action(faults.toggle_lease, 0, _SECRET | _LEASE, fits_absence=False),
         Action(faults.fail_manager, 0, _MANAGER_FAULT),
         Action(faults.repair_manager, 0, {}),

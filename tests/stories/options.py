@@ -29,7 +29,7 @@ def parse_options(
     add("--without", type=_action_names, default=[], help="leave these actions out: a,b")
     add("--patience", type=float, default=60, help="seconds that a difference may last")
     add("--shrink", type=int, default=30, help="most replays to shorten a failure")
-    add("--until", metavar="KIND", help="stop at the first violation of this kind")
+    add("--until", metavar="KIND", help="stop at the first violation of this kind, or `any`")
     add("--ignore", nargs="+", default=[], metavar="KIND", help="go on after these violations")
     add("--replay", metavar="STEPS", help="play these steps, as a failure prints them")
     add("--commit", help="test the product of this commit, skipping flags that it lacks")

@@ -7,20 +7,18 @@ expected promise, and then the same steps on the product without the bug, where 
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from tests.support.planted import ROOT, Replacement
 
-SEARCH: Final = ("--seed", "1", "--minutes", "15", "--patience", "15", "--shrink", "0")
-
 
 @dataclass(frozen=True)
 class Bug:
     kind: str
-    """Of the violation that shows it."""
+    """Of the violation that shows it, or "any"."""
     edits: tuple[Replacement, ...]
 
 
@@ -127,37 +125,42 @@ BUGS: Final = {
 }
 
 
-def _play(*words: str) -> int:
-    command = [sys.executable, "-m", "tests.stories", *words]
-    return subprocess.run(command, cwd=ROOT, check=False).returncode
+@dataclass(frozen=True)
+class Search:
+    module: str
+    bugs: Mapping[str, Bug]
+    limits: tuple[str, ...]
 
+    def run(self, names: Sequence[str]) -> int:
+        if unknown := {*names} - self.bugs.keys():
+            sys.stderr.write(f"no bug {unknown.pop()}; there are {', '.join(self.bugs)}\n")
+            return 2
+        results = {name: self._search(name) for name in names or self.bugs}
+        for name, (is_found, how) in results.items():
+            sys.stdout.write(f"{name}: {'found' if is_found else 'MISSED'}: {how}\n")
+        return int(not all(is_found for is_found, _ in results.values()))
 
-def _search(name: str) -> tuple[bool, str]:
-    """Return whether the bug counts as found, and how or why not."""
-    kind = BUGS[name].kind
-    with tempfile.TemporaryDirectory(prefix="srs-") as directory:
-        _play(*SEARCH, "--plant", name, "--until", kind, "--output", directory)
-        failures = {
-            path.parent.name: path.read_text().splitlines()
-            for path in Path(directory).glob("*/steps.txt")
-        }
-    for story, (steps, found_kind, *_) in failures.items():
-        if found_kind == kind:
-            if _play("--replay", steps) != 0:
-                return False, f"{story} fails without the bug too"
-            return True, f"{kind} in {story}, step {steps.count(';') + 1}; passes without the bug"
-    return False, f"no story showed {kind}"
+    def _search(self, name: str) -> tuple[bool, str]:
+        """Return whether the bug counts as found, and how or why not."""
+        wanted = self.bugs[name].kind
+        with tempfile.TemporaryDirectory(prefix="srs-") as directory:
+            self._play(*self.limits, "--plant", name, "--until", wanted, "--output", directory)
+            failures = {
+                path.parent.name: path.read_text().splitlines()
+                for path in Path(directory).glob("*/steps.txt")
+            }
+        for story, (steps, kind, *_) in failures.items():
+            if wanted in {kind, "any"}:
+                if self._play("--first", story.removeprefix("story-1"), "--replay", steps) != 0:
+                    return False, f"{story} fails without the bug too"
+                return True, f"{kind} in {story}, step {steps.count(';') + 1}; passes without it"
+        return False, f"no story showed {wanted}"
 
-
-def main(names: Sequence[str]) -> int:
-    if unknown := {*names} - BUGS.keys():
-        sys.stderr.write(f"no bug {unknown.pop()}; there are {', '.join(BUGS)}\n")
-        return 2
-    results = {name: _search(name) for name in names or BUGS}
-    for name, (is_found, how) in results.items():
-        sys.stdout.write(f"{name}: {'found' if is_found else 'MISSED'}: {how}\n")
-    return int(not all(is_found for is_found, _ in results.values()))
+    def _play(self, *words: str) -> int:
+        command = [sys.executable, "-m", self.module, "--seed", "1", "--shrink", "0", *words]
+        return subprocess.run(command, cwd=ROOT, check=False).returncode
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    limits = ("--minutes", "15", "--patience", "15")
+    sys.exit(Search("tests.stories", BUGS, limits).run(sys.argv[1:]))

@@ -65,8 +65,8 @@ class ProcessStage(Stage):
             self._as_root(other, f"join --manager {self.manager.join}", key_file, token)
         self._is_alone = False
 
-    def restart_manager(self, how: str, key_file: str) -> None:
-        manager = next(one for one in self.cluster.managers if one.name == self.observed)
+    def restart_manager(self, how: str, key_file: str, name: str) -> None:
+        manager = next(one for one in self.cluster.managers if one.name == name)
         self.note(f"{how} {manager.name}, start and unlock it")
         getattr(manager, how)()
         self.disconnect()

@@ -79,6 +79,20 @@ def restore(story: Story, backup: str, key: str) -> None:
         _evict_again(story, name)
 
 
+def recover_quorum(story: Story) -> None:
+    """Lose two of three managers with their disks. Files stay, and teams wait for admission."""
+    stage, model = story.stage, story.model
+    require(stage.others and model.redis_runs and not stage.find_rotation("control"))
+    stage.call("GET", "/v1/status", at=stage.manager.name)  # it has every write of the story
+    stage.restart_manager("stop", model.keys.unlock, stage.manager.name)  # only this key stays
+    stage.wipe(stage.others)
+    done = stage.run_as_root("store recover-quorum --yes")
+    expect(done.code == 0, "recovery-failed", done.stderr)
+    story.increment_base = None
+    _admit_teams(story)
+    stage.join_managers(model.keys.unlock)
+
+
 def _keys_after_restore(story: Story, in_backup: Keys, used: str) -> Keys:
     """The key that was used or created unlocks; a recovery key stays if it was never removed."""
     keys = copy.deepcopy(story.model.keys)
@@ -138,12 +152,18 @@ def _restore_passwords(story: Story, backup: Backup, model: Model) -> dict[str, 
 
 def _admit_rights(story: Story) -> None:
     """Give back the rights that were not removed since the backup; none has returned by itself."""
-    stage, model = story.stage, story.model
+    stage = story.stage
     for operator, credential in stage.former_operators.items():
         detail = f"the certificate that {operator} had before the restore is accepted"
         expect(not stage.is_operator(credential), "right-returned", detail)
-    for team, member in MEMBERS.items():
+    for member in MEMBERS.values():
         stage.enrol(member)
+    _admit_teams(story)
+
+
+def _admit_teams(story: Story) -> None:
+    stage, model = story.stage, story.model
+    for team, member in MEMBERS.items():
         detail = f"{member} is in team {team} before that is admitted"
         expect(not stage.list_secrets(member), "right-returned", detail)
     rights = {

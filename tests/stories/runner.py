@@ -75,7 +75,7 @@ class Runner:
             self._play_seed(seed)
             stories += 1
             is_over = stories == options.stories if options.stories else self._is_late()
-            if is_over or options.until in self._failures:
+            if is_over or any(options.until in {kind, "any"} for kind in self._failures):
                 break
         self._print_totals(stories)
         return int(bool(self._failures))

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
+from strongroom.cluster.protocol.ids import Revision
 from tests.faults.certificates import FILES as CERTIFICATE_FILES
 from tests.faults.certificates import CertificateSet, find_distrust
 from tests.faults.certificates import look as look_at_certificate
@@ -97,7 +98,7 @@ class Stage(abc.ABC):
         self._connections: dict[str, KeptOpen] = {}
         self._credentials: dict[str, Credential] = {}
         self._revision = ""
-        """That the last command has seen: no observation is older."""
+        """The newest that a command has seen: no observation is older."""
         self._wakes = self._rests = 0
 
     @abc.abstractmethod
@@ -165,12 +166,19 @@ class Stage(abc.ABC):
         words = shlex.split(line)
         done = self._shell.run("--context", by, *words, stdin=stdin.encode())
         self._credentials.pop(by, None)  # any command may renew it
-        self._revision = self.contexts.seen(by).revision
+        revisions = filter(None, (self._revision, self.contexts.seen(by).revision))
+        self._revision = max(revisions, key=_position, default="")
         pipe = f"printf {stdin} | " if stdin else ""
         context = "" if by == "admin" else f"--context {by} "
         code = f"  # exit {done.code}" if done.code else ""
         self.record(f"{pipe}strongroom {context}{line}{code}")
         return done
+
+    def pass_on_revision(self, operator: str) -> None:
+        """Managers promise operators their own writes, but a story builds on everybody's."""
+        seen = self.contexts.seen(operator)
+        if self._revision not in {"", seen.revision}:
+            self.contexts.remember(operator, seen._replace(revision=self._revision))
 
     def enrol(self, member: str) -> None:
         token = self.call("POST", "/v1/operators", {"name": member, "role": "member"})["token"]
@@ -303,6 +311,11 @@ class Stage(abc.ABC):
             (directory / name).write_text(content)
             (directory / name).chmod(0o700 if name == PROGRAM_HOOK else 0o600)
         return directory
+
+
+def _position(text: str) -> tuple[int, int]:
+    revision = Revision.parse(text)
+    return revision.incarnation.counter, revision.number
 
 
 def _visible_entries(directory: Path) -> list[Path]:

@@ -78,6 +78,8 @@ class Story:
         """Type a command that must exit with one of `codes`, by default 0."""
         if by != "admin" and self.model.turn is None:
             self.model.begin_turn(by, self.seen.files)
+        if DENIED not in codes:  # a denial must also hold at a manager that is behind
+            self.stage.pass_on_revision(by)
         done = self.stage.run(line, by=by, stdin=stdin)
         if done.code == USAGE and self.is_older_product:
             self.stage.transcript.pop()
