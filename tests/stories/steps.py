@@ -22,6 +22,13 @@ SIMULATED: Final = {
     "repair_nodes": 16, "wait": 5,
 }  # fmt: skip
 """Weights. Actions that need etcd, the admin socket or child processes are left out."""
+_THEMES: Final = (
+    {"pin", "toggle_confinement", "toggle_reservation", "roll_back"},
+    {"fail_manager", "repair_manager", "fail_nodes", "repair_nodes", "toggle_lease"},
+    {"change_grant", "toggle_member", "toggle_guest", "prune", "rotate_by_hand"},
+    {"fail_nodes", "rotate_generated", "evict", "wait"},
+)
+"""Simulated stories take turns at drawing these actions four times as often."""
 
 
 @dataclass(frozen=True)
@@ -66,9 +73,10 @@ def draw_steps(
     steps likelier than uniform draws do (Groce et al., "Swarm Testing", ISSTA 2012).
     """
     draws = random.Random(seed)
-    names = [name for name in table if draws.random() < 0.65 or name in _ALWAYS]
+    theme = _THEMES[seed % len(_THEMES)] if table is SIMULATED else set()
+    names = [name for name in table if draws.random() < 0.65 or name in _ALWAYS | theme]
     names = [name for name in names if name not in without]
-    weights = [table[name] for name in names]
+    weights = [table[name] * (4 if name in theme else 1) for name in names]
     preferred = draws.choice(("db", "db", "db", "cache", "cache", "api-key", "cookie"))
     while True:
         (name,) = draws.choices(names, weights)
