@@ -71,6 +71,18 @@ def test_a_service_that_no_node_takes_says_why_at_once_and_at_the_end(
     assert f"error: service web on 0 of 0 nodes after 2.1 s; {why}; " in done.err
 
 
+def test_a_global_service_without_a_node_says_why_and_succeeds(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    answering(manager)
+    why = "it runs on no node: no node satisfies node.labels.zone==b"
+    finished = {"done": True, "reached": 0, "total": 0, "targets": []}
+    manager.on("GET /v1/rollouts/r1", (200, finished))
+    manager.on("GET /v1/services/web/tasks", (200, {"tasks": [], "waiting": why}))
+    done = run("service", "create", "web", "--global")
+    assert (done.code, done.err) == (0, f"strongroom: {why}\n")
+
+
 def test_create_with_everything(run: Run, manager: Canned, context: Context) -> None:
     answering(manager)
     done = run(
