@@ -178,7 +178,6 @@ def test_duties_go_to_a_manager_that_can_write() -> None:
             assert str(told[name].reason()).startswith(NO_RECORD)
             wait_until(lambda: holder_of(others), "another manager holds the duties")
             assert told[name].metric("strongroom_duty_holder") != 1
-            # The task is placed; its agent may stay with the holder until its lease is over.
             cluster.ok("POST", "/v1/services", {"name": "red", "uid": 20_001, "gid": 20_001})
             placed = "/v1/services/red/tasks"
             wait_until(lambda: cluster.ok("GET", placed)["tasks"], "the service is placed")

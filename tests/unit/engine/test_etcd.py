@@ -11,7 +11,8 @@ import pytest
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.etcd_calls import transaction
-from strongroom.cluster.engine.etcd_channel import LEASE_REVOKE
+from strongroom.cluster.engine.etcd_channel import LEASE_REVOKE, TXN, EtcdChannel
+from strongroom.cluster.engine.etcd_lease import EtcdCampaigns
 from strongroom.cluster.engine.interface import (
     Absent,
     Committed,
@@ -128,6 +129,24 @@ async def test_a_duty_is_lost_when_its_member_is_silent(member: RunningMember) -
     async with asyncio.timeout(60):
         await held.lost()
     member.thaw()
+
+
+@pytest.mark.slow
+async def test_a_duty_is_won_although_its_write_outlasts_the_lease(member: RunningMember) -> None:
+    class SlowChannel(EtcdChannel):
+        async def ask(self, method, request, *, timeout_s=None):
+            await asyncio.sleep(6 if method is TXN else 0)
+            return await super().ask(method, request, timeout_s=timeout_s)
+
+    channel = SlowChannel(member.member.settings.socket_path)
+    campaigns = EtcdCampaigns(channel, Clock())
+    try:
+        held = await asyncio.wait_for(campaigns.campaign(b"slow", "m1", 5), 30)
+        outcome = await member.engine.transact(request_id(), [held.guard], [Put(b"k", b"v")])
+        assert isinstance(outcome, Committed)
+    finally:
+        campaigns.close()
+        await channel.close()
 
 
 async def test_closed_engine_says_so(member: RunningMember) -> None:
