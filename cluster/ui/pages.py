@@ -123,6 +123,7 @@ class Drawn(NamedTuple):
 
     html: str
     status: int
+    is_outage: bool = False
 
 
 class _Templates(Environment):
@@ -208,7 +209,8 @@ class Pages:
         try:
             client = PageClient(self._args, self._kept)
             values = shown.view(client, self._commands, query)
-            return Drawn(self._html(shown.template, values, client, shown), OK)
+            html = self._html(shown.template, values, client, shown)
+            return Drawn(html, OK, bool(values.get("is_outage")))
         except Exception as error:  # noqa: BLE001  # the top level of a page, as `main` of a command
             return self._failure(error, client, shown)
 
@@ -261,7 +263,8 @@ class Pages:
                 sent = drawn.html
                 yield "".join(f"data: {line}\n" for line in sent.splitlines()) + "\n"
             # A failure takes its time by waiting for managers, not by loading them.
-            wait_s = max(pause_s, SHARE * took_s) if drawn.status == OK else PAUSE_S
+            has_failed = drawn.status != OK or drawn.is_outage
+            wait_s = PAUSE_S if has_failed else max(pause_s, SHARE * took_s)
             yield f"event: drawn\ndata: {wait_s:.1f}\n\n"
             await asyncio.sleep(wait_s)
 

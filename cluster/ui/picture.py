@@ -43,8 +43,10 @@ def picture(client: PageClient, _commands: Commands, query: Mapping[str, str]) -
             known, topology = _of_context(client.managers), _NOTHING_KNOWN
         # A manager without a majority lists the managers, but not the nodes.
         managers = managers or list(client.each(_alone, known))
+    drawn = drawing.picture(managers, topology, chosen, is_answered=is_answered)
     return {
-        "picture": drawing.picture(managers, topology, chosen, is_answered=is_answered),
+        "picture": drawn,
+        "is_outage": drawn.quorum.is_lost or not is_answered,
         "topology": topology,
         "chosen": chosen,
         "is_answered": is_answered,

@@ -68,7 +68,9 @@ def test_the_picture_fills_a_projector(tmp_path):
             texts = tab.evaluate(TEXTS)
             assert [one for one in texts if one["size"] < 16] == []
             on_screen = [one for one in texts if one["right"] <= 1920 and one["bottom"] <= 1080]
-            assert {one["text"] for one in on_screen} >= {*NODES, *SERVICES}
+            assert {one["text"] for one in on_screen} >= {*NODES, *SERVICES}, [
+                one for one in texts if one not in on_screen
+            ]
             assert max(one["right"] for one in texts) > 1850
             assert max(one["bottom"] for one in texts) > 900
             assert names(tab, ".node h2")[0] == NODES[-1]
@@ -89,6 +91,7 @@ def test_the_picture_fills_a_projector(tmp_path):
             for manager in cluster.managers[1:]:
                 manager.kill()
             wait_until(lambda: names(tab, ".outage .what") == ["Quorum lost"], "it is shown", 60)
+            wait_until(lambda: "as they were at" in str(names(tab, ".outage")), "reads end", 60)
             banner = next(one for one in tab.evaluate(TEXTS) if one["text"] == "Quorum lost")
             assert banner["size"] > 48
             assert banner["bottom"] < 200
