@@ -26,7 +26,7 @@ BUGS: Final = {
     "rollback-delivers-newest": _bug(
         "cluster/dispatcher/assignments.py",
         "    yield _file(reference, secret, reference.target, version)\n",
-        "    newest = version if wanted else secret.versions[-1]\n"
+        "    newest = version if wanted else secret.versions[-1].number\n"
         "    yield _file(reference, secret, reference.target, newest)\n",
     ),
     "own-lease-ignored": _bug(

@@ -479,6 +479,7 @@ _MANAGER_FAULT: Final = {
     ),
     "seconds": ("0", "0", "12", "16", "28", "45"),
 }  # fmt: skip
+_INTERRUPTION: Final = {"how": ("cut", "cut", "stopped"), "seconds": ("5", "25", "25", "40")}
 _NODE_FAULT: Final = {
     "nodes": (*NODES, "n1+n2", "n2+n3"),
     "how": ("stopped", "isolated"),
@@ -539,6 +540,8 @@ ACTIONS: Final = {
         Action(faults.toggle_lease, 0, _SECRET | _LEASE, fits_absence=False),
         Action(faults.fail_manager, 0, _MANAGER_FAULT),
         Action(faults.repair_manager, 0, {}),
+        Action(faults.interrupt_manager, 0, _NODE | _INTERRUPTION),
+        Action(faults.fail_site, 0, _NODE | {"how": ("stopped", "isolated")}),
         Action(faults.lose_majority, 0, {"seconds": ("8", "25", "90")}),
         Action(faults.toggle_slow_disks, 0, {}),
         Action(faults.fail_nodes, 0, _NODE_FAULT),

@@ -9,6 +9,8 @@ from tests.stories.outages import Fault
 from tests.stories.story import Story, require
 
 LEASED: Final = "till"
+_LEASE_OVER_S: Final = 32
+"""Just after the shortest lease."""
 
 
 def toggle_lease(story: Story, secret: str, seconds: str) -> None:
@@ -45,6 +47,21 @@ def repair_manager(story: Story) -> None:
     del failed[name]
 
 
+def interrupt_manager(story: Story, node: str, how: str, seconds: str) -> None:
+    """The manager of a node's session fails, and returns before the next step."""
+    require(not story.model.outages.managers)
+    fail_manager(story, node, how, seconds)
+    repair_manager(story)
+
+
+def fail_site(story: Story, node: str, how: str) -> None:
+    """A node fails together with the manager of its session, which so cannot report it."""
+    model = story.model
+    require(not model.nodes[node].evicted and node not in model.away and model.redis_runs)
+    fail_manager(story, node, how, "0")
+    fail_nodes(story, node, how, "65")
+
+
 def lose_majority(story: Story, seconds: str) -> None:
     """No manager reaches another for a time."""
     stage, outages = story.stage, story.model.outages
@@ -73,7 +90,10 @@ def fail_nodes(story: Story, nodes: str, how: str, seconds: str) -> None:
         story.stage.fail(name, how)
         files = {at: one for at, one in story.stage.read_files().items() if at[0] == name}
         model.outages.nodes[name] = Fault(how, time.monotonic(), files)
-    wait(story, seconds)
+    first_s = min(int(seconds), _LEASE_OVER_S)
+    wait(story, str(first_s))
+    story.settle()
+    wait(story, str(int(seconds) - first_s))
 
 
 def repair_nodes(story: Story) -> None:

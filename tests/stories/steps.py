@@ -17,14 +17,14 @@ SIMULATED: Final = {
     "set_keep": 1, "prune": 2, "pin": 8, "remove_service": 2, "evict": 4, "join": 8, "drain": 2,
     "activate": 6, "change_grant": 5, "toggle_member": 3, "toggle_reservation": 5,
     "toggle_confinement": 6, "toggle_guest": 5, "borrow_label": 2, "restart_agent": 2,
-    "stop_redis": 1, "start_redis": 10, "pass_time": 2, "toggle_lease": 5, "fail_manager": 16,
+    "stop_redis": 1, "start_redis": 10, "pass_time": 2, "toggle_lease": 2, "fail_manager": 16,
     "repair_manager": 14, "lose_majority": 2, "toggle_slow_disks": 1, "fail_nodes": 7,
-    "repair_nodes": 16, "wait": 5,
+    "repair_nodes": 16, "wait": 5, "interrupt_manager": 5, "fail_site": 2,
 }  # fmt: skip
 """Weights. Actions that need etcd, the admin socket or child processes are left out."""
 _THEMES: Final = (
     {"pin", "toggle_confinement", "toggle_reservation", "roll_back"},
-    {"fail_manager", "repair_manager", "fail_nodes", "repair_nodes", "toggle_lease"},
+    {"fail_manager", "repair_manager", "interrupt_manager", "fail_site", "repair_nodes"},
     {"change_grant", "toggle_member", "toggle_guest", "prune", "rotate_by_hand"},
     {"fail_nodes", "rotate_generated", "evict", "wait"},
 )
@@ -78,6 +78,8 @@ def draw_steps(
     names = [name for name in names if name not in without]
     weights = [table[name] * (4 if name in theme else 1) for name in names]
     preferred = draws.choice(("db", "db", "db", "cache", "cache", "api-key", "cookie"))
+    if "toggle_lease" in names:
+        yield from parse_steps("toggle_lease secret=api-key")  # so that most faults meet a lease
     while True:
         (name,) = draws.choices(names, weights)
         arguments = {key: draws.choice(values) for key, values in ACTIONS[name].choices.items()}
