@@ -2,20 +2,22 @@
 
 The code runs in the loop's own thread, while the loop stands still. Where it would sleep, or wait
 for a TLS socket, the loop runs instead. So no scheduler decides an order, and timeouts are
-simulated too. Only the standard library is replaced, and other threads wait in real time.
+simulated too. Only the standard library is replaced. Threads of the loop take turns with it.
 """
 
 import asyncio
 import contextlib
+import math
 import select
 import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from select import poll as real_poll
 from typing import Any
 from unittest import mock
 
-from tests.simulation.skipping_loop import LoopClock, SkippingLoop
+from tests.simulation.skipping_loop import LoopClock, SkippingLoop, park_thread
 
 
 class _Poll:
@@ -67,7 +69,7 @@ class SimulatedWaits:
 
     def _choose(self, real: Callable[..., Any], simulated: Callable[..., Any]) -> Any:
         def call(*args: Any) -> Any:
-            if self._is_suspended or threading.get_ident() != self._thread:
+            if self._is_suspended:
                 return real(*args)
             return simulated(real, *args)
 
@@ -95,10 +97,24 @@ class SimulatedWaits:
         finally:
             connection.settimeout(timeout_s)
 
+    def _wait_in_thread(
+        self, readers: Sequence[Any], writers: Sequence[Any], timeout_s: float | None
+    ) -> bool:
+        sockets = real_poll()
+        for one in readers:
+            sockets.register(one, select.POLLIN)
+        for one in writers:
+            sockets.register(one, select.POLLOUT)
+        end_s = self._loop.time() + (math.inf if timeout_s is None else timeout_s)
+        park_thread(lambda: bool(sockets.poll(0)) or self._loop.time() >= end_s)
+        return self._loop.time() < end_s
+
     def _wait(
         self, readers: Sequence[Any], writers: Sequence[Any], timeout_s: float | None
     ) -> bool:
         """Run the loop until a socket is ready (True) or the time is over."""
+        if threading.get_ident() != self._thread:
+            return self._wait_in_thread(readers, writers, timeout_s)
         loop = self._loop
         ended: asyncio.Future[bool] = loop.create_future()
 

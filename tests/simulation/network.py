@@ -28,22 +28,30 @@ class Network:
         self.listeners: dict[int, str] = {}
         """Members by port."""
         self._callers: dict[tuple[int, int], str] = {}
-        self._sockets: dict[int, tuple[socket.socket, tuple[int, int]]] = {}
-        """By descriptor, with the ports of the caller and the listener."""
+        """By both ports, until the call is accepted: the kernel gives a port out again."""
+        self._sockets: dict[int, tuple[socket.socket, set[str | None]]] = {}
+        """By descriptor, with the members at its ends."""
 
-    def note_call(self, connection: socket.socket, port: int) -> None:
+    @contextlib.contextmanager
+    def calling(self, connection: socket.socket, host: str, port: int) -> Iterator[None]:
+        connection.bind((host, 0))
         ports = connection.getsockname()[1], port
         self._callers[ports] = MEMBER.get()
-        self._sockets[connection.fileno()] = connection, ports
+        try:
+            yield
+        except OSError:
+            self._callers.pop(ports, None)
+            raise
+        self._sockets[connection.fileno()] = connection, {MEMBER.get(), self.listeners.get(port)}
 
     def note_accepted(self, connection: socket.socket) -> None:
         with contextlib.suppress(OSError):  # the caller has reset it
             ports = connection.getpeername()[1], connection.getsockname()[1]
-            self._sockets[connection.fileno()] = connection, ports
+            ends = {self._callers.pop(ports, None), self.listeners.get(ports[1])}
+            self._sockets[connection.fileno()] = connection, ends
 
     def delivers_to(self, fd: int) -> bool:
         if not self.isolated or fd not in self._sockets:
             return True
-        connection, ports = self._sockets[fd]
-        ends = {self._callers.get(ports), self.listeners.get(ports[1])}
+        connection, ends = self._sockets[fd]
         return connection.fileno() != fd or not ends & self.isolated

@@ -45,7 +45,11 @@ BUGS: Final = {
         "Level.VIEW if action in _VIEWS else Level.CONTROL",
         "Level.VIEW if action in _VIEWS else Level.USE",
     ),
-    "minority-serves-reads": _bug("cluster/api/edge.py", "self._refuse_operator(request)", "pass"),
+    "minority-serves-reads": _bug(
+        "cluster/api/edge.py",
+        "self._refuse_operator(request)\n        return",
+        "pass\n        return",
+    ),
     # Presence.
     "absence-counted-anew": _bug(
         _PRESENCE, "self._gone_since.setdefault(node_id, now)", "self._gone_since[node_id] = now"

@@ -2,9 +2,10 @@
 
 import asyncio
 import contextlib
+import hashlib
 import io
+import itertools
 import os
-import random
 import shutil
 import tempfile
 import time
@@ -224,11 +225,17 @@ def new_stage(seed: int) -> Iterator[SimulatedStage]:
     async def create_cluster() -> Cluster:
         return Cluster(root, seed, members, LoopClock(time.time() // HOUR * HOUR - BEHIND_S))
 
+    calls = itertools.count()
+
+    def draw_bytes(size: int) -> bytes:
+        # Some sizes are those of signatures, which vary: they must not shift later draws.
+        return hashlib.shake_128(f"{seed}/{next(calls)}".encode()).digest(size)
+
     with contextlib.ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
         (root / dev_paths.CONTEXTS).mkdir(mode=0o700, parents=True)
         stack.enter_context(mock.patch.dict(os.environ, {dev_paths.VARIABLE: str(root)}))
-        stack.enter_context(mock.patch("os.urandom", random.Random(f"client/{seed}").randbytes))
+        stack.enter_context(mock.patch("os.urandom", draw_bytes))
         runner = stack.enter_context(asyncio.Runner(loop_factory=SkippingLoop))
         members = contextlib.AsyncExitStack()
         cluster = runner.run(create_cluster())

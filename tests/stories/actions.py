@@ -144,7 +144,7 @@ def roll_back(story: Story, secret: str, back: str, by: str) -> None:
         expect(number in destroyed, "exit-1", done.stderr)
         return
     if value != one.value and done.code == 0:
-        _expect_replaced(story, one)
+        _expect_replaced(story, one, value)
     one.set_by_hand(number, value, 0.0, story.model.now, time.time())
 
 
@@ -218,12 +218,16 @@ def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: st
     return True
 
 
-def _expect_replaced(story: Story, secret: Secret) -> None:
-    """Check a command's claim that a node has a new value, and none that is up has the old one."""
+def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -> None:
+    """Check a command's claim that a node has a new value, and none that is up has the old one.
+
+    `earlier`: the value of a rollback, which a node that is away may still have.
+    """
     model, files = story.model, story.stage.read_files()
     detail = f"exit code 0, but every node of {secret.name} is away"
-    had_tasks = any(place in files for place in model.followers(secret))
-    expect(not (had_tasks and model.is_out_of_reach(secret)), "success-on-no-node", detail)
+    held = {files[place] for place in model.followers(secret) if place in files}
+    is_nowhere = held and earlier not in held and model.is_out_of_reach(secret)
+    expect(not is_nowhere, "success-on-no-node", detail)
     for place in model.followers(secret):
         is_replaced = place[0] in model.away or files.get(place) != secret.value
         expect(
@@ -370,6 +374,8 @@ def change_grant(story: Story, team: str, level: str) -> None:
     flag = f"--no-grant team={other}" if level == "none" else f"--grant team={other}:{level}"
     story.run(f"team update {team} {flag} --keep-services")
     story.model.grants[team, other] = level
+    theirs = next(one for one in story.model.secrets.values() if one.team == other)
+    _is_denied(story, f"secret update {theirs.name} --keep 5", MEMBERS[team], theirs)
 
 
 def toggle_member(story: Story, team: str) -> None:
