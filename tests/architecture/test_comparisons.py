@@ -30,10 +30,15 @@ ALLOWED = {
     "agent/trust.py: bundle.root_digest() == token.root_digest": "the same",
     "cluster/cli/login.py: context.sign_on.root_digest != place.root_digest": "the same",
     "cluster/pki/trust_bundle.py: hashlib.sha256(der).hexdigest() == root_digest": "the same",
-    "cluster/control/operations/enrolment.py: node.public_keys[0] == digest": "a public key's",
+    "cluster/control/operations/enrolment.py: key == digest": "a public key's",
+    "cluster/control/operations/enrolment.py: key != digest": "the same",
     "cluster/control/operations/node_trust.py: request.digest in node.public_keys": "the same",
     "cluster/control/rules/admission.py: serial in own_serials": (
         "of certificates that TLS has verified or this manager has issued"
+    ),
+    "cluster/control/operations/operators.py: serial == in_use": "the same",
+    "cluster/control/operations/enrolment.py: serial in (presented, *repeats)": (
+        "which certificates stay on record, after the node has been authenticated"
     ),
     "cluster/control/operations/enrolment.py: (old.serial, old.key_digest) not in set(known)": (
         "a certificate's serial and public key, which its key has signed for"
