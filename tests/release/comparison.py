@@ -22,6 +22,7 @@ WORDS: Final = frozenset({"reason", "error", "detail", "health_detail", "why"})
 COUNTS: Final = frozenset({
     "revision", "index", "position", "step", "chain", "link", "links", "last_link", "records",
     "elapsed_s", "size_bytes", "dropped_at", "held", "health", "health_since", "contains",
+    "audit_exports",
 })  # fmt: skip
 """Fields that depend on when something happened to be done."""
 
