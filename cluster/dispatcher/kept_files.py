@@ -68,6 +68,8 @@ class KeptFiles:
         Returns False while the node's next manifest depends on a response.
         """
         view = self.store.view
+        if not self._asked and not view.has_claims_concerning(self.node_id):
+            return True
         for decide in (self._record_use, self._decide_as_replacement):
             while decide(view) is not None:
                 await self.store.update(decide)
@@ -86,6 +88,8 @@ class KeptFiles:
 
     def placeholders(self, view: View) -> dict[str, ServiceAssignment]:
         """Return assignments for the services whose files the node keeps, by service id."""
+        if not view.has_claims_concerning(self.node_id):
+            return {}
         return {
             claim.service.id: self._placeholder(view, claim)
             for claim in claims_of_node(view, self.node_id)

@@ -31,18 +31,21 @@ class Majority:
     def __init__(self) -> None:
         self._reached = asyncio.Event()
         self._reached.set()
+        self._lost = asyncio.Event()
         self._blocks: set[asyncio.Timeout] = set()
 
     @property
     def is_lost(self) -> bool:
         """Whether this manager is cut off."""
-        return not self._reached.is_set()
+        return self._lost.is_set()
 
     def record(self, *, is_lost: bool) -> None:
         """Set the state; a loss interrupts every block under `required`."""
         if not is_lost:
+            self._lost.clear()
             self._reached.set()
             return
+        self._lost.set()
         self._reached.clear()
         while self._blocks:
             self._blocks.pop().reschedule(0)
@@ -70,9 +73,7 @@ class Majority:
 
     async def wait_until_lost(self) -> None:
         """Wait until this manager is cut off."""
-        with contextlib.suppress(NoQuorum):
-            async with self.required():
-                await asyncio.Future()
+        await self._lost.wait()
 
     async def wait_until_reached(self) -> None:
         """Wait until this manager reaches a majority."""

@@ -389,6 +389,11 @@ class View:
         """Return the tasks of a service."""
         return self.tasks.pick(self._indexes.get("task.service", service_id))
 
+    def has_claims_concerning(self, node_id: NodeId) -> bool:
+        """Return whether a node has an open claim, or may have the task that another one claims."""
+        own = self._indexes.get("history.claim", node_id)
+        return bool(own or self._indexes.get("history.kept", ""))
+
     def histories_claimed_by(self, node_id: NodeId) -> tuple[Stored[TaskHistoryRecord], ...]:
         """Return the intact histories in which a node has an open claim."""
         return self.task_histories.intact(self._indexes.get("history.claim", node_id))

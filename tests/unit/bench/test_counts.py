@@ -179,7 +179,7 @@ async def test_a_rotation_to_many_nodes_shares_transactions_and_records(
     assert counts.sealed <= 25
     assert counts.opened <= count, "each session opens the value for itself"
     assert counts.written_bytes <= 750 * count
-    assert counts.work <= 760 * count, "sessions also look for policies, restrictions, held files"
+    assert counts.work <= 770 * count, "sessions also check policies, restrictions, holds, claims"
 
 
 @pytest.mark.parametrize("grown", ["secrets", "services"])
