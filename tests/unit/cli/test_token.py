@@ -143,7 +143,8 @@ def test_nodes_are_changed(
 ) -> None:
     manager.on("PATCH /v1/nodes/n1", (200, NODE))
     assert run("node", *words).code == 0
-    assert manager.only().json == sent
+    changes = [asked for asked in manager.asked if not asked.path.endswith("/preview")]
+    assert [change.json for change in changes] == [sent]
 
 
 @pytest.mark.parametrize(
