@@ -4,11 +4,11 @@ Returns the decision as an audit entry. Pure: principal and time are arguments. 
 checked in `callers`, entries stored by `requests`. Source: docs/how-to/certificates.md#identities.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
-from typing import Final
+from typing import Final, Self
 
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Caller, SpiffeId
@@ -98,435 +98,212 @@ def check_hook_right(principal: Principal, secret: SecretRecord, now: datetime) 
         ) from None
 
 
+@dataclass(frozen=True, slots=True)
+class Allowed:
+    """Callers that an action is allowed for."""
+
+    roles: Collection[Role]
+    level: Level | None = None
+    """The level that they need on the object's labels."""
+    only_own: bool = False
+    """Whether they must be the object's owner."""
+
+
+_BY_LABEL: Final = (Role.DEPLOYER, Role.MEMBER)
+
+ADMIN: Final = Allowed({Role.ADMIN})
+AUDITOR: Final = Allowed({Role.AUDITOR})
+BACKUP: Final = Allowed({Role.BACKUP})
+VIEW: Final = Allowed(_BY_LABEL, Level.VIEW)
+CONTROL: Final = Allowed(_BY_LABEL, Level.CONTROL)
+FILTERED: Final = Allowed(_BY_LABEL)
+"""The operation filters its results with `in_reach`."""
+OWNER: Final = Allowed({Role.ADMIN, *_BY_LABEL}, only_own=True)
+SAME_OPERATOR: Final = Allowed({Role.ADMIN, Role.AUDITOR, Role.BACKUP, *_BY_LABEL}, only_own=True)
+SAME_NODE: Final = Allowed({Role.NODE}, only_own=True)
+SAME_MANAGER: Final = Allowed({Role.MANAGER}, only_own=True)
+JOINING_MANAGER: Final = Allowed({Role.JOINING_MANAGER}, only_own=True)
+MANAGER: Final = Allowed({Role.MANAGER})
+ROOT: Final = Allowed({Role.LOCAL_ROOT})
+"""Root on a manager's machine, for when no operator can connect or all wait for admission."""
+ANONYMOUS: Final = Allowed({Role.ANONYMOUS})
+"""The operation checks the caller's token, password or old key."""
+
+
 class Action(StrEnum):
-    """Every action that is authorised; the audit shows the value."""
+    """The policy table: each action's name in the audit, and who may do it."""
 
-    SECRET_CREATE = "secret.create"  # noqa: S105  # an action's name
-    SECRET_LIST = "secret.list"  # noqa: S105  # an action's name
-    SECRET_INSPECT = "secret.inspect"  # noqa: S105  # an action's name
-    SECRET_ROTATE = "secret.rotate"  # noqa: S105  # an action's name
-    SECRET_COMPARE = "secret.compare"  # noqa: S105  # an action's name
+    allowed_for: tuple[Allowed, ...]
+
+    def __new__(cls, name: str, *allowed_for: Allowed) -> Self:
+        """Create an action from its row."""
+        action = str.__new__(cls, name)
+        action._value_ = name
+        action.allowed_for = allowed_for
+        return action
+
+    SECRET_CREATE = "secret.create", ADMIN, CONTROL
+    SECRET_LIST = "secret.list", ADMIN, AUDITOR, FILTERED
+    SECRET_INSPECT = "secret.inspect", ADMIN, AUDITOR, VIEW
+    SECRET_ROTATE = "secret.rotate", ADMIN, CONTROL, ROOT
+    SECRET_COMPARE = "secret.compare", ADMIN, FILTERED
     """To compare the marks of values that one has imported."""
-    SECRET_REMOVE = "secret.remove"  # noqa: S105  # an action's name
-    SECRET_LABEL = "secret.label"  # noqa: S105  # an action's name
-    SECRET_UPDATE = "secret.update"  # noqa: S105  # an action's name
-    SECRET_ROLLBACK = "secret.rollback"  # noqa: S105  # an action's name
-    SECRET_PRUNE = "secret.prune"  # noqa: S105  # an action's name
-    SECRET_RETIRE = "secret.retire"  # noqa: S105  # an action's name
-    SECRET_WARN = "secret.warn"  # noqa: S105  # an action's name
-    SECRET_WHERE = "secret.where"  # noqa: S105  # an action's name
-    SECRET_ACCESS = "secret.access"  # noqa: S105  # an action's name
+    SECRET_REMOVE = "secret.remove", ADMIN, CONTROL
+    SECRET_LABEL = "secret.label", ADMIN, CONTROL
+    SECRET_UPDATE = "secret.update", ADMIN, CONTROL
+    SECRET_ROLLBACK = "secret.rollback", ADMIN, CONTROL
+    SECRET_PRUNE = "secret.prune", ADMIN, CONTROL
+    SECRET_RETIRE = "secret.retire", MANAGER
+    SECRET_WARN = "secret.warn", MANAGER
+    SECRET_WHERE = "secret.where", ADMIN, AUDITOR, VIEW
+    SECRET_ACCESS = "secret.access", ADMIN, AUDITOR, CONTROL
     """To list who can get or change it; this names operators and teams."""
-    SECRET_EXPOSE = "secret.mark-exposed"  # noqa: S105  # an action's name
-    SECRET_ISSUE = "secret.issue"  # noqa: S105  # an action's name
-    CONFIG_CREATE = "config.create"
-    CONFIG_LIST = "config.list"
-    CONFIG_INSPECT = "config.inspect"
-    CONFIG_READ = "config.read"
-    """To read its content."""
-    CONFIG_LABEL = "config.label"
-    CONFIG_REMOVE = "config.remove"
-    SERVICE_CREATE = "service.create"
-    SERVICE_LIST = "service.list"
-    SERVICE_INSPECT = "service.inspect"
-    SERVICE_UPDATE = "service.update"
-    SERVICE_ROLLBACK = "service.rollback"
-    SERVICE_REMOVE = "service.remove"
-    SERVICE_GIVE_UP_NAME = "service.give-up-name"
+    SECRET_EXPOSE = "secret.mark-exposed", ADMIN, ROOT
+    """Root needs this and `SECRET_ROTATE` for an eviction, and has no other route for them."""
+    SECRET_ISSUE = "secret.issue", SAME_NODE
+    CONFIG_CREATE = "config.create", ADMIN, CONTROL
+    CONFIG_LIST = "config.list", ADMIN, AUDITOR, FILTERED
+    CONFIG_INSPECT = "config.inspect", ADMIN, AUDITOR, VIEW
+    CONFIG_READ = "config.read", ADMIN, CONTROL
+    """To read its content. Not for auditors: people put secrets into configs."""
+    CONFIG_LABEL = "config.label", ADMIN, CONTROL
+    CONFIG_REMOVE = "config.remove", ADMIN, CONTROL
+    SERVICE_CREATE = "service.create", ADMIN, CONTROL
+    SERVICE_LIST = "service.list", ADMIN, AUDITOR, FILTERED
+    SERVICE_INSPECT = "service.inspect", ADMIN, AUDITOR, VIEW
+    SERVICE_UPDATE = "service.update", ADMIN, CONTROL
+    SERVICE_ROLLBACK = "service.rollback", ADMIN, CONTROL
+    SERVICE_REMOVE = "service.remove", ADMIN, CONTROL
+    SERVICE_GIVE_UP_NAME = "service.give-up-name", ADMIN, CONTROL
     """To release the reserved name of a removed service."""
-    SERVICE_TASKS = "service.tasks"
-    SERVICE_LOGS = "service.logs"
-    SERVICE_CERTIFICATE = "service.certificate"
-    SERVICE_ACCOUNT = "service.account"
+    SERVICE_TASKS = "service.tasks", ADMIN, AUDITOR, VIEW
+    SERVICE_LOGS = "service.logs", ADMIN, CONTROL
+    """Not for auditors: a program may print secrets."""
+    SERVICE_CERTIFICATE = "service.certificate", SAME_NODE
+    SERVICE_ACCOUNT = "service.account", ADMIN
     """To run a service as an existing account of its nodes."""
-    SERVICE_IDS = "service.ids"
+    SERVICE_IDS = "service.ids", ADMIN
     """To change which uids and gids services may have."""
-    ROLLOUT_LIST = "rollout.list"
-    ROLLOUT_INSPECT = "rollout.inspect"
-    ROLLOUT_PAUSE = "rollout.pause"
-    ROLLOUT_RESUME = "rollout.resume"
-    ROLLOUT_ROLLBACK = "rollout.rollback"
-    HOOK_USE = "hook.use"
+    ROLLOUT_LIST = "rollout.list", ADMIN, AUDITOR, FILTERED
+    ROLLOUT_INSPECT = "rollout.inspect", ADMIN, AUDITOR, VIEW
+    ROLLOUT_PAUSE = "rollout.pause", ADMIN, CONTROL
+    ROLLOUT_RESUME = "rollout.resume", ADMIN, CONTROL
+    ROLLOUT_ROLLBACK = "rollout.rollback", ADMIN, CONTROL
+    HOOK_USE = "hook.use", ADMIN
     """To set a secret's hook, which acts at a third party with the manager's rights."""
-    HOOK_LIST = "hook.list"
-    NODE_LIST = "node.list"
-    NODE_INSPECT = "node.inspect"
-    NODE_EXPOSURE = "node.exposure"
-    NODE_UPDATE = "node.update"
-    NODE_REMOVE = "node.remove"
-    NODE_ADMIT = "node.admit"
+    HOOK_LIST = "hook.list", ADMIN, AUDITOR
+    NODE_LIST = "node.list", ADMIN, AUDITOR, ROOT
+    NODE_INSPECT = "node.inspect", ADMIN, AUDITOR, ROOT
+    NODE_EXPOSURE = "node.exposure", ADMIN, AUDITOR, ROOT
+    NODE_UPDATE = "node.update", ADMIN
+    NODE_REMOVE = "node.remove", ADMIN, ROOT
+    NODE_ADMIT = "node.admit", ADMIN, ROOT
     """To admit a node of the backup after a restore."""
-    NODE_TRUST = "node.trust"
+    NODE_TRUST = "node.trust", ADMIN
     """To create a trust token, whose holder can become the node."""
-    NODE_REKEY = "node.rekey"
+    NODE_REKEY = "node.rekey", ANONYMOUS
     """To spend a trust token."""
-    NODE_JOIN = "node.join"
-    NODE_RETURN = "node.return"
-    NODE_RENEW = "node.renew"
-    SESSION_OPEN = "session.open"
-    TOKEN_CREATE = "token.create"  # noqa: S105  # an action's name
-    TOKEN_LIST = "token.list"  # noqa: S105  # an action's name
-    TOKEN_REMOVE = "token.remove"  # noqa: S105  # an action's name
-    OPERATOR_ADD = "operator.add"
-    OPERATOR_LIST = "operator.list"
-    OPERATOR_REMOVE = "operator.remove"
-    OPERATOR_ENROL = "operator.enrol"
-    OPERATOR_RENEW = "operator.renew"
-    OPERATOR_LOGIN = "operator.login"
+    NODE_JOIN = "node.join", ANONYMOUS
+    NODE_RETURN = "node.return", ANONYMOUS
+    NODE_RENEW = "node.renew", SAME_NODE
+    SESSION_OPEN = "session.open", SAME_NODE
+    TOKEN_CREATE = "token.create", ADMIN, ROOT
+    TOKEN_LIST = "token.list", ADMIN, AUDITOR, ROOT
+    TOKEN_REMOVE = "token.remove", ADMIN, ROOT
+    OPERATOR_ADD = "operator.add", ADMIN, ROOT
+    OPERATOR_LIST = "operator.list", ADMIN, AUDITOR, ROOT
+    OPERATOR_REMOVE = "operator.remove", ADMIN, ROOT
+    OPERATOR_ENROL = "operator.enrol", ANONYMOUS
+    OPERATOR_RENEW = "operator.renew", SAME_OPERATOR, ROOT
+    OPERATOR_LOGIN = "operator.login", ANONYMOUS
     """To get a certificate for an ID token, or for a password at the directory."""
-    OPERATOR_CHECK = "operator.check"
+    OPERATOR_CHECK = "operator.check", MANAGER
     """To change the groups, or end the access, of an operator as the directory says."""
-    OPERATOR_ADMIT = "operator.admit"
+    OPERATOR_ADMIT = "operator.admit", ADMIN, ROOT
     """To let a removed operator sign on again."""
-    OPERATOR_ACCEPT = "operator.accept"
+    OPERATOR_ACCEPT = "operator.accept", ADMIN
     """To retain what a removed operator made."""
-    RIGHT_LIST = "waiting-right.list"
-    RIGHT_ADMIT = "waiting-right.admit"
+    RIGHT_LIST = "waiting-right.list", ADMIN, AUDITOR, ROOT
+    RIGHT_ADMIT = "waiting-right.admit", ADMIN, ROOT
     """To put a right in force that a restore or a recovery has suspended."""
-    RIGHT_DISCARD = "waiting-right.discard"
-    SIGN_ON_READ = "sign-on.read"
-    SIGN_ON_SET = "sign-on.set"
-    SIGN_ON_TEST = "sign-on.test"
+    RIGHT_DISCARD = "waiting-right.discard", ADMIN, ROOT
+    SIGN_ON_READ = "sign-on.read", ADMIN, AUDITOR, ROOT
+    SIGN_ON_SET = "sign-on.set", ADMIN
+    SIGN_ON_TEST = "sign-on.test", ADMIN
     """To look a person up in the directory, with the rights of its reader."""
-    SIGN_ON_REMOVE = "sign-on.remove"
-    TEAM_CREATE = "team.create"
-    TEAM_LIST = "team.list"
-    TEAM_INSPECT = "team.inspect"
-    TEAM_UPDATE = "team.update"
-    TEAM_REMOVE = "team.remove"
-    PROJECT_CREATE = "project.create"
-    PROJECT_LIST = "project.list"
-    PROJECT_UPDATE = "project.update"
-    PROJECT_REMOVE = "project.remove"
-    SIGNING_KEY_ADD = "signing-key.add"
-    SIGNING_KEY_LIST = "signing-key.list"
-    SIGNING_KEY_REMOVE = "signing-key.remove"
-    IMAGE_SIGN = "image.sign"
+    SIGN_ON_REMOVE = "sign-on.remove", ADMIN, ROOT
+    """For root too: a provider in the wrong hands would admit removed people again."""
+    TEAM_CREATE = "team.create", ADMIN
+    TEAM_LIST = "team.list", ADMIN, AUDITOR, FILTERED
+    TEAM_INSPECT = "team.inspect", ADMIN, AUDITOR, OWNER
+    TEAM_UPDATE = "team.update", ADMIN
+    TEAM_REMOVE = "team.remove", ADMIN
+    PROJECT_CREATE = "project.create", ADMIN
+    PROJECT_LIST = "project.list", ADMIN, AUDITOR, FILTERED
+    PROJECT_UPDATE = "project.update", ADMIN
+    PROJECT_REMOVE = "project.remove", ADMIN
+    SIGNING_KEY_ADD = "signing-key.add", OWNER
+    SIGNING_KEY_LIST = "signing-key.list", ADMIN, AUDITOR, FILTERED
+    SIGNING_KEY_REMOVE = "signing-key.remove", ADMIN, OWNER
+    IMAGE_SIGN = "image.sign", OWNER
     """To submit a signature of one's own."""
-    IMAGE_LIST = "image.list"
-    IMAGE_WITHDRAW = "image.withdraw"
-    SIGNING_POLICY_LIST = "signing-policy.list"
-    SIGNING_POLICY_UPDATE = "signing-policy.update"
-    MANAGER_LIST = "manager.list"
-    MANAGER_JOIN = "manager.join"
-    MANAGER_ACTIVATE = "manager.activate"
-    MANAGER_RENEW = "manager.renew"
-    MANAGER_REMOVE = "manager.remove"
-    MANAGER_GONE = "manager.gone"
+    IMAGE_LIST = "image.list", ADMIN, AUDITOR, FILTERED
+    IMAGE_WITHDRAW = "image.withdraw", ADMIN, OWNER
+    SIGNING_POLICY_LIST = "signing-policy.list", ADMIN, AUDITOR, FILTERED
+    SIGNING_POLICY_UPDATE = "signing-policy.update", ADMIN
+    MANAGER_LIST = "manager.list", ADMIN, AUDITOR, ROOT
+    MANAGER_JOIN = "manager.join", ANONYMOUS
+    MANAGER_ACTIVATE = "manager.activate", SAME_MANAGER, JOINING_MANAGER
+    """A manager that is active already repeats the request if the response was lost."""
+    MANAGER_RENEW = "manager.renew", SAME_MANAGER
+    MANAGER_REMOVE = "manager.remove", ADMIN, ROOT
+    MANAGER_GONE = "manager.gone", MANAGER
     """To record that a removed manager's engine member is removed."""
-    STATUS_READ = "status.read"
-    METRICS_READ = "metrics.read"
-    KEY_ROTATE = "key.rotate"
-    ROOT_KEY_INSPECT = "root-key.inspect"
-    ROOT_KEY_ROTATE = "root-key.rotate"
-    ROOT_KEY_STEP = "root-key.step"
-    AUTHORITY_LIST = "authority.list"
-    AUTHORITY_ROTATE = "authority.rotate"
-    AUTHORITY_RENEW = "authority.renew"
-    AUTHORITY_STEP = "authority.step"
-    UNLOCK_KEY_ADD = "unlock-key.add"
-    UNLOCK_KEY_LIST = "unlock-key.list"
-    UNLOCK_KEY_REMOVE = "unlock-key.remove"
-    UNLOCK_KEY_ROTATE = "unlock-key.rotate"
-    UNLOCK_KEY_VERIFY = "unlock-key.verify"
-    AUDIT_READ = "audit.read"
-    EVENT_LIST = "event.list"
-    STORE_MAINTAIN = "store.maintain"
-    STORE_MIGRATE = "store.migrate"
-    UPGRADE_FINISH = "upgrade.finish"
-    BACKUP_CREATE = "backup.create"
-    BACKUP_SCHEDULED = "backup.scheduled"
+    STATUS_READ = "status.read", ADMIN, AUDITOR, FILTERED, ROOT
+    METRICS_READ = "metrics.read", ADMIN, AUDITOR
+    KEY_ROTATE = "key.rotate", ADMIN, ROOT
+    ROOT_KEY_INSPECT = "root-key.inspect", ADMIN, AUDITOR, ROOT
+    ROOT_KEY_ROTATE = "root-key.rotate", ADMIN, ROOT
+    ROOT_KEY_STEP = "root-key.step", MANAGER
+    AUTHORITY_LIST = "authority.list", ADMIN, AUDITOR
+    AUTHORITY_ROTATE = "authority.rotate", ADMIN
+    AUTHORITY_RENEW = "authority.renew", MANAGER, ROOT
+    AUTHORITY_STEP = "authority.step", MANAGER
+    UNLOCK_KEY_ADD = "unlock-key.add", ADMIN
+    UNLOCK_KEY_LIST = "unlock-key.list", ADMIN, AUDITOR
+    UNLOCK_KEY_REMOVE = "unlock-key.remove", ADMIN
+    UNLOCK_KEY_ROTATE = "unlock-key.rotate", ADMIN
+    UNLOCK_KEY_VERIFY = "unlock-key.verify", ADMIN, AUDITOR
+    AUDIT_READ = "audit.read", ADMIN, AUDITOR, ROOT
+    EVENT_LIST = "event.list", ADMIN, AUDITOR, FILTERED
+    STORE_MAINTAIN = "store.maintain", ADMIN, ROOT
+    STORE_MIGRATE = "store.migrate", ROOT
+    UPGRADE_FINISH = "upgrade.finish", ADMIN
+    BACKUP_CREATE = "backup.create", ADMIN, BACKUP, ROOT
+    """A backup is ciphertext: the role `backup` reads no name and no value."""
+    BACKUP_SCHEDULED = "backup.scheduled", MANAGER
     """To create a backup by schedule, and record its result."""
-    BACKUP_RESTORE = "backup.restore"
-    RECOVERY_KEY_CREATE = "recovery-key.create"
-    RECOVERY_KEY_LIST = "recovery-key.list"
-    RECOVERY_KEY_REMOVE = "recovery-key.remove"
-    QUORUM_RECOVER = "quorum.recover"
-    PLACEMENT_CHANGE = "placement.change"
-    ROLLOUT_UPDATE = "rollout.update"
-    ROTATION_STEP = "rotation.step"
-    RECORD_SWEEP = "record.sweep"
-    CLUSTER_ALIVE = "cluster.alive"
-    AUDIT_TRIM = "audit.trim"
-    AUDIT_EXPIRE = "audit.expire"
-    AUDIT_COPY = "audit.copy"
-    KEY_DROP = "key.drop"
+    BACKUP_RESTORE = "backup.restore", ROOT
+    RECOVERY_KEY_CREATE = "recovery-key.create", ADMIN
+    RECOVERY_KEY_LIST = "recovery-key.list", ADMIN, AUDITOR
+    RECOVERY_KEY_REMOVE = "recovery-key.remove", ADMIN
+    QUORUM_RECOVER = "quorum.recover", ROOT
+    PLACEMENT_CHANGE = "placement.change", MANAGER
+    ROLLOUT_UPDATE = "rollout.update", MANAGER
+    ROTATION_STEP = "rotation.step", MANAGER
+    RECORD_SWEEP = "record.sweep", MANAGER
+    CLUSTER_ALIVE = "cluster.alive", MANAGER
+    AUDIT_TRIM = "audit.trim", MANAGER
+    AUDIT_EXPIRE = "audit.expire", MANAGER
+    AUDIT_COPY = "audit.copy", MANAGER
+    KEY_DROP = "key.drop", MANAGER
 
 
-class _Reach(StrEnum):
-    """The resources on which an action is allowed."""
-
-    ALL = "all"
-    LABELLED = "labelled"
-    LISTED = "listed"
-    """The list is allowed; `in_reach` filters its entries."""
-    OWN = "own"
-
-
-_READS = (
-    Action.SECRET_LIST,
-    Action.SECRET_INSPECT,
-    Action.SECRET_WHERE,
-    Action.SECRET_ACCESS,
-    Action.CONFIG_LIST,
-    Action.CONFIG_INSPECT,
-    Action.SERVICE_LIST,
-    Action.SERVICE_INSPECT,
-    Action.SERVICE_TASKS,
-    Action.ROLLOUT_LIST,
-    Action.ROLLOUT_INSPECT,
-    Action.HOOK_LIST,
-    Action.NODE_LIST,
-    Action.NODE_INSPECT,
-    Action.NODE_EXPOSURE,
-    Action.TOKEN_LIST,
-    Action.OPERATOR_LIST,
-    Action.RIGHT_LIST,
-    Action.SIGN_ON_READ,
-    Action.TEAM_LIST,
-    Action.TEAM_INSPECT,
-    Action.PROJECT_LIST,
-    Action.SIGNING_KEY_LIST,
-    Action.IMAGE_LIST,
-    Action.SIGNING_POLICY_LIST,
-    Action.MANAGER_LIST,
-    Action.STATUS_READ,
-    Action.METRICS_READ,
-    Action.AUDIT_READ,
-    Action.EVENT_LIST,
-    Action.RECOVERY_KEY_LIST,
-    Action.AUTHORITY_LIST,
-    Action.ROOT_KEY_INSPECT,
-    Action.UNLOCK_KEY_LIST,
-    Action.UNLOCK_KEY_VERIFY,
+_CREATES: Final = frozenset({Action.SECRET_CREATE, Action.CONFIG_CREATE, Action.SERVICE_CREATE})
+_OF_SIGNERS: Final = frozenset(
+    {Action.SIGNING_KEY_ADD, Action.SIGNING_KEY_REMOVE, Action.IMAGE_SIGN, Action.IMAGE_WITHDRAW}
 )
-_OPERATOR_WRITES = (
-    Action.SECRET_CREATE,
-    Action.SECRET_COMPARE,
-    Action.SECRET_ROTATE,
-    Action.SECRET_REMOVE,
-    Action.SECRET_LABEL,
-    Action.SECRET_UPDATE,
-    Action.SECRET_ROLLBACK,
-    Action.SECRET_PRUNE,
-    Action.SECRET_EXPOSE,
-    Action.CONFIG_CREATE,
-    # Not for auditors: people put secrets into configs.
-    Action.CONFIG_READ,
-    Action.CONFIG_LABEL,
-    Action.CONFIG_REMOVE,
-    Action.SERVICE_CREATE,
-    Action.SERVICE_UPDATE,
-    Action.SERVICE_ROLLBACK,
-    Action.SERVICE_REMOVE,
-    Action.SERVICE_ACCOUNT,
-    Action.SERVICE_IDS,
-    Action.SERVICE_GIVE_UP_NAME,
-    # Not for auditors either: a program may print secrets.
-    Action.SERVICE_LOGS,
-    Action.ROLLOUT_PAUSE,
-    Action.ROLLOUT_RESUME,
-    Action.ROLLOUT_ROLLBACK,
-    Action.HOOK_USE,
-    Action.NODE_UPDATE,
-    Action.NODE_REMOVE,
-    Action.NODE_ADMIT,
-    Action.NODE_TRUST,
-    Action.TOKEN_CREATE,
-    Action.TOKEN_REMOVE,
-    Action.OPERATOR_ADD,
-    Action.OPERATOR_REMOVE,
-    Action.OPERATOR_ADMIT,
-    Action.OPERATOR_ACCEPT,
-    Action.RIGHT_ADMIT,
-    Action.RIGHT_DISCARD,
-    Action.SIGN_ON_SET,
-    Action.SIGN_ON_TEST,
-    Action.SIGN_ON_REMOVE,
-    Action.TEAM_CREATE,
-    Action.TEAM_UPDATE,
-    Action.TEAM_REMOVE,
-    Action.PROJECT_CREATE,
-    Action.PROJECT_UPDATE,
-    Action.PROJECT_REMOVE,
-    Action.SIGNING_KEY_REMOVE,
-    Action.IMAGE_WITHDRAW,
-    Action.SIGNING_POLICY_UPDATE,
-    Action.MANAGER_REMOVE,
-    Action.KEY_ROTATE,
-    Action.ROOT_KEY_ROTATE,
-    Action.AUTHORITY_ROTATE,
-    Action.STORE_MAINTAIN,
-    Action.UPGRADE_FINISH,
-    Action.BACKUP_CREATE,
-    Action.RECOVERY_KEY_CREATE,
-    Action.RECOVERY_KEY_REMOVE,
-    Action.UNLOCK_KEY_ADD,
-    Action.UNLOCK_KEY_REMOVE,
-    Action.UNLOCK_KEY_ROTATE,
-)
-_DEPLOYER_LABELLED = (
-    Action.SECRET_CREATE,
-    Action.SECRET_INSPECT,
-    Action.SECRET_WHERE,
-    Action.SECRET_ACCESS,
-    Action.SECRET_ROTATE,
-    Action.SECRET_REMOVE,
-    Action.SECRET_LABEL,
-    Action.SECRET_UPDATE,
-    Action.SECRET_ROLLBACK,
-    Action.SECRET_PRUNE,
-    Action.CONFIG_CREATE,
-    Action.CONFIG_INSPECT,
-    Action.CONFIG_READ,
-    Action.CONFIG_LABEL,
-    Action.CONFIG_REMOVE,
-    Action.SERVICE_CREATE,
-    Action.SERVICE_INSPECT,
-    Action.SERVICE_UPDATE,
-    Action.SERVICE_ROLLBACK,
-    Action.SERVICE_REMOVE,
-    Action.SERVICE_GIVE_UP_NAME,
-    Action.SERVICE_TASKS,
-    Action.SERVICE_LOGS,
-    Action.ROLLOUT_INSPECT,
-    Action.ROLLOUT_PAUSE,
-    Action.ROLLOUT_RESUME,
-    Action.ROLLOUT_ROLLBACK,
-)
-_VIEWS = frozenset(
-    {
-        Action.SECRET_INSPECT,
-        Action.SECRET_WHERE,
-        Action.CONFIG_INSPECT,
-        Action.SERVICE_INSPECT,
-        Action.SERVICE_TASKS,
-        Action.ROLLOUT_INSPECT,
-    }
-)
-"""The labelled actions for which the level `view` is enough; the others need `control`."""
-_CREATES = frozenset({Action.SECRET_CREATE, Action.CONFIG_CREATE, Action.SERVICE_CREATE})
-_DEPLOYER_LISTED = (
-    Action.SECRET_LIST,
-    Action.SECRET_COMPARE,
-    Action.CONFIG_LIST,
-    Action.SERVICE_LIST,
-    Action.ROLLOUT_LIST,
-    Action.STATUS_READ,
-    Action.EVENT_LIST,
-    Action.TEAM_LIST,
-    Action.PROJECT_LIST,
-    Action.SIGNING_KEY_LIST,
-    Action.IMAGE_LIST,
-    Action.SIGNING_POLICY_LIST,
-)
-_SIGNING = (Action.SIGNING_KEY_ADD, Action.IMAGE_SIGN)
-_OF_SIGNERS = (*_SIGNING, Action.SIGNING_KEY_REMOVE, Action.IMAGE_WITHDRAW)
-_WAY_BACK = (
-    # For root on a manager's machine, when no operator can connect.
-    Action.STATUS_READ,
-    Action.AUDIT_READ,
-    Action.OPERATOR_ADD,
-    Action.OPERATOR_LIST,
-    Action.OPERATOR_REMOVE,
-    Action.OPERATOR_RENEW,
-    # A provider in wrong hands admits people again; root ends that.
-    Action.SIGN_ON_READ,
-    Action.SIGN_ON_REMOVE,
-    Action.TOKEN_CREATE,
-    Action.TOKEN_LIST,
-    Action.TOKEN_REMOVE,
-    Action.NODE_LIST,
-    Action.NODE_EXPOSURE,
-    Action.NODE_REMOVE,
-    Action.NODE_ADMIT,
-    # After a quorum recovery, every operator may wait for admission.
-    Action.NODE_INSPECT,
-    Action.OPERATOR_ADMIT,
-    Action.RIGHT_LIST,
-    Action.RIGHT_ADMIT,
-    Action.RIGHT_DISCARD,
-    # For an eviction that rotates the node's secrets; the admin socket has no other route for them.
-    Action.SECRET_EXPOSE,
-    Action.SECRET_ROTATE,
-    Action.MANAGER_LIST,
-    Action.MANAGER_REMOVE,
-    Action.KEY_ROTATE,
-    Action.ROOT_KEY_INSPECT,
-    Action.ROOT_KEY_ROTATE,
-    Action.STORE_MAINTAIN,
-    Action.STORE_MIGRATE,
-    Action.QUORUM_RECOVER,
-    Action.BACKUP_CREATE,
-    Action.BACKUP_RESTORE,
-    Action.AUTHORITY_RENEW,
-)
-_DUTIES = (
-    Action.PLACEMENT_CHANGE,
-    Action.ROLLOUT_UPDATE,
-    Action.ROTATION_STEP,
-    Action.AUTHORITY_STEP,
-    Action.AUTHORITY_RENEW,
-    Action.ROOT_KEY_STEP,
-    Action.SECRET_RETIRE,
-    Action.SECRET_WARN,
-    Action.RECORD_SWEEP,
-    Action.OPERATOR_CHECK,
-    Action.CLUSTER_ALIVE,
-    Action.AUDIT_TRIM,
-    Action.AUDIT_EXPIRE,
-    Action.AUDIT_COPY,
-    Action.KEY_DROP,
-    Action.BACKUP_SCHEDULED,
-)
-_BY_PROOF = (
-    # Allowed for every caller: `enrolment` checks the token or the old key.
-    Action.NODE_JOIN,
-    Action.NODE_RETURN,
-    Action.NODE_REKEY,
-    Action.OPERATOR_ENROL,
-    Action.OPERATOR_LOGIN,
-    Action.MANAGER_JOIN,
-)
-
-_BY_LABEL: Final = {
-    **dict.fromkeys(_DEPLOYER_LABELLED, _Reach.LABELLED),
-    **dict.fromkeys(_DEPLOYER_LISTED, _Reach.LISTED),
-    Action.OPERATOR_RENEW: _Reach.OWN,
-    Action.TEAM_INSPECT: _Reach.OWN,
-    **dict.fromkeys(_OF_SIGNERS, _Reach.OWN),
-}
-_TABLE: Final[Mapping[Role, Mapping[Action, _Reach]]] = {
-    Role.ADMIN: {
-        **dict.fromkeys((*_READS, *_OPERATOR_WRITES), _Reach.ALL),
-        **dict.fromkeys(_SIGNING, _Reach.OWN),
-        Action.OPERATOR_RENEW: _Reach.OWN,
-    },
-    Role.DEPLOYER: _BY_LABEL,
-    Role.MEMBER: _BY_LABEL,
-    Role.AUDITOR: {
-        **dict.fromkeys(_READS, _Reach.ALL),
-        Action.OPERATOR_RENEW: _Reach.OWN,
-    },
-    Role.BACKUP: {
-        # A backup is ciphertext: this role reads no name and no value.
-        Action.BACKUP_CREATE: _Reach.ALL,
-        Action.OPERATOR_RENEW: _Reach.OWN,
-    },
-    Role.NODE: dict.fromkeys(
-        (Action.SESSION_OPEN, Action.SECRET_ISSUE, Action.NODE_RENEW, Action.SERVICE_CERTIFICATE),
-        _Reach.OWN,
-    ),
-    Role.MANAGER: {
-        **dict.fromkeys((*_DUTIES, Action.MANAGER_GONE), _Reach.ALL),
-        Action.MANAGER_RENEW: _Reach.OWN,
-        # A joining manager may repeat the request after it became active: the answer was lost.
-        Action.MANAGER_ACTIVATE: _Reach.OWN,
-    },
-    Role.JOINING_MANAGER: {Action.MANAGER_ACTIVATE: _Reach.OWN},
-    Role.LOCAL_ROOT: dict.fromkeys(_WAY_BACK, _Reach.ALL),
-    Role.ANONYMOUS: dict.fromkeys(_BY_PROOF, _Reach.ALL),
-}
+"""Like `_CREATES`, these only choose the message of a denial."""
 
 
 def authorize(
@@ -536,8 +313,7 @@ def authorize(
 
     Raises PermissionDenied for every action that the table does not allow.
     """
-    reach = _TABLE[principal.role].get(action)
-    if reach is None or not _reaches(principal, action, reach, resource):
+    if not _is_allowed(principal, action, resource):
         if resource.is_outcome:
             raise PermissionDenied(
                 f"this would change the labels of {resource.kind} {resource.name} so that you no "
@@ -593,19 +369,23 @@ def scopes_of(principal: Principal) -> Sequence[Mapping[str, str]]:
     return (*own, *({key: value} for key, value in principal.grants))
 
 
-def _reaches(principal: Principal, action: Action, reach: _Reach, resource: Resource) -> bool:
-    match reach:
-        case _Reach.ALL | _Reach.LISTED:
+def _is_allowed(principal: Principal, action: Action, resource: Resource) -> bool:
+    for allowed in action.allowed_for:
+        if (
+            principal.role in allowed.roles
+            and (allowed.level is None or in_reach(principal, resource.labels, allowed.level))
+            and (not allowed.only_own or _owns(principal, resource))
+        ):
             return True
-        case _Reach.LABELLED:
-            needed = Level.VIEW if action in _VIEWS else Level.CONTROL
-            return in_reach(principal, resource.labels, needed)
-        case _Reach.OWN:
-            return (
-                principal.identity is not None
-                and resource.owner != ""
-                and resource.owner == principal.identity.subject
-            )
+    return False
+
+
+def _owns(principal: Principal, resource: Resource) -> bool:
+    return (
+        principal.identity is not None
+        and resource.owner != ""
+        and resource.owner == principal.identity.subject
+    )
 
 
 def _carries(labels: Mapping[str, str], required: Mapping[str, str]) -> bool:
@@ -614,18 +394,19 @@ def _carries(labels: Mapping[str, str], required: Mapping[str, str]) -> bool:
 
 def _denial(principal: Principal, action: Action) -> str:  # one for each case
     """Return the message of a denial; nodes and managers get no details."""
+    is_for_role = any(principal.role in allowed.roles for allowed in action.allowed_for)
     match principal.role:
         case Role.DEPLOYER | Role.MEMBER if action in _OF_SIGNERS:
             return f"{action.value} is only for your own keys and signatures; ask an admin"
         case Role.DEPLOYER if action in _CREATES:
             labels = " ".join(f"--label {key}={value}" for key, value in principal.labels.items())
             return f"what a deployer creates carries all of their labels; add {labels}"
-        case Role.DEPLOYER if action in _TABLE[Role.DEPLOYER]:
+        case Role.DEPLOYER if is_for_role:
             return (
                 f"{action.value} is not permitted on this object, or there is no such object; a "
                 "deployer reaches only what carries their labels"
             )
-        case Role.MEMBER if action in _BY_LABEL and not principal.grants:
+        case Role.MEMBER if is_for_role and not principal.grants:
             name = principal.identity.subject if principal.identity is not None else "NAME"
             return (
                 "you are in no team, so nothing is in your reach; ask an admin for "
@@ -637,7 +418,7 @@ def _denial(principal: Principal, action: Action) -> str:  # one for each case
                 return "your teams may view or use objects; creating one needs a grant of `control`"
             labels = " or ".join(f"--label {key}={value}" for key, value in controlled)
             return f"what you create carries a label that a team of yours controls; add {labels}"
-        case Role.MEMBER if action in _BY_LABEL:
+        case Role.MEMBER if is_for_role:
             return (
                 f"{action.value} is not permitted on this object, or there is no such object; "
                 "`strongroom team ls` shows what your teams grant"

@@ -42,8 +42,8 @@ BUGS: Final = {
     ),
     "use-grants-control": _bug(
         "cluster/control/policy.py",
-        "Level.VIEW if action in _VIEWS else Level.CONTROL",
-        "Level.VIEW if action in _VIEWS else Level.USE",
+        "Allowed(_BY_LABEL, Level.CONTROL)",
+        "Allowed(_BY_LABEL, Level.USE)",
     ),
     "minority-serves-reads": _bug(
         "cluster/api/edge.py",
