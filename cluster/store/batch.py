@@ -35,7 +35,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.seal.envelope import seal_record, sealed_size
 from strongroom.cluster.seal.keyring import Keyring
-from strongroom.cluster.store.history import RETURNING, History
+from strongroom.cluster.store.history import History
 from strongroom.cluster.store.records import AuditEntry, Kind, Record, encode
 from strongroom.cluster.store.records.codec import check_writable
 from strongroom.cluster.store.rollout_journal import next_step_id
@@ -299,7 +299,7 @@ class _Parts:
 
     def first_generation(self, kind: Kind, key: bytes) -> int:
         floor = self.history.floor(key)
-        if kind in RETURNING:
+        if kind.reuses_ids:
             return max(self.revision, floor) + 1
         if floor:
             # Every manager would take it for a replay, and refuse all records of its kind. Most

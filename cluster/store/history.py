@@ -22,28 +22,7 @@ from strongroom.cluster.store.records import Kind
 MAX_REMOVED: Final = 100_000
 """Removed keys that are kept; the oldest removals are dropped first."""
 MAX_SEALS: Final = 64
-"""States per key whose ciphertext digest is kept, for kinds in `RETURNING`."""
-
-RETURNING: Final = frozenset(
-    {
-        Kind.NAME,
-        Kind.TASK,
-        Kind.TASK_STATUS,
-        Kind.RECEIPT,
-        Kind.OPERATOR,
-        Kind.NODE_STATUS,
-        Kind.REQUEST,
-        Kind.TEAM,
-        Kind.PROJECT,
-        Kind.SIGN_ON,
-        Kind.FAILED_LOGINS,
-        Kind.RECOVERY_KEY,
-        Kind.SIGNING_KEY,
-        Kind.IMAGE_SIGNATURE,
-        Kind.SIGNING_POLICY,
-    }
-)
-"""Kinds whose ids may be reused after a removal; `batch` refuses that of others."""
+"""States per key whose ciphertext digest is kept, for kinds that reuse ids."""
 
 
 class _Past(msgspec.Struct, frozen=True, gc=False):
@@ -51,7 +30,7 @@ class _Past(msgspec.Struct, frozen=True, gc=False):
     seal: bytes
     """Digest of the latest ciphertext."""
     earlier: tuple[bytes, ...] = ()
-    """Digests of earlier ciphertexts, for kinds in `RETURNING`."""
+    """Digests of earlier ciphertexts, for kinds that reuse ids."""
 
 
 class History:
@@ -114,7 +93,7 @@ def _following(past: _Past, generation: int, seal: bytes) -> str | None:
 
 
 def _returning(kind: Kind, past: _Past, generation: int, seal: bytes) -> str | None:
-    if kind not in RETURNING:
+    if not kind.reuses_ids:
         return "a removed record came back"
     known = (past.seal, *past.earlier)
     if generation <= past.generation and (seal in known or len(known) >= MAX_SEALS):
@@ -127,6 +106,6 @@ def _next(kind: Kind, past: _Past | None, generation: int, seal: bytes) -> _Past
         return _Past(generation, seal)
     if seal == past.seal:
         return msgspec.structs.replace(past, generation=generation)
-    if kind not in RETURNING:
+    if not kind.reuses_ids:
         return _Past(generation, seal)
     return _Past(generation, seal, (past.seal, *past.earlier)[: MAX_SEALS - 1])

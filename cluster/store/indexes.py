@@ -24,7 +24,6 @@ from strongroom.cluster.store.records import (
     ConfigRecord,
     DeliveryRecord,
     HeldSpec,
-    Kind,
     MountedVersion,
     ProjectRecord,
     ReceiptRecord,
@@ -74,7 +73,7 @@ class ReceiptTable(Table[ReceiptRecord]):
     """
 
     def __init__(self) -> None:
-        super().__init__(Kind.RECEIPT)
+        super().__init__(ReceiptRecord)
         self._several: dict[str, dict[str, Stored[ReceiptRecord]]] = {}
         """By receipt and `_source`; only for receipts that several records have."""
 

@@ -15,7 +15,6 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.store.records import (
-    Kind,
     Record,
     RolloutRecord,
     RolloutStepRecord,
@@ -73,7 +72,7 @@ class RolloutJournal(Table[RolloutStepRecord]):
     """The steps of rollouts by id."""
 
     def __init__(self, rollouts: Table[RolloutRecord]) -> None:
-        super().__init__(Kind.ROLLOUT_STEP)
+        super().__init__(RolloutStepRecord)
         self._rollouts = rollouts
         self._included: dict[str, int] = {}
         """By rollout: the steps that its stored record includes."""

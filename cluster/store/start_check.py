@@ -24,7 +24,6 @@ from strongroom.cluster.protocol.errors import AuditChainBroken, IntegrityError,
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.audit_chain import ChainHead, read_chain, trimmed_head, writes_of
-from strongroom.cluster.store.history import RETURNING
 from strongroom.cluster.store.records import (
     CHECKPOINT_ID,
     AuditCheckpointRecord,
@@ -206,7 +205,7 @@ def contradiction(
         return "a record exists that the audit chain does not contain" if whole else None
     if present is None:
         return None if history.removed else "a record that the audit chain contains is missing"
-    if history.removed and kind not in RETURNING:
+    if history.removed and not kind.reuses_ids:
         return "a record exists that was removed according to the audit chain"
     if present[1] < history.highest and not history.removed:
         # After a removal a new record may have a lower generation (see `history`).

@@ -202,8 +202,8 @@ class Poisonable:
 class Table(Poisonable, Generic[R]):
     """The records of one kind, by id; iterates over ids. Every access may raise IntegrityError."""
 
-    def __init__(self, kind: Kind) -> None:
-        super().__init__(kind)
+    def __init__(self, record_type: type[R]) -> None:
+        super().__init__(record_type.kind)
         self.rows: dict[str, Stored[R]] = {}
         """Changed only by `View.put` and `View.drop`."""
         self.orders = NameOrders()

@@ -14,98 +14,39 @@ import msgspec
 from strongroom.cluster.protocol.errors import InvariantViolation, OpenFailed
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
-from strongroom.cluster.store.records.audit import (
-    AuditCheckpointRecord,
-    AuditRecord,
-    AuditStreamRecord,
-    AuditSummaryRecord,
-    RequestRecord,
+from strongroom.cluster.store.records import (
+    audit,
+    cluster,
+    deliveries,
+    directory,
+    exposed_values,
+    members,
+    secrets,
+    services,
+    signing,
 )
-from strongroom.cluster.store.records.cluster import (
-    AuthorityRecord,
-    ClusterRecord,
-    ManagerRecord,
-    RecoveryKeyRecord,
-    RootKeyRecord,
-    SignOnRecord,
-)
-from strongroom.cluster.store.records.deliveries import (
-    DeliveryRecord,
-    ReceiptRecord,
-    RolloutRecord,
-    RolloutStepRecord,
-)
-from strongroom.cluster.store.records.directory import FailedLoginsRecord
-from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
+from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
-from strongroom.cluster.store.records.members import (
-    DepartureRecord,
-    JoinTokenRecord,
-    NameRecord,
-    NodeRecord,
-    NodeStatusRecord,
-    OperatorRecord,
-    ProjectRecord,
-    TeamRecord,
-)
-from strongroom.cluster.store.records.secrets import (
-    ConfigRecord,
-    RotationRecord,
-    SecretRecord,
-    SecretValueRecord,
-)
-from strongroom.cluster.store.records.services import (
-    ServiceRecord,
-    TaskHistoryRecord,
-    TaskRecord,
-    TaskStatusRecord,
-)
-from strongroom.cluster.store.records.signing import (
-    ImageSignatureRecord,
-    SigningKeyRecord,
-    SigningPolicyRecord,
-)
 
-RECORD_TYPES: dict[Kind, type[Record]] = {
+_MODULES: Final = (
+    audit,
+    cluster,
+    deliveries,
+    directory,
+    exposed_values,
+    members,
+    secrets,
+    services,
+    signing,
+)
+_DECLARED: Final = {
     record.kind: record
-    for record in (
-        ClusterRecord,
-        AuthorityRecord,
-        ManagerRecord,
-        NodeRecord,
-        NodeStatusRecord,
-        OperatorRecord,
-        JoinTokenRecord,
-        SecretRecord,
-        SecretValueRecord,
-        ConfigRecord,
-        ServiceRecord,
-        TaskRecord,
-        TaskStatusRecord,
-        TaskHistoryRecord,
-        ReceiptRecord,
-        DeliveryRecord,
-        RolloutRecord,
-        RolloutStepRecord,
-        RotationRecord,
-        RequestRecord,
-        NameRecord,
-        AuditStreamRecord,
-        AuditCheckpointRecord,
-        AuditSummaryRecord,
-        RecoveryKeyRecord,
-        TeamRecord,
-        RootKeyRecord,
-        SignOnRecord,
-        ProjectRecord,
-        ExposedValueRecord,
-        SigningKeyRecord,
-        ImageSignatureRecord,
-        SigningPolicyRecord,
-        DepartureRecord,
-        FailedLoginsRecord,
-    )
+    for module in _MODULES
+    for record in vars(module).values()
+    if isinstance(record, type) and issubclass(record, Record) and "kind" in vars(record)
 }
+RECORD_TYPES: Final[Mapping[Kind, type[Record]]] = {kind: _DECLARED[kind] for kind in Kind}
+"""The class that declares each kind."""
 
 
 def _in_service_specs(*fields: str) -> list[str]:

@@ -1,52 +1,63 @@
 """The base class, the kinds and the format of all records."""
 
 from enum import StrEnum
-from typing import ClassVar, TypeVar
+from typing import ClassVar, Self, TypeVar
 
 import msgspec
 
 FORMAT = 1
 """Version of the records' layout, stored in the cluster record."""
+_REUSES_IDS = True
 
 
 class Kind(StrEnum):
     """The kinds of records; each has its own keyspace."""
 
+    reuses_ids: bool
+    """Whether an id may be used again after its removal; `batch` refuses that for other kinds."""
+
+    def __new__(cls, name: str, reuses_ids: bool = False) -> Self:
+        """Create a kind from its row."""
+        kind = str.__new__(cls, name)
+        kind._value_ = name
+        kind.reuses_ids = reuses_ids
+        return kind
+
     CLUSTER = "cluster"
     AUTHORITY = "authority"
     MANAGER = "manager"
     NODE = "node"
-    NODE_STATUS = "node-status"
-    OPERATOR = "operator"
+    NODE_STATUS = "node-status", _REUSES_IDS
+    OPERATOR = "operator", _REUSES_IDS
     JOIN_TOKEN = "join-token"  # noqa: S105  # a kind's name, no token
     SECRET = "secret"  # noqa: S105  # a kind's name
     SECRET_VALUE = "secret-value"  # noqa: S105  # a kind's name
     CONFIG = "config"
     SERVICE = "service"
-    TASK = "task"
-    TASK_STATUS = "task-status"
+    TASK = "task", _REUSES_IDS
+    TASK_STATUS = "task-status", _REUSES_IDS
     TASK_HISTORY = "task-history"
-    RECEIPT = "receipt"
+    RECEIPT = "receipt", _REUSES_IDS
     DELIVERY = "delivery"
     ROLLOUT = "rollout"
     ROLLOUT_STEP = "rollout-step"
     ROTATION = "rotation"
-    REQUEST = "request"
-    NAME = "name"
+    REQUEST = "request", _REUSES_IDS
+    NAME = "name", _REUSES_IDS
     AUDIT_STREAM = "audit-stream"
     AUDIT_CHECKPOINT = "audit-checkpoint"
     AUDIT_SUMMARY = "audit-summary"
-    RECOVERY_KEY = "recovery-key"
-    TEAM = "team"
+    RECOVERY_KEY = "recovery-key", _REUSES_IDS
+    TEAM = "team", _REUSES_IDS
     ROOT_KEY = "root-key"
-    SIGN_ON = "sign-on"
-    PROJECT = "project"
+    SIGN_ON = "sign-on", _REUSES_IDS
+    PROJECT = "project", _REUSES_IDS
     EXPOSED_VALUE = "exposed-value"
-    SIGNING_KEY = "signing-key"
-    IMAGE_SIGNATURE = "image-signature"
-    SIGNING_POLICY = "signing-policy"
+    SIGNING_KEY = "signing-key", _REUSES_IDS
+    IMAGE_SIGNATURE = "image-signature", _REUSES_IDS
+    SIGNING_POLICY = "signing-policy", _REUSES_IDS
     DEPARTURE = "departure"
-    FAILED_LOGINS = "failed-logins"
+    FAILED_LOGINS = "failed-logins", _REUSES_IDS
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):

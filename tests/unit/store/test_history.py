@@ -3,10 +3,11 @@
 import pytest
 
 from strongroom.cluster.store import history
-from strongroom.cluster.store.history import RETURNING, History
+from strongroom.cluster.store.history import History
 from strongroom.cluster.store.records import Kind
 
 KEY = b"k"
+RETURNING = {kind for kind in Kind if kind.reuses_ids}
 LASTING = sorted(set(Kind) - RETURNING)
 
 
