@@ -1,5 +1,4 @@
-"""What only offers something. A reader can skip each folder here, and a packager can delete it.
+"""What the manager and its command offer beyond the core: one folder each, which can be deleted.
 
-Only `cluster.manager.features` and `cluster.cli.features` name a feature. What refuses something
-is in the core, and is always on.
+Only `cluster/manager/features.py` and `cluster/cli/features.py` name a feature.
 """

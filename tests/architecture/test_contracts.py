@@ -15,7 +15,7 @@ VIOLATIONS = [
     # the start of the contract's name, the importing module, the imported one
     ("The manager's layers", "cluster.store.batch", "strongroom.cluster.control.policy"),
     ("The manager's layers", "cluster.backup.file", "strongroom.cluster.manager.duties"),
-    ("The manager's layers", "cluster.ui.listing", "strongroom.cluster.cli.audit"),
+    ("The manager's layers", "cluster.client.output", "strongroom.cluster.cli.audit"),
     ("The agent's layers", "agent.config", "strongroom.agent.mounts.mounts"),
     ("Rules lie", "cluster.control.rules.versions", "strongroom.cluster.control.operations.keys"),
     ("Decisions are pure", "cluster.control.rules.generators", "asyncio"),
