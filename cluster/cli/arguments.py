@@ -201,8 +201,16 @@ class Verbs:
         epilog: str | None = None,
     ) -> Parser:
         """Return the parser of a verb."""
-        if self._asked in {None, name}:
+        if self.is_needed(name):
             return self._added.add_parser(name, help=help, description=description, epilog=epilog)
+        return self.add_unused(name)
+
+    def is_needed(self, name: str) -> bool:
+        """Return whether the command line may ask for this verb."""
+        return self._asked in {None, name}
+
+    def add_unused(self, name: str) -> Parser:
+        """Add only the name of a verb, which is suggested for a misspelt one."""
         return self._added.choices.setdefault(name, _UNUSED_VERB)
 
 

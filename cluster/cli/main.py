@@ -1,7 +1,7 @@
 """Entry point of `strongroom`: selects the command and turns every failure into an exit code.
 
-Each command is implemented in the module of the same name. Only the module of the given command is
-imported, which keeps the start fast.
+Each command of the core is implemented in the module of the same name; `features.py` lists the
+others. Only the module of the given command is imported, which keeps the start fast.
 """
 
 import atexit
@@ -15,9 +15,10 @@ from typing import Final, Protocol, cast
 
 from strongroom import __version__
 from strongroom.cluster.cli.arguments import Parser
+from strongroom.cluster.cli.features import FEATURE_MODULES, with_feature_commands
 from strongroom.cluster.client.output import ExitCode, complain, open_streams
 
-COMMANDS: Final = {
+_CORE_COMMANDS: Final = {
     "dev": "start a temporary cluster on this machine, and a shell that uses it",
     "init": "create a cluster, with this machine as its first manager",
     "join": "add this machine's manager to a cluster",
@@ -50,7 +51,9 @@ COMMANDS: Final = {
     "lab": "learn on a cluster on this machine: a guided tour, scenarios and tasks",
     "completion": "print the shell completion script for bash, zsh or fish",
 }
-"""Maps each command, and so the module that implements it, to its line in the help."""
+
+COMMANDS: Final = with_feature_commands(_CORE_COMMANDS)
+"""Maps each command to its line in the help."""
 
 _COMMON_FLAGS: Final = ("--context", "--format", "-q", "--quiet", "-v", "--verbose")
 """May stand before the command as well."""
@@ -81,7 +84,8 @@ class _CommandModule(Protocol):
 
 def command_module(name: str) -> _CommandModule:
     """Import the module of one of `COMMANDS`."""
-    return cast("_CommandModule", import_module(f"strongroom.cluster.cli.{name.replace('-', '_')}"))
+    module = FEATURE_MODULES.get(name, f"strongroom.cluster.cli.{name.replace('-', '_')}")
+    return cast("_CommandModule", import_module(module))
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -1,0 +1,48 @@
+"""The commands and verbs of features: the only module of the command line that names them.
+
+Modules are named by text, below `cluster.features`, so that a command loads only what it runs.
+Each entry is one line, which is deleted together with its feature.
+"""
+
+from importlib import import_module
+from typing import Final
+
+from strongroom.cluster.cli.arguments import Verbs
+
+_PACKAGE: Final = "strongroom.cluster.features"
+
+_COMMANDS: Final[dict[str, tuple[str, str | None]]] = {
+    # A module with `add_commands(parser)`: its command, and the core's next command in the help.
+}
+
+_HELP_LINES: Final[dict[str, str]] = {
+    # The same module: its line in the help.
+}
+
+_VERBS: Final[dict[str, tuple[str, list[str]]]] = {
+    # A module with `add_verbs(verbs)`: a command of the core, and the verbs that it adds there.
+}
+
+FEATURE_MODULES: Final = {name: f"{_PACKAGE}.{module}" for module, (name, _) in _COMMANDS.items()}
+"""Maps each command of a feature to its module."""
+
+
+def with_feature_commands(core: dict[str, str]) -> dict[str, str]:
+    """Return the help lines of the core's commands and of the features', in the help's order."""
+    lines = list(core.items())
+    for module, (name, following) in _COMMANDS.items():
+        place = lines.index((following, core[following])) if following else len(lines)
+        lines.insert(place, (name, _HELP_LINES[module]))
+    return dict(lines)
+
+
+def add_feature_verbs(command: str, verbs: Verbs) -> None:
+    """Add the verbs that features have for a command of the core."""
+    for module, (extended, names) in _VERBS.items():
+        if extended != command:
+            continue
+        if any(verbs.is_needed(name) for name in names):
+            import_module(f"{_PACKAGE}.{module}").add_verbs(verbs)
+        else:
+            for name in names:
+                verbs.add_unused(name)
