@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
-from strongroom.cluster.dev.directory import find_memory_directories
+from strongroom.cluster.features.dev.directory import find_memory_directories
 from strongroom.lab.layout import PYTHON
 
 _TIMEOUT_S = 20.0

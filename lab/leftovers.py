@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
 
-from strongroom.cluster.dev.directory import find_memory_directories
+from strongroom.cluster.features.dev.directory import find_memory_directories
 from strongroom.lab.capabilities import Means
 from strongroom.lab.layout import MARKER, NODES, Layout
 from strongroom.lab.processes import end_leftovers

@@ -19,9 +19,9 @@ from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
 from strongroom.cluster.cli.export_format import INDEX, ExportedSecret, encode_batches
 from strongroom.cluster.client.output import ExitCode, complain, warn
-from strongroom.cluster.dev.kernel import is_tmpfs
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, StorageFull
 from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.protocol.memory import is_tmpfs
 from strongroom.cluster.system import iso_time
 
 _EXAMPLE: Final = "--output /dev/shm/exported"

@@ -13,14 +13,27 @@ _PACKAGE: Final = "strongroom.cluster.features"
 
 _COMMANDS: Final[dict[str, tuple[str, str | None]]] = {
     # A module with `add_commands(parser)`: its command, and the core's next command in the help.
+    "dev.command": ("dev", "init"),
+    "ui.command": ("ui", "secret"),
+    "doctor.command": ("doctor", "secret"),
+    "adopt.compose": ("compose", None),
+    "lab.command": ("lab", None),
+    "completion.command": ("completion", None),
 }
 
 _HELP_LINES: Final[dict[str, str]] = {
     # The same module: its line in the help.
+    "dev.command": "start a temporary cluster on this machine, and a shell that uses it",
+    "ui.command": "open a web page that shows which node has which secret, and any problems",
+    "doctor.command": "check how well this machine's manager protects its secrets",
+    "adopt.compose": "create services from a compose file (called by docker compose)",
+    "lab.command": "learn on a cluster on this machine: a guided tour, scenarios and tasks",
+    "completion.command": "print the shell completion script for bash, zsh or fish",
 }
 
 _VERBS: Final[dict[str, tuple[str, list[str]]]] = {
     # A module with `add_verbs(verbs)`: a command of the core, and the verbs that it adds there.
+    "imports.command": ("secret", ["import"]),
 }
 
 FEATURE_MODULES: Final = {name: f"{_PACKAGE}.{module}" for module, (name, _) in _COMMANDS.items()}

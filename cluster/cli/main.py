@@ -19,13 +19,10 @@ from strongroom.cluster.cli.features import FEATURE_MODULES, with_feature_comman
 from strongroom.cluster.client.output import ExitCode, complain, open_streams
 
 _CORE_COMMANDS: Final = {
-    "dev": "start a temporary cluster on this machine, and a shell that uses it",
     "init": "create a cluster, with this machine as its first manager",
     "join": "add this machine's manager to a cluster",
     "unlock": "unlock this machine's manager after a start",
     "status": "show managers, nodes, health problems and security warnings",
-    "ui": "open a web page that shows which node has which secret, and any problems",
-    "doctor": "check how well this machine's manager protects its secrets",
     "secret": "create, rotate, list and remove secrets",
     "config": "manage configs: files for services that are not secret",
     "service": "define which services get which secrets, and on which nodes",
@@ -47,9 +44,6 @@ _CORE_COMMANDS: Final = {
     "upgrade": "finish an upgrade once every manager runs the new release",
     "hook": "list and test the hooks that change credentials in external systems",
     "manager": "run this machine's manager; list and remove managers",
-    "compose": "create services from a compose file (called by docker compose)",
-    "lab": "learn on a cluster on this machine: a guided tour, scenarios and tasks",
-    "completion": "print the shell completion script for bash, zsh or fish",
 }
 
 COMMANDS: Final = with_feature_commands(_CORE_COMMANDS)

@@ -55,7 +55,7 @@ from strongroom.cluster.client.service_changes import changed_spec, update_reque
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.previews import ServicePlan, preview_service
-from strongroom.cluster.protocol.dev_paths import get_dev_directory
+from strongroom.cluster.protocol.dev_paths import SECRETS, get_dev_directory
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     PermissionDenied,
@@ -193,7 +193,7 @@ def _create(args: Namespace) -> int:
     body = new_service(args)
     connection = connect(args)
     if args.volume:
-        from strongroom.cluster.cli.compose import explain_volume, require_sources
+        from strongroom.cluster.cli.service_volume import explain_volume, require_sources
 
         require_sources(connection, body.references if args.secret else ())
     preview = preview_service(args.name, body=ServicePlan(spec=body, is_new=True))
@@ -204,10 +204,17 @@ def _create(args: Namespace) -> int:
         explain_volume(connection, args.name)
     is_delivered = code == ExitCode.DONE and not args.detach
     if is_delivered and get_dev_directory() and args.format == "table" and not args.quiet:
-        from strongroom.cluster.cli.dev import print_service_files
-
-        print_service_files(args.name)
+        _print_dev_files(args.name)
     return code
+
+
+def _print_dev_files(service: str) -> None:
+    """Print the paths of the files that a service has on the node of the dev cluster."""
+    from pathlib import Path
+
+    for file in sorted(Path(get_dev_directory(), SECRETS, service).glob("*")):
+        if not file.name.startswith(".."):
+            say(f"file: {file}")
 
 
 def _update(args: Namespace) -> int:

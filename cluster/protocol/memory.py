@@ -1,6 +1,7 @@
-"""The memory of a process: its limit, locking it where that is safe, and the active swap areas.
+"""The memory of a process: its limit, locking it where that is safe, active swap areas, and tmpfs.
 
-For both programs; standard library only. Sources: mlockall(2), proc_swaps(5), user_namespaces(7).
+For both programs; standard library only. Sources: mlockall(2), proc_swaps(5), statfs(2),
+user_namespaces(7).
 """
 
 import contextlib
@@ -14,6 +15,7 @@ _CAP_IPC_LOCK = 14
 _INITIAL_USER_NAMESPACE = 0xEFFFFFFD
 """Its inode number, the same on every kernel (linux/proc_ns.h)."""
 _MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
+_TMPFS_MAGIC = 0x01021994
 
 
 def active_swaps() -> tuple[str, ...]:
@@ -23,6 +25,13 @@ def active_swaps() -> tuple[str, ...]:
     except FileNotFoundError:  # a kernel without swap, or gVisor
         return ()
     return tuple(line.split()[0] for line in lines[1:])
+
+
+def is_tmpfs(path: Path) -> bool:
+    """Return whether a path exists and is on a tmpfs."""
+    result = (ctypes.c_long * 32)()  # larger than struct statfs, whose first field is the type
+    status = ctypes.CDLL(None).statfs(os.fsencode(path), result)
+    return bool(status == 0 and result[0] == _TMPFS_MAGIC)
 
 
 def usable_memory(root: Path = Path("/")) -> int:

@@ -26,9 +26,9 @@ from starlette.responses import FileResponse, HTMLResponse, RedirectResponse, Re
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from strongroom.cluster import ui
-from strongroom.cluster.ui.commands import explained
-from strongroom.cluster.ui.guard import HEADERS
+from strongroom.cluster.features import ui
+from strongroom.cluster.features.ui.commands import explained
+from strongroom.cluster.features.ui.guard import HEADERS
 from strongroom.lab.installation import format_command
 from strongroom.lab.shell import LabError
 from strongroom.lab.tasks import progress

@@ -16,14 +16,14 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, RedirectResponse, Response
 from starlette.routing import Route
 
-from strongroom.cluster.cli import ui
 from strongroom.cluster.cli.arguments import Parser
+from strongroom.cluster.features.ui import command as ui
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.commands import Commands
+from strongroom.cluster.features.ui.pages import Pages, Query, Shown
+from strongroom.cluster.features.ui.picture import picture
+from strongroom.cluster.features.ui.server import Addition, Server
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.ui.client import PageClient
-from strongroom.cluster.ui.commands import Commands
-from strongroom.cluster.ui.pages import Pages, Query, Shown
-from strongroom.cluster.ui.picture import picture
-from strongroom.cluster.ui.server import Addition, Server
 from strongroom.lab.installation import adapt_commands
 from strongroom.lab.layout import Layout
 from strongroom.lab.tasks import learner, provider

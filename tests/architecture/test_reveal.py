@@ -14,17 +14,23 @@ MAY_REVEAL = {
     "agent/workload/connection.py": "answers the workload that proved which service it is",
     "cluster/backup/keys.py": "hands keys to the cipher; sends the cluster its half of a new key",
     "cluster/client/admin_socket.py": "sends the unlock key to the local manager",
-    "cluster/cli/adopt/evidence.py": "compares a backup's values with the files in containers",
-    "cluster/cli/adopt/project.py": "reads COMPOSE_FILE, a setting, with the reader of .env files",
+    "cluster/features/adopt/evidence.py": "compares a backup's values with the files in containers",
+    "cluster/features/adopt/project.py": (
+        "reads COMPOSE_FILE, a setting, with the reader of .env files"
+    ),
     "cluster/client/connection.py": "sends a new value, and hands the operator's key to TLS",
     "cluster/cli/context.py": "writes the operator's key for a Docker client, 0600",
-    "cluster/ui/forms/routes.py": "tells a form that was sent twice, by a keyed digest",
-    "cluster/ui/forms/values.py": "undoes the line ends that a browser put into a typed value",
+    "cluster/features/ui/forms/routes.py": "tells a form that was sent twice, by a keyed digest",
+    "cluster/features/ui/forms/values.py": (
+        "undoes the line ends that a browser put into a typed value"
+    ),
     "cluster/client/context_files.py": "writes the operator's key, 0600",
     "cluster/client/credentials.py": "reads and shows tokens and keys on the terminal or in a file",
     "cluster/cli/backup_export.py": "writes a backup's values to a pipe or a tmpfs, for its key",
-    "cluster/cli/import_formats.py": "reads the values in a file to import",
-    "cluster/cli/marked_values.py": "puts imported values into the body of their request",
+    "cluster/features/imports/formats.py": "reads the values in a file to import",
+    "cluster/features/imports/marked_values.py": (
+        "puts imported values into the body of their request"
+    ),
     "cluster/control/operations/configs.py": (
         "answers a config, which may be read back, to operators"
     ),

@@ -8,8 +8,8 @@ from urllib.parse import quote
 
 import pytest
 
-from strongroom.cluster.cli.adopt.guard import add_guards
-from strongroom.cluster.cli.adopt.moves import Move
+from strongroom.cluster.features.adopt.guard import add_guards
+from strongroom.cluster.features.adopt.moves import Move
 from tests.support.etcd_cluster import TOOLS
 from tests.support.running import wait_until
 

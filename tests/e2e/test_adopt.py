@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.cli.adopt import project, storing
 from strongroom.cluster.cli.main import main
+from strongroom.cluster.features.adopt import project, storing
 from tests.support.command_line import CommandLine
 from tests.support.config_readers import path_with_compose
 from tests.support.running import AgentProcess, empty_cluster, wait_until
@@ -130,7 +130,7 @@ def test_apply_delivers_the_values_and_a_second_run_changes_nothing(place, run, 
 
 
 @pytest.mark.threat("T-125")
-@pytest.mark.control("T-125", without="cluster/cli/adopt/storing.py::is_owned")
+@pytest.mark.control("T-125", without="cluster/features/adopt/storing.py::is_owned")
 def test_a_name_is_not_ownership(place, run, tmp_path, monkeypatch):
     """Without the check, the password goes to a service that somebody else has prepared."""
     blog = write_project(tmp_path / "blog")
@@ -171,7 +171,7 @@ def test_two_directories_of_one_name_share_nothing(place, run, tmp_path):
 
 
 @pytest.mark.threat("T-126")
-@pytest.mark.control("T-126", without="cluster/cli/adopt/project.py::run_program")
+@pytest.mark.control("T-126", without="cluster/features/adopt/project.py::run_program")
 def test_errors_quote_no_value(run, tmp_path, monkeypatch, capfd):
     """Without the capture of its errors, compose prints the password."""
     broken = write_project(tmp_path / "broken")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.cli.import_dotenv import read_dotenv
+from strongroom.cluster.features.imports.dotenv import read_dotenv
 from strongroom.cluster.protocol.errors import InvalidRequest
 from tests.property.test_rendering import AWKWARD, NASTY, written
 from tests.support.config_readers import read_by_compose, read_by_java, read_by_systemd

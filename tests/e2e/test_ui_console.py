@@ -11,12 +11,12 @@ import pytest
 
 from strongroom.cluster.cli.arguments import Parser
 from strongroom.cluster.cli.main import command_module
+from strongroom.cluster.features.ui.pages import application
 from strongroom.cluster.system import Clock
-from strongroom.cluster.ui.pages import application
 from tests.e2e.test_ui import MAIN, opened_page
 from tests.support.command_line import CommandLine
 from tests.support.running import RunningCluster, running_cluster, wait_until
-from tests.unit.ui.browser import Browser
+from tests.unit.features.ui.browser import Browser
 
 LIVE = "document.getElementById('live')?.textContent"
 LONG = "payments-production-stripe-api-key-for-the-settlement-worker"

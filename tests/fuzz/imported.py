@@ -5,9 +5,9 @@ from functools import partial
 from io import BytesIO
 from typing import Final
 
-from strongroom.cluster.cli.import_export import read_export_stream
-from strongroom.cluster.cli.import_formats import read_content
-from strongroom.cluster.cli.importing import secret_name
+from strongroom.cluster.features.imports.export import read_export_stream
+from strongroom.cluster.features.imports.formats import read_content
+from strongroom.cluster.features.imports.importing import secret_name
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.fuzz.target import CANARY, Target

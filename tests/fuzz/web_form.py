@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from strongroom.cluster.ui.forms.multipart import parse_parts
+from strongroom.cluster.features.ui.forms.multipart import parse_parts
 from tests.fuzz.target import CANARY, Target
 
 

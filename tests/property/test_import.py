@@ -8,9 +8,9 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strongroom.cluster.cli.import_encrypted import find_encryption
-from strongroom.cluster.cli.import_formats import read_content
-from strongroom.cluster.cli.importing import secret_name
+from strongroom.cluster.features.imports.encrypted import find_encryption
+from strongroom.cluster.features.imports.formats import read_content
+from strongroom.cluster.features.imports.importing import secret_name
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes

@@ -30,7 +30,7 @@ DOCKER = """\
 # The edits of --remove-originals, without its check of the containers.
 REMOVE = """\
 from pathlib import Path
-from strongroom.cluster.cli.adopt import credentials, override, project, removal
+from strongroom.cluster.features.adopt import credentials, override, project, removal
 shop = project.find_project(Path(), [], [], "")
 text = shop.override.read_text()
 moves = override.parse_override(text).moves

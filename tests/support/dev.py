@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from strongroom.cluster.dev.directory import unmount_below
+from strongroom.cluster.features.dev.directory import unmount_below
 from tests.support.running import wait_until
 
 STRONGROOM = str(Path(sys.executable).parent / "strongroom")

@@ -22,9 +22,9 @@ from strongroom.cluster.cli.export_format import (
     ExportedSecret,
     encode_batches,
 )
-from strongroom.cluster.cli.import_formats import read_entries
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.client.credentials import VALUE_LIMIT
+from strongroom.cluster.features.imports.formats import read_entries
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
 from tests.support.clock import ManualClock

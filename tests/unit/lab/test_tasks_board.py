@@ -11,7 +11,7 @@ import pytest
 from strongroom.lab.tasks import board, results
 from strongroom.lab.tasks.progress import BODY_LIMIT, Joining, Progress, Report
 from strongroom.lab.tasks.results import Class, Student
-from tests.unit.ui.browser import Browser
+from tests.unit.features.ui.browser import Browser
 
 WORKING = Progress("rotate", "working")
 

@@ -13,7 +13,7 @@ from strongroom.lab.shell import LabError
 from strongroom.lab.tasks import board, ctfd
 from strongroom.lab.tasks.registry import TASKS
 from strongroom.lab.tasks.results import Class, Student
-from tests.unit.ui.browser import Browser, Seen
+from tests.unit.features.ui.browser import Browser, Seen
 
 HOSTILE = '<script>alert(1)</script> & "co"'
 

@@ -13,6 +13,7 @@ from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.control.rules.responses import service_response
+from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.manager.object_findings import MAX_NAMED
 from strongroom.cluster.manager.status import ClusterStatus
 from strongroom.cluster.protocol.api.secrets import VersionTerms
@@ -42,7 +43,6 @@ from strongroom.cluster.store.records import (
 from strongroom.cluster.store.sealed_store import Create, Write
 from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import Stored
-from strongroom.cluster.ui.commands import Commands
 from tests.support.clock import ManualClock
 from tests.support.stores import node, secret
 from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines

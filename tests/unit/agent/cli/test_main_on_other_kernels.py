@@ -31,7 +31,7 @@ sys.exit(main(sys.argv[1:]))
 WITHOUT_SWAPS = """
 import os, subprocess, sys
 from strongroom.agent.cli.main import main
-from strongroom.cluster.doctor.machine import machine_checks
+from strongroom.cluster.features.doctor.machine import machine_checks
 real = sys.argv[1]
 subprocess.run(["mount", "-t", "proc", "proc", real], check=True)
 subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/proc"], check=True)
@@ -88,7 +88,7 @@ def test_kernel_without_swap_and_core_dumps_has_none(tmp_path: Path) -> None:
 def test_manager_checks_work_for_a_command_that_an_engine_starts() -> None:
     """Like `docker exec`: the command's parent is outside its namespace, and has the number 0."""
     script = (
-        "from strongroom.cluster.doctor.machine import machine_checks;"
+        "from strongroom.cluster.features.doctor.machine import machine_checks;"
         "print(*(check.name for check in machine_checks()), sep=',')"
     )
     command = ["unshare", "--pid", "--fork", "--mount-proc", sys.executable, "-c", script]

@@ -1,1 +1,0 @@
-"""`strongroom dev`: a temporary cluster on loopback, and a shell or command that uses it."""

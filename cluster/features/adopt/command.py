@@ -1,0 +1,401 @@
+"""The three steps of `strongroom compose adopt`: the plan, `--apply` and `--remove-originals`."""
+
+import sys
+from argparse import Namespace
+from collections.abc import Iterator, Sequence
+from contextlib import redirect_stdout
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from strongroom.cluster import durable
+from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.output import ExitCode, complain, warn
+from strongroom.cluster.features.adopt.compose import await_files
+from strongroom.cluster.features.adopt.credentials import Resolved, resolve_project
+from strongroom.cluster.features.adopt.engine import inspect_image, list_containers
+from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
+from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Adoption, Corrections, Move
+from strongroom.cluster.features.adopt.originals import Original, find_hidden_edits, find_originals
+from strongroom.cluster.features.adopt.override import parse_override, render_override
+from strongroom.cluster.features.adopt.places import Place, find_places
+from strongroom.cluster.features.adopt.planning import Left, Plan, check_result, make_plan
+from strongroom.cluster.features.adopt.project import (
+    Project,
+    environment_of,
+    find_project,
+    mapping,
+    services_of,
+)
+from strongroom.cluster.features.adopt.removal import (
+    Removal,
+    carry_out,
+    find_mounted_files,
+    plan_removal,
+)
+from strongroom.cluster.features.adopt.repair import plan_repair
+from strongroom.cluster.features.adopt.report import (
+    Report,
+    list_change_steps,
+    list_notes,
+    list_rows,
+    print_report,
+)
+from strongroom.cluster.features.adopt.storing import (
+    Objects,
+    choose_node,
+    derive_owner,
+    fetch_own_secrets,
+)
+from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
+from strongroom.cluster.protocol.ids import check_name
+
+
+def run(args: Namespace) -> int:
+    """Run the step that the flags choose."""
+    _check_flags(args)
+    project = find_project(Path(args.directory), args.file, args.env_file, args.project_name)
+    step = _Run(args, project, resolve_project(project))
+    try:
+        if args.remove_originals:
+            return step.remove_originals()
+        return step.apply() if args.apply else step.show_plan()
+    except ClusterError:
+        step.warn_of_findings()
+        raise
+
+
+def _check_flags(args: Namespace) -> None:
+    has_key = args.unlock_key_file is not None or args.recovery_key_file is not None
+    if not args.remove_originals and (args.backup or has_key or args.application_works):
+        raise InvalidRequest("--backup, its key and --application-works go with --remove-originals")
+    if args.remove_originals and (args.include or args.exclude or args.secret_name or args.prefix):
+        raise InvalidRequest("corrections go with the plan and --apply; leave them out here")
+    for _, name in args.secret_name:
+        check_name(name)
+
+
+class _Run:
+    """One run on one project."""
+
+    def __init__(self, args: Namespace, project: Project, resolved: Resolved) -> None:
+        self._args, self._project, self._resolved = args, project, resolved
+        self._name = str(resolved.configuration.get("name"))
+        exists = project.override.exists()
+        self._override = project.override.read_text("utf-8-sig", "replace") if exists else ""
+        self._connection = self._connect()
+        self._before = self._read_adoption() if exists else self._begin_adoption()
+        self._refuse_stray_guards()
+        self._repair = plan_repair(project, resolved, self._before, self._override, inspect_image)
+        self._is_edited = exists and self._override != render_override(self._before)
+        corrections = self._correct(self._before.corrections)
+        corrected = replace(self._repair.adoption, corrections=corrections)
+        self._plan = make_plan(resolved, corrected, inspect_image)
+        if self._repair.findings and self._is_edited:
+            self._plan = self._plan_without_new()  # their refusal must not hold up the repair
+        self._plan.repaired = self._repair.wrapped
+        self._originals = {
+            move.service: find_originals(resolved, move) for move in self._plan.adoption.moves
+        }
+        self._up = f"{project.command_line()} up -d"
+
+    def show_plan(self) -> int:
+        """Check and print the plan."""
+        self._check_plan()
+        if self._plan.new or self._repair.findings:
+            return self._report("planned", [], ["run this command again with --apply"])
+        return self._report("unchanged", [], self._later_steps())
+
+    def apply(self) -> int:
+        """Create the objects; write the override once the node has the files; repair."""
+        objects = self._check_plan()
+        repair = self._repair
+        if not (self._plan.new or repair.findings) or objects is None or self._connection is None:
+            return self._report("unchanged", [], self._later_steps())
+        for name, spec_number in objects.create().items():
+            node, timeout_s = self._before.node, self._args.timeout
+            with redirect_stdout(sys.stderr):
+                code = await_files(self._connection, name, node, spec_number, timeout_s)
+            if code:
+                warn("the override is not written yet; run the same command again")
+                return code
+        override = render_override(self._plan.adoption) if self._plan.new else repair.override
+        changed = []
+        if override != self._override:
+            self._write_override(override)
+            changed.append(f"{self._project.display_path(self._project.override)} written")
+        if repair.unguarded:
+            try:
+                edited = carry_out(self._project, Removal({}, []), [override], repair.unguarded)
+                changed += [f"{self._project.display_path(path)} edited" for path in edited]
+            except InvalidRequest as error:
+                repair.obstacles.append(error.message)
+        steps = self._steps_after_repair() if repair.findings else self._later_steps()
+        code = self._report("applied" if changed else "unchanged", changed, steps)
+        return complain(repair.obstacles[0]) if repair.obstacles else code
+
+    def remove_originals(self) -> int:
+        """Remove the originals of the services whose containers and backup hold the values."""
+        if not self._override or self._connection is None:
+            raise InvalidRequest("nothing was moved yet; run this command with --apply first")
+        if self._repair.wrapped or self._repair.obstacles:
+            raise InvalidRequest("the override needs a repair; run this command with --apply first")
+        self._plan = self._plan_without_new()
+        Objects(self._connection, self._plan, dict(self._args.label)).check()
+        if not any(plan_removal(self._project, self._resolved, self._before.moves)):
+            steps = ["run this command with --apply"] if self._repair.findings else []
+            return self._report("unchanged", [], steps)
+        if not self._project.reads_override:
+            raise InvalidRequest(
+                "compose would start the services without the override, and then without their "
+                f"passwords; {self._how_to_use_override()}"
+            )
+        proven = self._prove(self._connection)
+        removal = plan_removal(self._project, self._resolved, proven)
+        if not any(removal):
+            return self._report("unchanged", [], [])
+        self._confirm()
+        overrides = [self._override]
+        if proven != list(self._before.moves):
+            overrides.append(render_override(replace(self._before, moves=tuple(proven))))
+        deleted = dict.fromkeys(one for path in removal.deleted for one in (path, path.resolve()))
+        edited = carry_out(self._project, removal, overrides, proven)
+        changed = [f"{self._project.display_path(path)} edited" for path in edited]
+        changed += [f"{self._project.display_path(path)} deleted" for path in deleted]
+        steps = [
+            self._script_step(),
+            "old disk blocks, snapshots and backups may have the values, until you change them",
+            *self._change_steps(),
+        ]
+        return self._report("removed", changed, steps)
+
+    def warn_of_findings(self) -> None:
+        """Say which credentials to change, in a run that prints no notes."""
+        for finding in self._repair.findings:
+            warn(finding)
+
+    def _write_override(self, text: str) -> None:
+        path = self._project.override.resolve()
+        mode = (path if self._override else self._project.files[0]).stat().st_mode & 0o666
+        write = durable.replace if self._override else durable.create
+        write(path, text.encode())
+        path.chmod(mode)
+
+    def _refuse_stray_guards(self) -> None:
+        """A new move would replace the guard, and deliver none of the removed values."""
+        if stray := self._resolved.guarded - {move.service for move in self._before.moves}:
+            raise InvalidRequest(
+                f"no override has the credentials of {', '.join(sorted(stray))}; restore the "
+                "override from a copy, or write the real values into your files and delete the "
+                f"mount of {GUARD_VOLUME} there"
+            )
+
+    def _steps_after_repair(self) -> list[str]:
+        steps = [self._script_step()] if self._repair.unguarded else []
+        if self._repair.obstacles:
+            return [
+                *steps,
+                "correct what the notes name, and run this command again before a start",
+            ]
+        return [*steps, *self._later_steps(), *self._change_steps()]
+
+    def _script_step(self) -> str:
+        return (
+            f"add `-f {self._project.display_path(self._project.override)}` as the last file to "
+            "every script and unit that runs compose with -f: compose now refuses to run without it"
+        )
+
+    def _change_steps(self) -> list[str]:
+        originals = [original for found in self._originals.values() for original in found]
+        return list(list_change_steps(originals, self._project.command_line()))
+
+    def _connect(self) -> Connection | None:
+        try:
+            return connect(self._args)
+        except NotFound:
+            if self._args.apply or self._args.remove_originals or self._args.context:
+                raise
+            warn("there is no context, so the plan is not compared with a cluster")
+            return None
+
+    def _begin_adoption(self) -> Adoption:
+        if self._connection is None:
+            return Adoption(self._name, self._args.node or "-", "")
+        node = choose_node(self._connection, self._args.node)
+        owner = derive_owner(self._connection, self._name, node, self._project.directory)
+        return Adoption(self._name, node, owner)
+
+    def _read_adoption(self) -> Adoption:
+        found = parse_override(self._override)
+        file = self._project.override.name
+        if found.project != self._name or self._args.node not in {None, found.node}:
+            raise InvalidRequest(
+                f"{file} is for project {found.project} on node {found.node}; name those with -p "
+                "and --node, or delete it from a copy that is to have its own secrets"
+            )
+        services = services_of(self._resolved.configuration)
+        if gone := [move.service for move in found.moves if move.service not in services]:
+            # The user has removed it from the override too, or compose fails here.
+            self._project.resolve(self._override, ignore_guards=True)
+            found = replace(found, moves=tuple(m for m in found.moves if m.service not in gone))
+        return found
+
+    def _correct(self, before: Corrections) -> Corrections:
+        """Return the corrections of earlier runs with those of this one."""
+        args, configuration = self._args, self._resolved.configuration
+        known = {*self._resolved.inputs, *mapping(configuration, "services")}
+        for name, service in services_of(configuration).items():
+            keys = [*environment_of(service), *mapping(configuration, "secrets"), *WORD_FIELDS]
+            known.update(keys, (f"{name}.{key}" for key in (*keys, *self._resolved.inputs)))
+        names = dict(args.secret_name)
+        for flag, given in (
+            ("include", args.include),
+            ("exclude", args.exclude),
+            ("secret-name", names),
+        ):
+            # By position: a mistyped command line may have a value in place of a name.
+            if wrong := [place for place, one in enumerate(given, 1) if one not in known]:
+                raise InvalidRequest(
+                    f"--{flag} number {wrong[0]} names nothing in this project; write NAME or "
+                    "SERVICE.NAME as in the compose file"
+                )
+        return Corrections(
+            tuple(sorted({*before.include, *args.include} - {*args.exclude})),
+            tuple(sorted({*before.exclude} - {*args.include} | {*args.exclude})),
+            before.names | names,
+            args.prefix or before.prefix,
+        )
+
+    def _check_plan(self) -> Objects | None:
+        """Raise ClusterError unless the plan can be carried out; changes nothing."""
+        if self._plan.new:
+            if self._is_edited:
+                raise InvalidRequest(
+                    f"{self._project.override.name} was edited, and is never replaced; move your "
+                    "changes to the compose file, or --exclude "
+                    f"{', '.join(sorted({f'{one.service}.{one.key}' for one in self._plan.new}))}"
+                )
+            result = self._project.resolve(render_override(self._plan.adoption))
+            check_result(self._resolved, self._plan, result)
+        if self._connection is None:
+            return None
+        objects = Objects(self._connection, self._plan, dict(self._args.label))
+        objects.check()
+        return objects
+
+    def _plan_without_new(self) -> Plan:
+        plan = self._plan
+        waiting = dict.fromkeys((one.service, one.key) for one in plan.new)
+        left = [Left(service, (key,), "--apply would move it") for service, key in waiting]
+        return Plan(self._repair.adoption, [], [*plan.unmoved, *plan.new], [*plan.left, *left])
+
+    def _prove(self, connection: Connection) -> list[Move]:
+        """Return the moves whose containers hold the bytes of the backup and of the originals."""
+        from strongroom.cluster.cli.backup import opening_key
+        from strongroom.cluster.features.adopt import evidence
+
+        key = opening_key(self._args) if self._args.backup else None
+        if key is None:
+            raise InvalidRequest(
+                "the cluster will have the only copy, so a backup is verified first: run "
+                "`strongroom backup create`, and add --backup FILE --unlock-key-file FILE"
+            )
+        moves, secrets = self._before.moves, fetch_own_secrets(connection, self._before)
+        names = sorted({name for move in moves for name in move.secret_files().values()})
+        values = evidence.read_backup([*map(Path, self._args.backup)], key, names, secrets)
+        containers = list_containers(self._name)
+        if containers is None:
+            raise InvalidRequest("the containers cannot be checked; make `docker ps` work first")
+        proven = []
+        for move in moves:
+            originals = [one for one in self._originals[move.service] if one.secret in values]
+            evidence.require_originals_stored(originals, values, secrets)
+            own = evidence.containers_of(move, containers)
+            for container in own:
+                evidence.require_same_bytes(move, container, values, self._up)
+            if own:
+                proven.append(move)
+            else:
+                reason = "it has no container to check; start it, and run this command again"
+                self._plan.left.append(Left(move.service, ("originals",), reason))
+        if not proven:
+            raise InvalidRequest(f"the project has no containers to check; run `{self._up}`")
+        return proven
+
+    def _confirm(self) -> None:
+        if self._args.application_works:
+            return
+        if sys.stdin.isatty():
+            warn("containers and backup have the values. Did you log in, and does it work? [y/N]")
+            if sys.stdin.readline().strip().lower() in {"y", "yes"}:
+                return
+        raise InvalidRequest(
+            "containers and backup have the values, but only you can tell whether the application "
+            "uses them; try it, and add --application-works"
+        )
+
+    def _how_to_use_override(self) -> str:
+        project = self._project
+        if project.has_file_flags:
+            return f"add `-f {project.display_path(project.override)}` as the last file, here too"
+        files = ":".join(map(project.display_path, (*project.files, project.override)))
+        return f"put the line COMPOSE_FILE={files} into .env"
+
+    def _later_steps(self) -> list[str]:
+        start = [
+            *([] if self._project.reads_override else [self._how_to_use_override()]),
+            f"run `{self._up}`, and try the application",
+        ]
+        if not any(plan_removal(self._project, self._resolved, self._plan.adoption.moves)):
+            return start if self._plan.new or self._repair.findings else []
+        return [
+            *start,
+            "run `strongroom backup create`",
+            "run this command with --remove-originals --backup FILE --unlock-key-file FILE",
+        ]
+
+    def _list_lasting_notes(self, on_disk: Sequence[Place]) -> Iterator[str]:
+        """Yield the notes that every run repeats."""
+        project, moves = self._project, self._plan.adoption.moves
+        for move in moves:
+            if edited := find_hidden_edits(self._resolved, move):
+                yield (
+                    f"{move.service} ({', '.join(edited)}): changed since the move, but the copy "
+                    f"in {project.override.name} is what runs; see that it has the change too"
+                )
+        for path in map(project.display_path, find_mounted_files(project, self._resolved, moves)):
+            if any(place.where == path for place in on_disk):
+                yield (
+                    f"{path} is not edited or deleted, since a container mounts it or its "
+                    "directory; if no program reads the values there, remove them by hand"
+                )
+
+    def _report(self, result: str, changed: Sequence[str], steps: Sequence[str]) -> int:
+        plan, resolved = self._plan, self._resolved
+        moves = plan.adoption.moves
+        values = {service: list(found) for service, found in self._originals.items()}
+        originals = [one for found in values.values() for one in found]
+        for one in plan.unmoved:
+            values.setdefault(one.service, []).append(
+                Original(f"{one.service}.{one.key}", one.value)
+            )
+        on_disk = find_places(self._project, resolved, values)
+        notes = list(list_notes(resolved, moves, originals)) if plan.new else []
+        notes += [*self._repair.findings, *self._repair.obstacles]
+        report = Report(
+            project=self._name,
+            node=plan.adoption.node,
+            override=str(self._project.override),
+            result=result,
+            services={move.service: move.name for move in moves},
+            moved=list(list_rows(moves, {(one.service, one.key) for one in plan.new})),
+            left=plan.left,
+            notes=[*notes, *self._list_lasting_notes(on_disk)],
+            changed_files=changed,
+            on_disk=on_disk,
+            next_steps=steps,
+        )
+        print_report(report, as_json=self._args.format == "json", quiet=self._args.quiet)
+        if self._args.quiet:
+            self.warn_of_findings()
+        return ExitCode.DONE

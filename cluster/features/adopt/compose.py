@@ -1,0 +1,337 @@
+"""`strongroom compose`: lets `docker compose up` declare a service and wait for its files.
+
+Compose 2.36 or later calls it for services with `provider: {type: strongroom}`: first `metadata`,
+then `up` or `down` with the options of the compose file as flags. It discards standard error and
+reads a JSON object from each line of standard output, so everything for the person goes there.
+Source: the page "extension" in the docs of docker/compose.
+
+It acts with the operator's context on this machine. There are no options for commands or accounts:
+a compose file decides which secrets its containers get, not what runs on nodes.
+
+Anybody can set `LABEL`, so it only tells compose projects apart. Whose a service is, is decided by
+its other labels.
+"""
+
+import io
+import json
+import socket
+import sys
+import time
+from argparse import ArgumentTypeError, Namespace
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import redirect_stderr, redirect_stdout
+from typing import Final, TextIO
+
+from strongroom.cluster.cli.arguments import (
+    DEFAULT_TIMEOUT_S,
+    Parser,
+    duration,
+    label,
+    verbs_of,
+)
+from strongroom.cluster.cli.service_spec import config_reference, reference
+from strongroom.cluster.cli.service_volume import require_sources
+from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
+from strongroom.cluster.client.output import ExitCode, cell, complain, say
+from strongroom.cluster.client.service_changes import update_request
+from strongroom.cluster.features.imports.ownership import (
+    explain_commands,
+    explain_conflicting_labels,
+    explain_lacking_labels,
+)
+from strongroom.cluster.protocol.api import services as api
+from strongroom.cluster.protocol.api.nodes import inspect_node
+from strongroom.cluster.protocol.api.service_specs import ServiceDraft
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    NodeNotFound,
+    NotFound,
+    PermissionDenied,
+)
+from strongroom.cluster.protocol.ids import check_service_name
+
+LABEL: Final = "compose"
+"""The label of services that `up` created; its value is PROJECT@NODE."""
+
+_SERVICE: Final = ("service", "the service's name in Strongroom, as in `driver_opts` of the volume")
+_NODE: Final = ("node", "this machine's name in Strongroom (default: its host name)")
+_LABELS: Final = ("label", "KEY=VALUE, such as your team's; may be a list")
+_UP: Final = (
+    _SERVICE,
+    _NODE,
+    ("secret", "NAME or source=NAME,target=FILE; may be a list"),
+    ("config", "NAME or source=NAME,target=FILE; may be a list"),
+    _LABELS,
+    ("timeout", "how long to wait for the files (default: 30s)"),
+)
+_DOWN: Final = (_SERVICE, _NODE, _LABELS)
+
+
+def add_commands(parser: Parser) -> None:
+    """Add `adopt`, and the calls of compose."""
+    from strongroom.cluster.features.adopt.flags import add_adopt
+
+    parser.add_argument(
+        "--project-name", default="", metavar="NAME", help="the name of the compose project"
+    )
+    verbs = verbs_of(parser)
+    add_adopt(verbs)
+    metadata = verbs.add_parser("metadata", help="print the options that a compose file may set")
+    metadata.set_defaults(run=_print_metadata)
+    for name, help_text, options, act in (
+        ("up", "create or update the service, and wait until its files are on this node", _UP, _up),
+        ("down", "remove the service if `up` created it", _DOWN, _down),
+    ):
+        verb = verbs.add_parser(name, help=help_text)
+        for option, description in options:
+            # Read by `act`: nobody sees an error of argparse.
+            verb.add_argument(
+                f"--{option}", action="append", default=[], metavar="VALUE", help=description
+            )
+        verb.add_argument(
+            "compose_service", metavar="SERVICE", help="the service's name in the compose file"
+        )
+        verb.set_defaults(run=_told, act=act)
+
+
+def _print_metadata(_args: Namespace) -> int:
+    def described(options: Sequence[tuple[str, str]]) -> dict[str, object]:
+        parameters = [
+            {"name": name, "description": text, "required": name == "service", "type": "string"}
+            for name, text in options
+        ]
+        return {"parameters": parameters}
+
+    description = "Gives containers the secrets of a Strongroom service"
+    content = {"description": description, "up": described(_UP), "down": described(_DOWN)}
+    sys.stdout.write(f"{json.dumps(content)}\n")
+    return ExitCode.DONE
+
+
+class _Messages(io.TextIOBase):
+    """Turns lines of output into compose's messages. An error is the last one that it reads."""
+
+    def __init__(self, out: TextIO) -> None:
+        self._out = out
+        self._begun = ""
+
+    def write(self, text: str) -> int:
+        *lines, self._begun = f"{self._begun}{text}".split("\n")
+        for line in lines:
+            error = line.removeprefix("strongroom: error: ")
+            kind = "info" if error == line else "error"
+            message = error.removeprefix("strongroom: ")
+            self._out.write(f"{json.dumps({'type': kind, 'message': message})}\n")
+            self._out.flush()
+        return len(text)
+
+
+def _told(args: Namespace) -> int:
+    """Run the verb's `act`; what it prints, and its error, become messages."""
+    act: Callable[[Namespace], int] = args.act
+    messages = _Messages(sys.stdout)
+    with redirect_stdout(messages), redirect_stderr(messages):
+        try:
+            return act(args)
+        except ArgumentTypeError as error:
+            return complain(f"an option of the provider {error}", ExitCode.USAGE)
+        except Exception as error:  # noqa: BLE001  # the top level: compose shows messages alone
+            from strongroom.cluster.client.failures import explain
+
+            return explain(error)
+
+
+def _up(args: Namespace) -> int:
+    name, node, owner = _named(args)
+    timeout_s = duration(args.timeout[-1]) if args.timeout else DEFAULT_TIMEOUT_S
+    # Compose passes lists in random order, and another order would be another spec.
+    references = [*map(reference, sorted(args.secret)), *map(config_reference, sorted(args.config))]
+    labels = dict(map(label, args.label))
+    wanted = ServiceDraft(
+        name=name,
+        references=references,
+        constraints=[f"node.name=={node}"],
+        labels={**labels, LABEL: owner},
+    )
+    try:
+        connection = connect(args)
+    except NotFound as error:
+        flags = " ".join(f"--secret {one}" for one in sorted(args.secret))
+        raise NotFound(
+            f"{error.message}; or leave the provider out, and have an operator run `strongroom "
+            f"service create {name} {flags} --constraint node.name=={node} --volume`"
+        ) from None
+    found = _find(connection, name)
+    if found is None:
+        _require_node(connection, node)
+        require_sources(connection, references)
+        spec_number = connection.send(api.create_service(body=wanted))["spec_number"]
+        say(f"service {name} created")
+    elif references or _owner(found) == owner:
+        if _owner(found) != owner:
+            raise AlreadyExists(_whose(found, owner))
+        _refuse_foreign(name, _explain_foreign(connection, found, labels))
+        require_sources(connection, references)
+        if refusal := explain_commands(name, found["spec"], references):
+            raise AlreadyExists(refusal)
+        spec_number = _update(connection, found, wanted)["spec_number"]
+    else:
+        _refuse_foreign(name, explain_lacking_labels(found["spec"]["labels"], labels))
+        spec_number = found["spec_number"]
+    return await_files(connection, name, node, spec_number, timeout_s)
+
+
+def _down(args: Namespace) -> int:
+    name, node, owner = _named(args)
+    connection = connect(args)
+    found = _find(connection, name)
+    if found is not None and (other := _other_node(found, owner)):
+        say(
+            f"service {name} was created by this project on {other}, and stays as it is; "
+            f"`strongroom service rm {name}` removes it"
+        )
+        return ExitCode.DONE
+    if found is None or _owner(found) != owner:
+        say(f"service {name} was not created by this project on {node}, and stays as it is")
+        return ExitCode.DONE
+    if reason := _explain_foreign(connection, found, dict(map(label, args.label))):
+        say(
+            f"service {name} {reason}, and stays as it is; "
+            f"`strongroom service rm {name}` removes it"
+        )
+        return ExitCode.DONE
+    connection.send(api.remove_service(name))
+    say(f"service {name} removed")
+    return ExitCode.DONE
+
+
+def _explain_foreign(connection: Connection, service: api.Service, given: Mapping[str, str]) -> str:
+    """Return why a service with this project's `LABEL` may be another team's, or ""."""
+    present = {key: value for key, value in service["spec"]["labels"].items() if key != LABEL}
+    if conflict := explain_conflicting_labels(present, given):
+        return conflict
+    others = {key: value for key, value in present.items() if key not in given}
+    if others:
+        # An older manager does not say which labels give rights, so all count.
+        owning = connection.send(api.inspect_service(service["name"])).get("owner_labels", others)
+        others = {key: value for key, value in others.items() if key in owning}
+    return f"has the label {cell(others)}, which the compose file does not give" if others else ""
+
+
+def _refuse_foreign(name: str, reason: str) -> None:
+    if reason:
+        raise AlreadyExists(
+            f"service {name} {reason}, so it may be another team's: choose another name; if it is "
+            "yours, give its labels in the option `label`, or change them with `strongroom service "
+            f"update {name}`"
+        )
+
+
+def _named(args: Namespace) -> tuple[str, str, str]:
+    """Return the names of service and node, and the value of `LABEL`."""
+    name = check_service_name(args.service[-1] if args.service else "")
+    node = args.node[-1] if args.node else socket.gethostname()
+    return name, node, f"{args.project_name}@{node}"
+
+
+def _find(connection: Connection, name: str) -> api.Service | None:
+    """Return the service if it is in the operator's reach."""
+    found = [one for page in connection.pages(api.list_services()) for one in page["services"]]
+    return next((one for one in found if one.get("name") == name), None)
+
+
+def _owner(service: api.Service) -> str | None:
+    return service["spec"]["labels"].get(LABEL)
+
+
+def _other_node(service: api.Service, owner: str) -> str:
+    """Return the node for which the same project created the service, if it is another; else ""."""
+    project, at, node = owner.partition("@")
+    found_project, found_at, found_node = str(_owner(service)).partition("@")
+    same = (found_project, found_at) == (project, at)
+    return found_node if same and found_node != node else ""
+
+
+def _whose(service: api.Service, owner: str) -> str:
+    """Return why `owner` may not change a service, and what to do."""
+    name, other = service.get("name"), _other_node(service, owner)
+    if other:
+        return (
+            f"service {name} was created by this project on {other}: choose another name, or run "
+            f"`strongroom service rm {name}` first"
+        )
+    return (
+        f"service {name} was not created by this project: choose another name, or leave out "
+        "`secret` and `config` to use it as it is"
+    )
+
+
+def _require_node(connection: Connection, node: str) -> None:
+    """Raise NodeNotFound if the cluster has no such node. Deployers may not know, and go on."""
+    try:
+        connection.send(inspect_node(node))
+    except NotFound:
+        raise NodeNotFound(
+            f"there is no node {node}: add `node` to the provider's options, with this machine's "
+            "name in `strongroom node ls`"
+        ) from None
+    except PermissionDenied:
+        return
+
+
+def _update(
+    connection: Connection, service: api.Service, wanted: ServiceDraft
+) -> api.ServiceChanged:
+    """Set what the compose file says; everything else stays as operators set it."""
+    response = connection.send(update_request(service, wanted))
+    if not response.get("unchanged"):
+        say(f"service {wanted.name} updated")
+    return response
+
+
+def await_files(
+    connection: Connection, name: str, node: str, spec_number: int, timeout_s: float
+) -> int:
+    """Wait until the node has every file of the spec. After a start, it may need a moment."""
+    began_s = connection.clock.monotonic_s()
+    while True:
+        response = connection.send(api.list_tasks(name))
+        here = next((one for one in response["tasks"] if one.get("node") == node), None)
+        if here is not None and _is_complete(here, spec_number):
+            say(f"the files of {name} are on {node}")
+            return ExitCode.DONE
+        if connection.clock.monotonic_s() - began_s >= timeout_s:
+            reason = _obstacle(response, here, node)
+            return complain(
+                f"the files of {name} are not on {node} after {timeout_s:g} s: {reason}",
+                ExitCode.STILL_WAITING,
+            )
+        time.sleep(PAUSE_S)
+
+
+def _is_complete(task: api.Task, spec_number: int) -> bool:
+    """Return whether the node has every file, by its last report. A node that is down has none."""
+    if task.get("node_state") != "ready" or task.get("spec_number") != spec_number:
+        return False
+    # A failed update leaves the older files, which may be the same versions under other names.
+    if task.get("files_error"):
+        return False
+    # The desired version of a damaged secret is not known.
+    return all(
+        one.get("version_mounted") is not None
+        and one.get("version_mounted") == one.get("version_desired")
+        for one in task["references"]
+    )
+
+
+def _obstacle(response: api.TaskList, here: api.Task | None, node: str) -> str:
+    if here is None:
+        elsewhere = [str(one.get("node")) for one in response["tasks"]]
+        return str(
+            response.get("waiting")
+            or f"the service is on {', '.join(elsewhere) or 'no node'}; is {node} this machine's "
+            "name in `strongroom node ls`?"
+        )
+    if here.get("node_state") != "ready":
+        return f"the node is {here.get('node_state')}; is strongroom-agent running?"
+    return str(here.get("error") or "see `strongroom service ps`")

@@ -1,0 +1,153 @@
+"""Takes values out of the text of compose files and `.env` files; every other byte stays. Pure.
+
+A variable that is a credential becomes empty; in a longer text `PLACEHOLDER` takes the value's
+place. Nothing is deleted, so comments, anchors and layout cannot be affected.
+"""
+
+import json
+import re
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import Final
+
+import yaml
+
+from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move
+from strongroom.cluster.features.adopt.patterns import PLACEHOLDER, Needle, is_credential_name
+from strongroom.cluster.features.adopt.yaml_text import refusing_bad_yaml
+from strongroom.cluster.features.imports.dotenv import read_assignments
+
+Edit = tuple[int, int, str]
+"""Start, end and new text."""
+Keys = tuple[str, ...]
+
+_BOM: Final = "\ufeff"
+_PROPERTIES: Final = re.compile(r"(?:[&!]\S*\s+)*")
+"""The anchor and tag before a scalar."""
+_NODES_LIMIT: Final = 200_000
+"""Aliases can multiply a small file."""
+
+
+def is_moved(moves: Mapping[str, Move], keys: Keys) -> bool:
+    """Return whether the override replaces what stands at these keys of the configuration."""
+    match keys:
+        case ("services", service, "environment", name) if service in moves:
+            return any(variable.name == name for variable in moves[service].variables)
+        case ("services", service, "healthcheck", "test") if service in moves:
+            return moves[service].healthcheck is not None
+        case ("services", service, key) if service in moves and key in WORD_FIELDS:
+            return getattr(moves[service], key) is not None
+        case _:
+            return False
+
+
+def edit_compose_file(text: str, moves: Mapping[str, Move], needles: Sequence[Needle]) -> str:
+    """Return the file without the values that only moved services use. Raises InvalidRequest."""
+    body = text.removeprefix(_BOM)
+    uses: dict[yaml.ScalarNode, list[tuple[Keys, str]]] = defaultdict(list)
+    with refusing_bad_yaml():
+        for document in yaml.compose_all(body, yaml.SafeLoader):
+            for count, (keys, before, node) in enumerate(_walk_scalars(document, (), "")):
+                if count > _NODES_LIMIT:
+                    raise RecursionError
+                if not keys[:1] or not keys[0].startswith("x-"):
+                    uses[node].append((keys, before))
+    extending = [
+        (keys[1], node.value)
+        for node, places in uses.items()
+        for keys, _ in places
+        if keys[2:] in {("extends",), ("extends", "service")}
+    ]
+    edits = []
+    for node, places in uses.items():
+        inherited = [
+            ("services", heir, *keys[2:])
+            for keys, _ in places
+            for heir, base in extending
+            if keys[:2] == ("services", base)
+        ]
+        if all(is_moved(moves, keys) for keys in (*(keys for keys, _ in places), *inherited)):
+            edits += _edit_scalar(body, node, *places[0], needles)
+    return text[: len(text) - len(body)] + _apply(body, edits)
+
+
+def _walk_scalars(
+    node: yaml.Node, keys: Keys, before: str
+) -> Iterator[tuple[Keys, str, yaml.ScalarNode]]:
+    """Yield each scalar with its keys and the word before it, once for each alias of it."""
+    if isinstance(node, yaml.ScalarNode):
+        is_entry = keys[2:] == ("environment",)
+        yield (*keys, node.value.partition("=")[0]) if is_entry else keys, before, node
+    elif isinstance(node, yaml.SequenceNode):
+        for item in node.value:
+            yield from _walk_scalars(item, keys, before)
+            before = item.value if isinstance(item, yaml.ScalarNode) else ""
+    elif isinstance(node, yaml.MappingNode):
+        for key, item in node.value:
+            name = key.value if isinstance(key, yaml.ScalarNode) else ""
+            yield from _walk_scalars(item, keys if name == "<<" else (*keys, name), name)
+
+
+def _edit_scalar(
+    text: str, node: yaml.ScalarNode, keys: Keys, before: str, needles: Sequence[Needle]
+) -> list[Edit]:
+    start, end = node.start_mark.index, node.end_mark.index
+    source = text[start:end]
+    properties = _PROPERTIES.match(source)
+    start += properties.end() if properties else 0
+    source = text[start:end]
+    if node.style in {"|", ">"}:
+        end = start + len(source.rstrip())
+    if keys[2] == "environment":
+        name = "" if before == keys[3] else f"{keys[3]}="
+        if any(one.value == node.value.removeprefix(name).replace("$$", "$") for one in needles):
+            quote = node.style if node.style in {"'", '"'} else "" if name else '"'
+            return [(start, end, f"{quote}{name}{quote}")]
+    if edits := _find_edits(source, before, needles):
+        return [(start + first, start + last, new) for first, last, new in edits]
+    # The value is there only after YAML's escapes and folded lines are read.
+    edits = _find_edits(node.value, before, needles)
+    return (
+        [(start, end, json.dumps(_apply(node.value, edits), ensure_ascii=False))] if edits else []
+    )
+
+
+def edit_variables_file(
+    text: str,
+    needles: Sequence[Needle],
+    is_editable: Callable[[str], bool],
+    sources: Collection[str],
+    required: Collection[str],
+) -> str:
+    """Return a `.env` file without the values.
+
+    `sources`: variables that are a credential, whatever their name. `required`: those that
+    `${NAME:?}` or a default keep from being empty.
+    """
+    body = text.removeprefix(_BOM)
+    edits: list[Edit] = []
+    for one in read_assignments(body):
+        if not is_editable(one.name):
+            continue
+        value = one.value if one.is_literal else one.value.replace("$$", "$")
+        equal = [needle for needle in needles if needle.value == value]
+        is_credential = one.name in sources or is_credential_name(one.name)
+        if equal and (is_credential or not equal[0].is_word):
+            edits.append((one.start, one.end, PLACEHOLDER if one.name in required else '""'))
+        else:
+            found = _find_edits(body[one.start : one.end], "", needles)
+            edits += [(one.start + first, one.start + last, new) for first, last, new in found]
+    return text[: len(text) - len(body)] + _apply(body, edits)
+
+
+def _find_edits(text: str, before: str, needles: Sequence[Needle]) -> list[Edit]:
+    return [(*span, PLACEHOLDER) for needle in needles for span in needle.find(text, before)]
+
+
+def _apply(text: str, edits: Sequence[Edit]) -> str:
+    parts, at = [], 0
+    for start, end, new in sorted(edits, key=lambda edit: (edit[0], -edit[1])):
+        if start >= at:
+            parts += [text[at:start], new]
+            at = end
+    return "".join([*parts, text[at:]])

@@ -1,0 +1,145 @@
+"""The flags of `strongroom compose adopt`. The rest of the package is imported when it runs."""
+
+from argparse import SUPPRESS, ArgumentTypeError, Namespace
+
+from strongroom.cluster.cli.arguments import (
+    DEFAULT_TIMEOUT_S,
+    Parser,
+    Verbs,
+    add_connection,
+    add_labels,
+    duration,
+)
+
+
+def add_adopt(verbs: Verbs) -> None:
+    """Add the verb."""
+    verb = verbs.add_parser(
+        "adopt",
+        help="move the passwords of a compose project into Strongroom",
+        description="By default, prints a plan without secret values and changes nothing. --apply "
+        "stores the secrets, creates the services and writes a compose override file. "
+        "After `docker compose up -d`, --remove-originals deletes the values from the "
+        "project's files. Needs docker compose 2. See docs/how-to/adopt.md.",
+    )
+    verb.add_argument(
+        "directory",
+        nargs="?",
+        default=".",
+        metavar="DIR",
+        help="the compose project's directory (default: the current directory)",
+    )
+    for flags, what in ((("-f", "--file"), "compose file"), (("--env-file",), "file of variables")):
+        verb.add_argument(
+            *flags,
+            action="append",
+            default=[],
+            metavar="FILE",
+            help=f"a {what} in DIR, the same that you pass to docker compose; repeatable",
+        )
+    verb.add_argument(
+        "-p",
+        "--project-name",
+        default=SUPPRESS,
+        metavar="NAME",
+        help="the project name that you pass to docker compose",
+    )
+    verb.add_argument(
+        "--node",
+        metavar="NAME",
+        help="this machine's name in Strongroom (default: its host name, or the only node)",
+    )
+    step = verb.add_mutually_exclusive_group()
+    step.add_argument("--apply", action="store_true", help="carry out the plan")
+    step.add_argument(
+        "--remove-originals",
+        action="store_true",
+        help="check the containers and the backup, then remove the moved values from the "
+        "project's files",
+    )
+    _add_corrections(verb)
+    _add_evidence(verb)
+    add_labels(verb, help_text="set a label on the new secrets, configs and services")
+    verb.add_argument(
+        "--timeout",
+        type=duration,
+        default=DEFAULT_TIMEOUT_S,
+        metavar="TIME",
+        help="how long --apply waits for the files on the node before it exits with 4 (default: "
+        "30s)",
+    )
+    add_connection(verb)
+    verb.add_argument(
+        "--json", dest="format", action="store_const", const="json", default=SUPPRESS,
+        help="the same as --format json",
+    )  # fmt: skip
+    verb.set_defaults(run=_run)
+
+
+def _add_corrections(verb: Parser) -> None:
+    verb.add_argument(
+        "--include",
+        action="append",
+        default=[],
+        metavar="[SERVICE.]NAME",
+        help="move this variable too; repeatable",
+    )
+    verb.add_argument(
+        "--exclude",
+        action="append",
+        default=[],
+        metavar="[SERVICE.]NAME",
+        help="do not move this variable, entry of `secrets:` or whole service; repeatable",
+    )
+    verb.add_argument(
+        "--secret-name",
+        action="append",
+        type=_assignment,
+        default=[],
+        metavar="[SERVICE.]NAME=SECRET",
+        help="choose a secret's name; equal values that get the same name become one secret; "
+        "repeatable",
+    )
+    verb.add_argument(
+        "--prefix",
+        default="",
+        metavar="NAME",
+        help="prefix for the names of secrets and services (default: the project's name)",
+    )
+
+
+def _add_evidence(verb: Parser) -> None:
+    verb.add_argument(
+        "--backup",
+        action="append",
+        default=[],
+        metavar="FILE",
+        help="for --remove-originals: a backup that contains these secrets; repeat the flag for "
+        "its increments",
+    )
+    keys = verb.add_mutually_exclusive_group()
+    for flag, key in (("--unlock-key-file", "an unlock"), ("--recovery-key-file", "a recovery")):
+        keys.add_argument(
+            flag,
+            metavar="FILE",
+            help=f"decrypt the backup with {key} key from this file; - is standard input",
+        )
+    verb.add_argument(
+        "--application-works",
+        action="store_true",
+        help="confirm that you have tested the application in its recreated containers (default: "
+        "ask on a terminal)",
+    )
+
+
+def _assignment(text: str) -> tuple[str, str]:
+    selector, _, name = text.partition("=")
+    if not selector or not name:
+        raise ArgumentTypeError("has the form [SERVICE.]NAME=SECRET")
+    return selector, name
+
+
+def _run(args: Namespace) -> int:
+    from strongroom.cluster.features.adopt.command import run
+
+    return run(args)

@@ -1,0 +1,112 @@
+"""How well-known images read a credential from a file, and which copy it to their disk. Pure.
+
+Source: each image's start script or manual. An image that is not listed gets a wrapper, which is
+right for every image with a shell; a wrong row here would start a program without its password.
+A row has a wildcard only where the image loops over all such variables before anything reads them.
+"""
+
+import re
+from typing import Final, NamedTuple
+
+from strongroom.cluster.features.adopt.linuxserver import LINUXSERVER_IMAGES
+
+
+class Convention(NamedTuple):
+    """Images that take the path of a file in place of a variable."""
+
+    images: str
+    """Pattern of their repositories, without registry and tag."""
+    variables: str
+    setting: str = "{}_FILE"
+    """The variable that gets the path."""
+    prefix: str = ""
+    commands: tuple[str, ...] = ()
+    """Commands beside the image's own for which its start script reads the file."""
+    ignores_empty: bool = True
+    """Whether the file counts although the original variable is set and empty."""
+    except_tags: str = ""
+    """Pattern of the tags that lack the convention."""
+
+
+_CONVENTIONS: Final = (
+    Convention(
+        r"postgres|postgis/postgis|pgvector/pgvector|tensorchord/pgvecto-rs|immich-app/postgres",
+        r"POSTGRES_PASSWORD",
+        commands=("postgres",),
+    ),
+    Convention(r"mysql", r"MYSQL_(ROOT_)?PASSWORD", commands=("mysqld",)),
+    Convention(r"mariadb", r"(MYSQL|MARIADB)_(ROOT_)?PASSWORD", commands=("mysqld", "mariadbd")),
+    Convention(r"mongo", r"MONGO_INITDB_ROOT_PASSWORD", commands=("mongod",)),
+    Convention(
+        r"wordpress", r"WORDPRESS_(DB_PASSWORD|(AUTH|SECURE_AUTH|LOGGED_IN|NONCE)_(KEY|SALT))"
+    ),
+    # Nextcloud reads its database's password from a file only if other settings are files too.
+    Convention(r"nextcloud", r"NEXTCLOUD_ADMIN_PASSWORD"),
+    Convention(r"dpage/pgadmin4", r"PGADMIN_DEFAULT_PASSWORD"),
+    # packaging/docker/run.sh uses the paths and the AWS profiles before its loop.
+    Convention(
+        r"grafana/grafana(-oss|-enterprise)?",
+        r"GF_(?!AWS_|PATHS_)\w+",
+        "{}__FILE",
+        except_tags=r".*distroless.*|([0-4]|5\.[01])\b.*",
+    ),
+    # modules/setting/config_env.go needs a section and a key.
+    Convention(
+        r"gitea/gitea",
+        r"GITEA__\w*__\w+",
+        "{}__FILE",
+        ignores_empty=False,
+        except_tags=r"1\.1?\d\b.*",
+    ),
+    # init-envfile and init-env-file delete their marker wherever it is in the name.
+    Convention("|".join(map(re.escape, LINUXSERVER_IMAGES)), r"(?!\w*FILE__)\w+", "FILE__{}"),
+    Convention(r"paperless-?ngx/paperless-ngx", r"(?!\w*_FILE)PAPERLESS_\w+", except_tags=r"1\..*"),
+    Convention(r"immich-app/immich-server", r"DB_PASSWORD|DB_URL|REDIS_PASSWORD"),
+    # Only settings pass through authentik/lib/config.py; blueprints take a variable as it is.
+    Convention(
+        r"goauthentik/server",
+        r"AUTHENTIK_(SECRET_KEY|(POSTGRESQL|REDIS|EMAIL)__PASSWORD)",
+        "{}",
+        "file://",
+        ("server", "worker"),
+    ),
+    Convention(r"miniflux/miniflux", r"DATABASE_URL|ADMIN_PASSWORD", ignores_empty=False),
+    Convention(r"n8nio/n8n", r"DB_POSTGRESDB_PASSWORD", ignores_empty=False),
+    Convention(
+        r"vaultwarden/server", r"ADMIN_TOKEN|SMTP_PASSWORD|DATABASE_URL", ignores_empty=False
+    ),
+)
+_COPIES: Final = {
+    r"gitea/gitea": "app.ini in its data volume",
+    r"nextcloud": "config/config.php in its data volume",
+    r"n8nio/n8n": ".n8n/config in its data volume (the encryption key)",
+    r"linuxserver/[\w.-]+|paperless-?ngx/paperless-ngx": (
+        "/run/s6/container_environment, which is on disk unless /run is a tmpfs"
+    ),
+}
+_PUBLIC_REGISTRY: Final = re.compile(r"^[^/]*[.:][^/]*/(?=.*/)")
+
+
+def repository_of(image: str) -> str:
+    """Return `postgres` for `registry.example/library/postgres:17@sha256:...`.
+
+    A single name at a registry stays as it is: it may be somebody's own image.
+    """
+    name = re.sub(r":[^/]*$", "", image.partition("@")[0])
+    return _PUBLIC_REGISTRY.sub("", name).removeprefix("library/")
+
+
+def find_convention(image: str, variable: str) -> Convention | None:
+    """Return how the image reads this variable from a file, if it is known to."""
+    repository = repository_of(image)
+    tag = image.partition("@")[0].rpartition("/")[2].partition(":")[2] or "latest"
+    for one in _CONVENTIONS:
+        if re.fullmatch(one.images, repository) and re.fullmatch(one.variables, variable):
+            return None if re.fullmatch(one.except_tags, tag) else one
+    return None
+
+
+def find_copy(image: str) -> str:
+    """Return where the image is known to write its credentials, or ""."""
+    repository = repository_of(image)
+    return next((to for images, to in _COPIES.items() if re.fullmatch(images, repository)), "")

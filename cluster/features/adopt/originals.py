@@ -1,0 +1,88 @@
+"""The values of moved credentials that the project's own files still have."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from strongroom.cluster.features.adopt.credentials import Findings, Resolved, read_compose_secret
+from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move, Text, extract, inserts_of
+from strongroom.cluster.features.adopt.patterns import PLACEHOLDER
+from strongroom.cluster.features.adopt.project import environment_of, mapping, words_of
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+
+@dataclass(frozen=True, slots=True)
+class Original:
+    """A value that a service would get without the override."""
+
+    secret: str
+    value: str = field(repr=False)
+
+
+def find_originals(resolved: Resolved, move: Move) -> list[Original]:
+    """Return the originals of a moved service; none once they are removed."""
+    found = (Original(*pair) for pair in _find_values(resolved, move))
+    return list(dict.fromkeys(one for one in found if one.value not in {"", PLACEHOLDER}))
+
+
+def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]:
+    """Return the secrets that a service would lack without the override.
+
+    `present`: its credentials now. They decide where the user has changed the text around a value.
+    """
+    service = mapping(resolved.configuration, "services", move.service)
+    environment = environment_of(service)
+    keys = [one.key for one in present.credentials() if PLACEHOLDER not in one.value]
+    texts = [(one.name, one.text, environment.get(one.name) or "") for one in move.variables]
+    for key in WORD_FIELDS:
+        copy = tuple(part for word in move.words(key) for part in word)
+        texts.append((key, copy, "".join(words_of(service, key) or ())))
+    removed = {file.secret for file in move.files if file.key not in keys}
+    for key, text, now in texts:
+        secrets = [insert.secret for insert in inserts_of(text)]
+        values = extract(text, now) or {}
+        if keys.count(key) < len(secrets) or {"", PLACEHOLDER}.intersection(values.values()):
+            removed.update(secrets)
+    return sorted(removed)
+
+
+def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
+    """Return the variables and fields that differ from the override's copy, apart from values."""
+    service = mapping(resolved.configuration, "services", move.service)
+    environment = environment_of(service)
+    edited = [
+        one.name
+        for one in move.variables
+        if (now := environment.get(one.name))
+        and now != PLACEHOLDER
+        and extract(one.text, now) is None
+    ]
+    return edited + [
+        key
+        for key in WORD_FIELDS
+        if getattr(move, key) is not None
+        and (words := words_of(service, key))
+        and not _are_same_words(move.words(key), words)
+    ]
+
+
+def _are_same_words(copy: Sequence[Text], words: Sequence[str]) -> bool:
+    """Compare them as one text: the word of a removed value may be gone."""
+    text = tuple(part for word in copy for part in word)
+    return len(words) <= len(copy) and extract(text, "".join(words)) is not None
+
+
+def _find_values(resolved: Resolved, move: Move) -> Iterator[tuple[str, str]]:
+    service = mapping(resolved.configuration, "services", move.service)
+    environment = environment_of(service)
+    for variable in move.variables:
+        yield from (extract(variable.text, environment.get(variable.name) or "") or {}).items()
+    for key in WORD_FIELDS:
+        copy, words = move.words(key), words_of(service, key) or ()
+        for text, word in zip(copy, words, strict=False):
+            # Where the word of a removed value is gone, the next word has taken its place.
+            if len(words) >= len(copy) or (word,) not in copy:
+                yield from (extract(text, word) or {}).items()
+    for file in move.files:
+        with suppress(InvalidRequest):
+            yield file.secret, read_compose_secret(resolved, file.key)

@@ -1,0 +1,182 @@
+"""Writes an adoption as a compose file, and reads it back from that file's last line. Pure."""
+
+import json
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+import yaml
+
+from strongroom.cluster.features.adopt.moves import Adoption, Move, Text, Variable, inserts_of
+from strongroom.cluster.features.adopt.yaml_text import (
+    entries_of,
+    items_of,
+    parse_services,
+    refusing_bad_yaml,
+    replace_scalar,
+    set_entry,
+)
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+HEADER: Final = "# Written by `strongroom compose adopt`."
+_RECORD: Final = "# strongroom: "
+_SHELL: Final = ("/bin/sh", "-c")
+
+
+def render_override(adoption: Adoption) -> str:
+    """Return the override file."""
+    lines = [f"{HEADER} It has no values, and the services need it.", "services:"]
+    for move in adoption.moves:
+        lines.append(f"  {_yaml(move.service)}:")
+        lines += (f"    {line}" for line in _service_lines(move))
+    lines.append("volumes:")
+    for move in adoption.moves:
+        options = {"service": move.name, **move.volume_options}
+        lines += [f"  {_yaml(move.volume)}:", "    driver: strongroom"]
+        lines.append(f"    driver_opts: {_yaml(options)}")
+    lines += ["", "# The next line tells later runs what was moved.", _record_line(adoption)]
+    return "\n".join(lines) + "\n"
+
+
+def patch_override(text: str, before: Adoption, after: Adoption) -> str:
+    """Return an override with wrappers in place of file settings; the user's edits stay.
+
+    Raises InvalidRequest if they have rewritten a part that must change.
+    """
+    if text == render_override(before):
+        return render_override(after)
+    with refusing_bad_yaml():
+        for old, new in zip(before.moves, after.moves, strict=True):
+            if old != new:
+                text = _patch_words(_patch_environment(text, old, new), old, new)
+    start, _, rest = text.rpartition(f"\n{_RECORD}")
+    return "\n".join([start, _record_line(after), rest.partition("\n")[2]])
+
+
+def _patch_environment(text: str, old: Move, new: Move) -> str:
+    wanted = overridden_environment(new)
+    for name, value in overridden_environment(old).items():
+        if wanted.get(name) != value:
+            node = entries_of(_find_service(text, old)).get("environment")
+            if not isinstance(node, yaml.MappingNode):
+                raise InvalidRequest("write its `environment` in the override as a mapping again")
+            text = set_entry(text, node, name, _yaml(wanted.get(name)))
+    return text
+
+
+def _patch_words(text: str, old: Move, new: Move) -> str:
+    for field, words in overridden_words(new).items():
+        service = _find_service(text, old)
+        node = entries_of(service).get(field)
+        if getattr(old, field) is not None:
+            text = _patch_exports(text, node, old, new) if field == "entrypoint" else text
+        elif field != "healthcheck":
+            text = set_entry(text, service, field, _yaml(words))
+        elif isinstance(node, yaml.MappingNode):
+            text = set_entry(text, node, "test", _yaml(words))
+        else:
+            text = set_entry(text, service, field, _yaml({"test": words}))
+    return text
+
+
+def _patch_exports(text: str, entrypoint: yaml.Node | None, old: Move, new: Move) -> str:
+    before, after = (_exports(move, _exported(move)).replace("$", "$$") for move in (old, new))
+    for word in items_of(entrypoint):
+        if isinstance(word, yaml.ScalarNode) and before in word.value:
+            script = word.value.replace(before, after, 1)
+            return replace_scalar(text, word, json.dumps(script, ensure_ascii=False))
+    raise InvalidRequest(f"begin the script of its `entrypoint` in the override with `{before}`")
+
+
+def _find_service(text: str, move: Move) -> yaml.MappingNode:
+    service = parse_services(text).get(move.service)
+    if service is None:
+        raise InvalidRequest("the override lacks it; restore it from a copy of that file")
+    return service
+
+
+def _record_line(adoption: Adoption) -> str:
+    return f"{_RECORD}{json.dumps(msgspec.to_builtins(adoption))}"
+
+
+def parse_override(text: str) -> Adoption:
+    """Return the adoption that an override records. Raises InvalidRequest."""
+    record = text.rpartition(f"\n{_RECORD}")[2].partition("\n")[0]
+    try:
+        return msgspec.json.decode(record, type=Adoption)
+    except (msgspec.MsgspecError, UnicodeError, RecursionError):
+        raise InvalidRequest(
+            f"the line `{_RECORD}...` at the end of the override is missing or damaged; restore it "
+            "from a copy of that file"
+        ) from None
+
+
+def overridden_environment(move: Move) -> dict[str, str | None]:
+    """Return the variables that the override sets; None removes one.
+
+    `!reset` has no effect on an `environment` that is a list.
+    """
+    found: dict[str, str | None] = {}
+    for variable in move.variables:
+        found[variable.name] = "" if variable.emptied else None
+        if variable.setting:
+            found[variable.setting] = f"{variable.prefix}{move.directory}/{variable.file}"
+    return found
+
+
+def overridden_words(move: Move) -> dict[str, list[str]]:
+    """Return the entrypoint, command and healthcheck that the override sets."""
+    found = {}
+    if move.entrypoint is not None:
+        exported = _exported(move)
+        words = [*move.entrypoint, *(move.command or ())]
+        if any(any(inserts_of(word)) for word in words):
+            found["entrypoint"] = [*_SHELL, f'{_script(move, exported, words)} "$@"', "sh"]
+            command: list[str] = []
+        else:
+            script = f'{_script(move, exported, ())} "$@"'
+            found["entrypoint"] = [*_SHELL, script, "sh", *map(_plain, move.entrypoint)]
+            command = [*map(_plain, move.command or ())]
+        if move.command is not None:
+            found["command"] = command
+    if move.healthcheck:
+        kind, *words = move.healthcheck
+        shell: list[Text] = [(word,) for word in _SHELL] if kind == ("CMD-SHELL",) else []
+        found["healthcheck"] = ["CMD", *_SHELL, _script(move, move.variables, [*shell, *words])]
+    return found
+
+
+def _service_lines(move: Move) -> Iterator[str]:
+    if environment := overridden_environment(move):
+        yield "environment:"
+        yield from (f"  {_yaml(name)}: {_yaml(value)}" for name, value in environment.items())
+    for field, words in overridden_words(move).items():
+        yield f"{field}: {_yaml({'test': words} if field == 'healthcheck' else words)}"
+    if move.files:
+        # A file that compose mounts would cover the volume's.
+        tag = "!override" if move.other_secrets else "!reset"
+        yield f"secrets: {tag} {_yaml(move.other_secrets)}"
+    yield f"volumes: {_yaml([f'{move.volume}:{move.directory}'])}"
+
+
+def _exported(move: Move) -> list[Variable]:
+    return [variable for variable in move.variables if not variable.setting]
+
+
+def _exports(move: Move, variables: Sequence[Variable]) -> str:
+    exports = [f"export {one.name}={move.shell_word(one.text)}" for one in variables]
+    return "; ".join([move.shell_start(), *exports])
+
+
+def _script(move: Move, variables: Sequence[Variable], words: Sequence[Text]) -> str:
+    start = " ".join(["exec", *map(move.shell_word, words)])
+    return f"{_exports(move, variables)}; {start}"
+
+
+def _plain(text: Text) -> str:
+    return "".join(map(str, text))
+
+
+def _yaml(value: object) -> str:
+    """Return JSON, which is YAML, with `$` protected from compose."""
+    return json.dumps(value, ensure_ascii=False).replace("$", "$$")

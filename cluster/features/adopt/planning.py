@@ -1,0 +1,377 @@
+"""Decides how each service gets its credentials, and checks the result with compose."""
+
+import posixpath
+import re
+import stat
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from strongroom.cluster.features.adopt.credentials import (
+    Credential,
+    Findings,
+    Pieces,
+    Resolved,
+    find_credentials,
+    object_name,
+    text_of,
+)
+from strongroom.cluster.features.adopt.engine import Image
+from strongroom.cluster.features.adopt.images import find_convention
+from strongroom.cluster.features.adopt.moves import (
+    WORD_FIELDS,
+    Adoption,
+    Corrections,
+    Move,
+    SecretFile,
+    Text,
+    Variable,
+    inserts_of,
+)
+from strongroom.cluster.features.adopt.override import overridden_environment, overridden_words
+from strongroom.cluster.features.adopt.patterns import PLACEHOLDER
+from strongroom.cluster.features.adopt.project import (
+    Tree,
+    environment_of,
+    mapping,
+    referenced_names,
+    sequence,
+    services_of,
+    walk_texts,
+    words_of,
+)
+from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
+from strongroom.cluster.protocol.ids import check_target
+
+_USUAL_DIRECTORY: Final = "/run/secrets"
+_OTHER_DIRECTORY: Final = "/run/strongroom"
+_SHELL_NAME: Final = re.compile(r"[A-Za-z_]\w*", re.ASCII)
+_REPLACED: Final = frozenset({"environment", "secrets", "volumes", *WORD_FIELDS})
+
+
+class Left(NamedTuple):
+    """Something that stays as it is."""
+
+    service: str
+    names: tuple[str, ...]
+    reason: str
+
+
+@dataclass(slots=True, repr=False)
+class Plan:
+    """An adoption, with what is new in it and what it leaves."""
+
+    adoption: Adoption
+    new: list[Credential] = field(default_factory=list)
+    unmoved: list[Credential] = field(default_factory=list)
+    left: list[Left] = field(default_factory=list)
+    repaired: list[str] = field(default_factory=list)
+    """The services whose files change without a new credential."""
+
+
+def make_plan(resolved: Resolved, before: Adoption, inspect: Callable[[str], Image | None]) -> Plan:
+    """Return `before` with every further credential that can be moved."""
+    plan = Plan(before)
+    moves = {move.service: move for move in before.moves}
+    for name, found in find_credentials(resolved, before.corrections).items():
+        if name in moves:
+            _forget_moved(found, moves[name])
+        planner = _ServicePlanner(resolved, name, found, inspect)
+        try:
+            move = planner.plan(moves, before)
+        except InvalidRequest as error:
+            if found.credentials():
+                keys = tuple(dict.fromkeys(one.key for one in found.credentials()))
+                plan.left.append(Left(name, keys, error.message))
+                plan.unmoved += found.credentials()
+        else:
+            if found.credentials():
+                moves[name] = move
+                plan.new += found.credentials()
+        plan.unmoved += planner.unmoved
+        plan.left += [Left(name, (key,), reason) for key, reason in found.unmovable.items()]
+    plan.adoption = replace(before, moves=tuple(moves[name] for name in sorted(moves)))
+    plan.left += _find_emptied(resolved, moves)
+    return plan
+
+
+def wrap_variables(
+    resolved: Resolved,
+    move: Move,
+    variables: Sequence[Variable],
+    inspect: Callable[[str], Image | None],
+) -> Move:
+    """Return the move with a wrapper in place of these file settings. Raises InvalidRequest."""
+    for credential in find_credentials(resolved, Corrections())[move.service].credentials():
+        key = credential.key
+        if key in {"entrypoint", "healthcheck"} and getattr(move, key) is None:
+            raise InvalidRequest(f"a wrapper would copy a value from its `{key}`; remove the value")
+    exported = tuple(
+        replace(variable, setting="", prefix="") if variable in variables else variable
+        for variable in move.variables
+    )
+    planner = _ServicePlanner(resolved, move.service, Findings(), inspect)
+    return planner.wrap_healthcheck(planner.wrap(replace(move, variables=exported)))
+
+
+def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Left]:
+    """Yield the variables that were added after the original of their value was removed."""
+    sources = {one.source for move in moves.values() for one in move.variables}
+    for name, service in services_of(resolved.configuration).items():
+        written = environment_of(mapping(resolved.written, "services", name))
+        moved = {one.name for one in moves[name].variables} if name in moves else set()
+        for variable, value in environment_of(service).items():
+            is_moved_source = sources.intersection(referenced_names(written.get(variable)))
+            is_gone = PLACEHOLDER in (value or "") or (value == "" and is_moved_source)
+            if is_gone and variable not in moved:
+                reason = "it gets no real value, since the original is removed; set it up by hand"
+                yield Left(name, (variable,), reason)
+
+
+def _forget_moved(found: Findings, move: Move) -> None:
+    moved = {one.name for one in move.variables} | {one.key for one in move.files}
+    found.variables = {name: one for name, one in found.variables.items() if name not in moved}
+    found.words = {key: one for key, one in found.words.items() if getattr(move, key) is None}
+    found.files = [(entry, one) for entry, one in found.files if one.key not in moved]
+    found.unmovable = {key: one for key, one in found.unmovable.items() if key not in moved}
+
+
+class _ServicePlanner:
+    """Plans one service. It is moved completely or not at all, apart from its `secrets:`."""
+
+    def __init__(
+        self, resolved: Resolved, name: str, found: Findings, inspect: Callable[[str], Image | None]
+    ) -> None:
+        self._resolved, self._name, self._found, self._inspect = resolved, name, found, inspect
+        self._service = mapping(resolved.configuration, "services", name)
+        built = f"{resolved.configuration.get('name')}-{name}"
+        self._image = str(self._service.get("image") or built)
+        self.unmoved: list[Credential] = []
+
+    def plan(self, moves: Mapping[str, Move], adoption: Adoption) -> Move:
+        """Return the service's move. Raises InvalidRequest with the reason why there is none."""
+        if self._name in adoption.corrections.exclude:
+            raise InvalidRequest("you excluded it")
+        before = moves.get(self._name)
+        move = self._plan_files(before, adoption.corrections.prefix or adoption.project)
+        if any(one.name == move.name and one.service != self._name for one in moves.values()):
+            raise InvalidRequest(f"another service becomes {move.name} too; rename one of them")
+        if not self._found.credentials():
+            return move
+        if before is None and move.volume in mapping(self._resolved.configuration, "volumes"):
+            raise InvalidRequest(f"the project has a volume {move.volume} already; rename it")
+        self._refuse_other_fields()
+        added = [self._plan_variable(*one) for one in self._found.variables.items()]
+        move = replace(move, variables=(*move.variables, *added))
+        if move.volume_options and added:
+            raise InvalidRequest(
+                "its volume is for the owner of its key files only; add the secret by hand"
+            )
+        needs_wrapper = any(not one.setting for one in added) or any(
+            _has_secret(self._texts(key)) for key in ("entrypoint", "command")
+        )
+        if needs_wrapper:
+            move = self.wrap(move)
+        return self.wrap_healthcheck(move)
+
+    def _plan_files(self, before: Move | None, prefix: str) -> Move:
+        """Choose the volume's directory, and move the entries of `secrets:` that can be in it."""
+        entries = [mapping(one) for one in sequence(self._service.get("secrets"))]
+        movable = [entry for entry, _ in self._found.files if _file_name(entry)]
+        staying = [entry for entry in entries if entry not in movable]
+        mounts = [*sequence(self._service.get("volumes")), *sequence(self._service.get("configs"))]
+        taken = [str(mapping(one).get("target")) for one in mounts] + [*map(_target, staying)]
+        taken += [text.partition(":")[0] for _, text in walk_texts(self._service.get("tmpfs"))]
+        free = [
+            directory
+            for directory in (_USUAL_DIRECTORY, _OTHER_DIRECTORY)
+            if not any(f"{path}/".startswith(f"{directory}/") for path in taken)
+        ]
+        for entry, credential in list(self._found.files):
+            if entry not in movable:
+                reason = f"its target is not a plain file name in {_USUAL_DIRECTORY}"
+            elif _USUAL_DIRECTORY not in free:
+                reason = f"something that stays is mounted in {_USUAL_DIRECTORY}"
+            elif before is not None:
+                reason = "it was added after the service was moved; add it to the service by hand"
+            else:
+                continue
+            self._found.files.remove((entry, credential))
+            self._found.unmovable[credential.key] = reason
+            self.unmoved.append(credential)
+        if before is not None:
+            return before
+        if not free:
+            raise InvalidRequest(f"it has mounts in both {_USUAL_DIRECTORY} and {_OTHER_DIRECTORY}")
+        files = [SecretFile(one.key, one.secret, _file_name(at)) for at, one in self._found.files]
+        others = [{k: v for k, v in one.items() if isinstance(v, str | int)} for one in staying]
+        return Move(
+            self._name,
+            object_name(prefix, self._name),
+            free[0],
+            volume_options=self._private_file_options(files),
+            files=tuple(files),
+            other_secrets=tuple(others if files else ()),
+        )
+
+    def _private_file_options(self, files: list[SecretFile]) -> dict[str, str]:
+        """Retain owner and mode of private files: programs refuse keys that others can read."""
+        entries = [mapping(self._resolved.configuration, "secrets", one.key) for one in files]
+        found = [Path(str(entry["file"])).stat() for entry in entries if "file" in entry]
+        owners = {(one.st_uid, one.st_gid, stat.S_IMODE(one.st_mode) & 0o444) for one in found}
+        if len(owners) == 1 and len(found) == len(self._found.credentials()):
+            uid, gid, mode = owners.pop()
+            if not mode & stat.S_IROTH:
+                return {"uid": str(uid), "gid": str(gid), "mode": f"{mode:04o}"}
+        return {}
+
+    def _refuse_other_fields(self) -> None:
+        needles = [self._resolved.needle(one.value) for one in self._found.credentials()]
+        for path, text in walk_texts(self._service):
+            if path[0] not in _REPLACED and any(one.is_in(text, path[-1]) for one in needles):
+                raise InvalidRequest(
+                    f"its `{path[0]}` repeats a value, and cannot read a file; remove it"
+                )
+
+    def _plan_variable(self, name: str, pieces: Pieces) -> Variable:
+        emptied = (self._name, name) in self._resolved.refilled
+        variable = Variable(
+            name, text_of(pieces), self._found.sources.get(name, ""), emptied=emptied
+        )
+        convention = None if "build" in self._service else find_convention(self._image, name)
+        if convention is None or words_of(self._service, "entrypoint") is not None:
+            return variable
+        environment = environment_of(self._service)
+        value, setting = environment[name] or "", convention.setting.format(name)
+        command = words_of(self._service, "command") or ["-"]
+        fits = (
+            (command[0].startswith("-") or command[0] in convention.commands)
+            and not _mentions(command, name)
+            and (convention.ignores_empty or not emptied)
+            and value == value.strip().replace("\n", "")  # images strip what they read
+            and not any(isinstance(piece, str) and "{" in piece for piece in pieces)  # a template
+            and (setting == name or not environment.get(setting))
+        )
+        return replace(variable, setting=setting, prefix=convention.prefix) if fits else variable
+
+    def wrap(self, move: Move) -> Move:
+        """Return the move with a wrapper around the service's program."""
+        if not all(map(_SHELL_NAME.fullmatch, environment_of(self._service))):
+            raise InvalidRequest(
+                "it needs a shell as a wrapper, which drops variables with `.` or `-`"
+            )
+        if move.entrypoint is not None:
+            command = self._texts("command")
+            is_new = move.command is None and _has_secret(command)
+            return replace(move, command=command) if is_new else move
+        image = self._require_shell()
+        entrypoint, command = self._texts("entrypoint"), self._texts("command")
+        if entrypoint is None:
+            entrypoint = _as_texts(image.entrypoint)
+            if command is None:
+                # Setting an entrypoint removes the image's command.
+                return replace(move, entrypoint=entrypoint, command=_as_texts(image.command))
+        inline = _has_secret(entrypoint) or _has_secret(command)
+        return replace(move, entrypoint=entrypoint, command=command if inline else None)
+
+    def wrap_healthcheck(self, move: Move) -> Move:
+        """The engine starts a healthcheck itself, so it gets nothing from the wrapper."""
+        if move.healthcheck is not None:
+            return move
+        test = self._texts("healthcheck")
+        if test is None and move.entrypoint is not None:
+            test = _as_texts(self._require_shell().healthcheck)
+        is_disabled = mapping(self._service, "healthcheck").get("disable") and not _has_secret(test)
+        if not test or test[0] == ("NONE",) or is_disabled:
+            return move
+        words = words_of(self._service, "healthcheck") or []
+        reads = any(not one.setting or _mentions(words, one.name) for one in move.variables)
+        if not reads and not _has_secret(test):
+            return move
+        if test[0] != ("CMD-SHELL",):
+            self._require_shell()
+        return replace(move, healthcheck=test)
+
+    def _texts(self, key: str) -> tuple[Text, ...] | None:
+        if key in self._found.words:
+            return tuple(map(text_of, self._found.words[key]))
+        words = words_of(self._service, key)
+        return None if words is None else _as_texts(tuple(words))
+
+    def _require_shell(self) -> Image:
+        cause = "its image is not known to read this from a file"
+        if "wasm" in f"{self._service.get('platform')} {self._service.get('runtime')}":
+            raise InvalidRequest(f"{cause}, and WebAssembly has no shell for a wrapper")
+        image = self._inspect(self._image)
+        if image is None:
+            raise InvalidRequest(
+                f"{cause}, and a wrapper needs its entrypoint; pull or build {self._image} with "
+                "the docker of this machine, and run this command again"
+            )
+        if not image.has_shell:
+            raise InvalidRequest(
+                f"{cause}, and has no /bin/sh for a wrapper; use an image with one"
+            )
+        return image
+
+
+def _target(entry: Tree) -> str:
+    return posixpath.join(_USUAL_DIRECTORY, str(entry.get("target") or entry.get("source")))
+
+
+def _file_name(entry: Tree) -> str:
+    """Return the name of a secret's file in /run/secrets; "" if a volume cannot have it."""
+    try:
+        return check_target(_target(entry).removeprefix(f"{_USUAL_DIRECTORY}/"))
+    except InvalidName:
+        return ""
+
+
+def _as_texts(words: tuple[str, ...]) -> tuple[Text, ...]:
+    return tuple((word,) for word in words)
+
+
+def _has_secret(words: tuple[Text, ...] | None) -> bool:
+    return any(any(inserts_of(word)) for word in words or ())
+
+
+def _mentions(words: list[str], variable: str) -> bool:
+    return any(re.search(rf"\b{re.escape(variable)}\b", word) for word in words)
+
+
+def check_result(resolved: Resolved, plan: Plan, result: Tree) -> None:
+    """Raise InvalidRequest unless the project with the override is exactly what was planned."""
+    moves = {move.service: move for move in plan.adoption.moves}
+    after = services_of(result)
+    for name, service in services_of(resolved.configuration).items():
+        if wrong := next(_differences(service, after.get(name, {}), moves.get(name)), None):
+            raise InvalidRequest(
+                f"with the override, `{wrong}` of {name} would not be as planned, and may retain a "
+                f"value; update compose, or add --exclude {name}"
+            )
+
+
+def _differences(before: Tree, after: Tree, move: Move | None) -> Iterator[str]:
+    for key in sorted({*before, *after} - (set() if move is None else _REPLACED)):
+        if before.get(key) != after.get(key):
+            yield key
+    if move is None:
+        return
+    expected = environment_of(before) | overridden_environment(move)
+    if _with_values(expected) != _with_values(environment_of(after)):
+        yield "environment"
+    words = overridden_words(move)
+    for key in WORD_FIELDS:
+        if (words_of(after, key) or []) != (words.get(key, words_of(before, key)) or []):
+            yield key
+    if move.files and len(sequence(after.get("secrets"))) != len(move.other_secrets):
+        yield "secrets"
+    if len(sequence(after.get("volumes"))) != len(sequence(before.get("volumes"))) + 1:
+        yield "volumes"
+
+
+def _with_values(environment: Mapping[str, str | None]) -> dict[str, str]:
+    return {name: value for name, value in environment.items() if value is not None}

@@ -1,0 +1,296 @@
+"""Removes the originals from the project's files, but nothing that an unmoved service uses."""
+
+import os
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+from strongroom.cluster.features.adopt.credentials import Resolved
+from strongroom.cluster.features.adopt.editing import (
+    edit_compose_file,
+    edit_variables_file,
+    is_moved,
+)
+from strongroom.cluster.features.adopt.guard import add_guards, guard_of
+from strongroom.cluster.features.adopt.moves import Move
+from strongroom.cluster.features.adopt.originals import find_originals
+from strongroom.cluster.features.adopt.override import parse_override
+from strongroom.cluster.features.adopt.places import secret_file_of, variable_files
+from strongroom.cluster.features.adopt.project import (
+    Project,
+    Tree,
+    env_files_of,
+    environment_of,
+    find_guarded,
+    mapping,
+    referenced_names,
+    sequence,
+    services_of,
+    walk_texts,
+    without_guards,
+)
+from strongroom.cluster.features.imports.dotenv import read_assignments
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+
+class Removal(NamedTuple):
+    """The new content of files, and the files to delete."""
+
+    edited: Mapping[Path, bytes]
+    deleted: Sequence[Path]
+
+    def __repr__(self) -> str:
+        return "Removal(<redacted>)"
+
+
+def plan_removal(project: Project, resolved: Resolved, moved: Sequence[Move]) -> Removal:
+    """Return the changes that remove the originals of these services.
+
+    Files outside the project's directory stay: other projects may use them.
+    """
+    moves = {move.service: move for move in moved}
+    values = {one.value for move in moved for one in find_originals(resolved, move)}
+    needles = [resolved.needle(value) for value in sorted(values)]
+    variables = {path: _read_text(path) for path in variable_files(project, resolved)}
+    users = _Users(project, resolved, moves, variables)
+    sources = {name for move in moved for one in move.variables for name in (one.source,) if name}
+    sources |= users.moved_secret_variables
+    written = [text for _, text in walk_texts(resolved.written)] + [*variables.values()]
+    required = set(re.findall(r"\$\{(\w+):[-?+]", "\n".join(written)))
+    texts = {path: edit_compose_file(_read_text(path), moves, needles) for path in project.files}
+    for path, text in variables.items():
+        texts[path] = edit_variables_file(text, needles, users.editable_in(path), sources, required)
+    edited = {
+        path: text.encode(errors="surrogateescape")
+        for path, text in texts.items()
+        if text != _read_text(path) and _is_inside(path, project)
+    }
+    deleted = [path for path in users.unused_secret_files() if _is_inside(path, project)]
+    return Removal(edited, deleted)
+
+
+def find_mounted_files(project: Project, resolved: Resolved, moved: Sequence[Move]) -> list[Path]:
+    """Return the files with originals that stay, since a program may read them through a mount."""
+    users = _Users(project, resolved, {move.service: move for move in moved}, {})
+    files = {*variable_files(project, resolved), *users.moved_secret_files()}
+    return sorted(filter(users.is_mounted, files))
+
+
+def carry_out(
+    project: Project, removal: Removal, overrides: Sequence[str], moved: Sequence[Move]
+) -> list[Path]:
+    """Change the files, add the guards, and return the edited files.
+
+    The first of `overrides` is the project's.
+    Raises InvalidRequest, and changes nothing, if the project would differ with one of `overrides`,
+    or a service of `moved` would start without any.
+
+    Files are written in place: that retains owner, mode and links, and no temporary file gets the
+    values that stay.
+    """
+    expected = _resolve_each(project, overrides)
+    edited = _with_guards(project, removal, parse_override(overrides[0]).moves)
+    if stuck := [path for path in removal.deleted if not os.access(path.parent, os.W_OK)]:
+        raise InvalidRequest(f"you may not delete {stuck[0]}; nothing was changed")
+    with ExitStack() as stack:
+        files = {path: stack.enter_context(path.open("r+b")) for path in edited}
+        with ExitStack() as undo:
+            for path, file in files.items():
+                undo.callback(_overwrite, file, file.read())
+                _overwrite(file, edited[path])
+            if not _resolves_to(project, overrides, expected):
+                raise InvalidRequest(
+                    "without the values, the project would resolve to another configuration, so "
+                    "nothing was changed; remove them by hand, and compare `docker compose config`"
+                )
+            _require_guards(project, overrides[0], moved)
+            undo.pop_all()
+    for path in removal.deleted:
+        path.resolve().unlink()
+        path.unlink(missing_ok=True)  # it was a link
+    return list(edited)
+
+
+def _with_guards(project: Project, removal: Removal, moves: Sequence[Move]) -> dict[Path, bytes]:
+    """Return the edits with the guards. Compose files come first, in case the run is killed."""
+    edited = {}
+    for path in project.files:
+        before = path.read_bytes()
+        text = removal.edited.get(path, before).decode(errors="surrogateescape")
+        content = add_guards(text, moves).encode(errors="surrogateescape")
+        if content != before and _is_inside(path, project):
+            edited[path] = content
+    return edited | {path: new for path, new in removal.edited.items() if path not in edited}
+
+
+def _require_guards(project: Project, override: str, moved: Sequence[Move]) -> None:
+    if stopped := sorted(find_guarded(project.resolve(override, ignore_guards=True))):
+        raise InvalidRequest(
+            f"the guard against a start without the override would always stop {stopped[0]}, so "
+            "nothing was changed; it must not extend a moved service, or lose its volume in the "
+            "override"
+        )
+    guarded = find_guarded(project.resolve(ignore_guards=True))
+    if lacking := [move for move in moved if move.service not in guarded]:
+        items = ", ".join(f"`{guard_of(move)}` for {move.service}" for move in lacking)
+        raise InvalidRequest(
+            "the guard against a start without the override cannot be written, so nothing was "
+            f"changed; add by hand, to `volumes:` that no other service shares: {items}"
+        )
+
+
+def _resolve_each(project: Project, overrides: Sequence[str]) -> list[Tree]:
+    """Return the configurations, with sorted mounts: a guard changes their order."""
+    results: list[Tree] = []
+    for override in overrides:
+        configuration = without_guards(project.resolve(override, ignore_guards=True))
+        services = {
+            name: {**service, "volumes": sorted(sequence(service.get("volumes")), key=str)}
+            for name, service in services_of(configuration).items()
+        }
+        results.append({**_without_extensions(configuration), "services": services})
+    return results
+
+
+def _resolves_to(project: Project, overrides: Sequence[str], expected: Sequence[Tree]) -> bool:
+    try:
+        return _resolve_each(project, overrides) == expected
+    except InvalidRequest:
+        return False
+
+
+def _without_extensions(configuration: Tree) -> Tree:
+    """Compose prints `x-` sections, which only hold anchors."""
+    return {key: value for key, value in configuration.items() if not key.startswith("x-")}
+
+
+def _overwrite(file: BinaryIO, content: bytes) -> None:
+    file.seek(0)
+    file.write(content)
+    file.truncate()
+    file.flush()
+    os.fsync(file.fileno())
+
+
+def _read_text(path: Path) -> str:
+    return path.read_bytes().decode(errors="surrogateescape")
+
+
+def _is_inside(path: Path, project: Project) -> bool:
+    return path.resolve().is_relative_to(project.directory.resolve())
+
+
+class _Users:
+    """Knows which variables and files are still used by something that is not moved."""
+
+    def __init__(
+        self,
+        project: Project,
+        resolved: Resolved,
+        moves: Mapping[str, Move],
+        variables: Mapping[Path, str],
+    ) -> None:
+        self._project, self._resolved, self._moves = project, resolved, moves
+        self._moved_keys = {file.key for move in moves.values() for file in move.files}
+        self._moved_keys -= set(self._find_used_secrets())
+        self._mounts = self._find_mounts()
+        self.moved_secret_variables: set[str] = set()
+        self._inserted: set[str] = set()
+        """Variables that compose inserts into something that stays."""
+        for key, entry in mapping(resolved.written, "secrets").items():
+            users = self.moved_secret_variables if key in self._moved_keys else self._inserted
+            users.add(str(mapping(entry).get("environment")))
+        self._inserted.update(self._find_inserted())
+        assignments = [
+            (path, one) for path in variables for one in read_assignments(variables[path])
+        ]
+        size = -1
+        while size != (size := len(self._inserted)):
+            for path, one in assignments:
+                if not one.is_literal and not self.editable_in(path)(one.name):
+                    self._inserted.update(referenced_names(one.value))
+
+    def editable_in(self, path: Path) -> Callable[[str], bool]:
+        """Return the test whether only moved services use a variable of this file."""
+        if self.is_mounted(path):
+            return lambda _: False
+        services = services_of(self._resolved.written).items()
+        readers = [
+            (name, environment_of(service))
+            for name, service in services
+            if path in env_files_of(service, self._project.directory)
+        ]
+        return lambda variable: (
+            variable not in self._inserted
+            and all(
+                variable in own
+                or is_moved(self._moves, ("services", name, "environment", variable))
+                for name, own in readers
+            )
+        )
+
+    def is_mounted(self, path: Path) -> bool:
+        """Return whether a container still gets this file, by itself or with its directory."""
+        return any(map(path.resolve().is_relative_to, self._mounts))
+
+    def moved_secret_files(self) -> list[Path]:
+        """Return the files of the `secrets:` that every service now gets from Strongroom."""
+        files = {secret_file_of(self._resolved.configuration, key) for key in self._moved_keys}
+        return sorted(path for path in files if path and path.is_file())
+
+    def unused_secret_files(self) -> list[Path]:
+        """Return the files of moved `secrets:` that nothing else mounts or reads."""
+        read = (*self._project.files, *variable_files(self._project, self._resolved))
+        return [
+            path
+            for path in self.moved_secret_files()
+            if not self.is_mounted(path) and path.resolve() not in map(Path.resolve, read)
+        ]
+
+    def _find_mounts(self) -> list[Path]:
+        configuration = self._resolved.configuration
+        used = [
+            secret_file_of(configuration, key)
+            for key in mapping(configuration, "secrets")
+            if key not in self._moved_keys
+        ]
+        used += [
+            Path(text)
+            for keys, text in walk_texts(configuration)
+            if keys[2:] in {("volumes", "source"), ("driver_opts", "device")}
+            or (keys[0], keys[-1]) == ("configs", "file")
+        ]
+        # A mount of the whole machine, as monitors have, is no use of a file of the project.
+        return [
+            one.resolve()
+            for one in used
+            if one and _is_inside(one, self._project) and one.is_absolute()
+        ]
+
+    def _find_used_secrets(self) -> Iterator[str]:
+        for name, service in services_of(self._resolved.configuration).items():
+            move = self._moves.get(name)
+            entries = (
+                move.other_secrets if move and move.files else sequence(service.get("secrets"))
+            )
+            for entry in (*entries, *sequence(mapping(service, "build").get("secrets"))):
+                yield str(mapping(entry).get("source"))
+
+    def _find_inserted(self) -> Iterator[str]:
+        written = dict(_without_extensions(self._resolved.written))
+        services = services_of(written)
+        written["services"] = {
+            name: {**service, "environment": environment_of(service)}
+            for name, service in services.items()
+        }
+        for keys, text in walk_texts(written):
+            if not is_moved(self._moves, keys):
+                yield from referenced_names(text)
+        for name, service in services.items():
+            # A name without a value is passed on from `.env`.
+            for variable, value in environment_of(service).items():
+                keys = ("services", name, "environment", variable)
+                if value is None and not is_moved(self._moves, keys):
+                    yield variable

@@ -1,0 +1,158 @@
+"""The result of a run, as JSON and as text. It has names and places, never a value."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from strongroom.cluster.client.output import print_json, print_table, say
+from strongroom.cluster.features.adopt.credentials import Resolved
+from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move, Text, inserts_of
+from strongroom.cluster.features.adopt.originals import Original
+from strongroom.cluster.features.adopt.places import Place
+from strongroom.cluster.features.adopt.planning import Left
+
+
+class Row(NamedTuple):
+    """A credential of a service."""
+
+    service: str
+    name: str
+    secrets: tuple[str, ...]
+    way: str
+    """`file`, `wrapper`, `secrets` or `healthcheck`."""
+    detail: str
+    new: bool
+
+
+class Report(NamedTuple):
+    """What a run found and did."""
+
+    project: str
+    node: str
+    override: str
+    result: str
+    """`planned`, `applied`, `removed` or `unchanged`."""
+    services: Mapping[str, str]
+    moved: Sequence[Row]
+    left: Sequence[Left]
+    notes: Sequence[str]
+    changed_files: Sequence[str]
+    on_disk: Sequence[Place]
+    next_steps: Sequence[str]
+
+
+def list_rows(moves: Sequence[Move], new: set[tuple[str, str]]) -> Iterator[Row]:
+    """Yield a row for each moved credential. `new`: service and name of those of this run."""
+    for move in moves:
+        for name, secrets, way, detail in _describe(move):
+            yield Row(move.service, name, secrets, way, detail, (move.service, name) in new)
+
+
+def _describe(move: Move) -> Iterator[tuple[str, tuple[str, ...], str, str]]:
+    for one in move.variables:
+        way = ("file", f"file, by {one.setting}") if one.setting else ("wrapper", "wrapper")
+        yield one.name, _secrets_of([one.text]), *way
+    for file in move.files:
+        yield file.key, (file.secret,), "secrets", f"file {move.directory}/{file.target}"
+    for key in WORD_FIELDS:
+        if secrets := _secrets_of(move.words(key)):
+            yield key, secrets, "healthcheck" if key == "healthcheck" else "wrapper", "argument"
+
+
+def _secrets_of(texts: Sequence[Text]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(insert.secret for text in texts for insert in inserts_of(text)))
+
+
+def list_notes(
+    resolved: Resolved, moves: Sequence[Move], originals: Sequence[Original]
+) -> Iterator[str]:
+    """Yield what the user should know or decide."""
+    if wrapped := [move.service for move in moves if move.entrypoint is not None]:
+        yield (
+            f"{', '.join(wrapped)}: a shell as a wrapper puts the values into the program's "
+            "environment or arguments; they are no longer on disk or in `docker inspect`, but are "
+            "in /proc, and in programs that it starts"
+        )
+    for value, secrets in _group_by_value(originals).items():
+        names = ", ".join(sorted(secrets))
+        if len(secrets) > 1:
+            yield (
+                f"{names} have the same value, and are separate secrets; if they are one "
+                "credential, give them one name with --secret-name before --apply"
+            )
+        if resolved.needle(value).is_word:
+            yield (
+                f"{names}: easy to guess, and searched for only where a password stands; change "
+                "it as in docs/how-to/adopt.md#change-a-credential"
+            )
+
+
+def list_change_steps(originals: Sequence[Original], compose: str) -> Iterator[str]:
+    """Yield how to change a credential without locking the application out."""
+    yield (
+        "to change a password, first change it where it is checked (a database or an admin account "
+        "reads its variable only once), then give `strongroom secret rotate` the same value for "
+        "every secret that holds it (the password in a client's URL can be a separate one), and "
+        f"run `{compose} restart`"
+    )
+    for secrets in _group_by_value(originals).values():
+        if len(secrets) > 1:
+            yield f"{', '.join(sorted(secrets))} had one value: if it is one password, change all"
+    yield (
+        "change an encryption key or a salt only by the application's own procedure, or its data "
+        "become unreadable; see docs/how-to/adopt.md#change-a-credential"
+    )
+
+
+def _group_by_value(originals: Sequence[Original]) -> dict[str, set[str]]:
+    secrets = defaultdict(set)
+    for original in originals:
+        secrets[original.value].add(original.secret)
+    return secrets
+
+
+def print_report(report: Report, *, as_json: bool, quiet: bool) -> None:
+    """Print the report; `quiet` prints the names of the secrets."""
+    if quiet:
+        for name in sorted({name for row in report.moved for name in row.secrets}):
+            say(name)
+    elif as_json:
+        objects = {
+            "moved": [one._asdict() for one in report.moved],
+            "left": [one._asdict() for one in report.left],
+            "on_disk": [one._asdict() for one in report.on_disk],
+        }
+        print_json(report._asdict() | objects)
+    else:
+        _print_text(report)
+
+
+def _print_text(report: Report) -> None:
+    say(f"project {report.project} on node {report.node}: {report.result}")
+    if report.moved:
+        say("")
+        print_table(
+            ("SERVICE", "CREDENTIAL", "SECRET", "DELIVERED AS"),
+            [(row.service, row.name, ",".join(row.secrets), row.detail) for row in report.moved],
+        )
+    sections = {
+        "left as it is": [
+            f"{one.service} ({', '.join(one.names)}): {one.reason}" for one in report.left
+        ],
+        "notes": report.notes,
+        "changed files": report.changed_files,
+        "values on disk": [*map(_describe_place, report.on_disk)],
+        "next": report.next_steps,
+    }
+    for heading, lines in sections.items():
+        if lines:
+            say("")
+            say(f"{heading}:")
+        for line in lines:
+            say(f"  {line}")
+
+
+def _describe_place(place: Place) -> str:
+    lines = f", line {', '.join(map(str, place.lines))}" if place.lines else ""
+    details = "; ".join(filter(None, (", ".join(place.secrets), place.advice)))
+    return f"{place.kind}: {place.where}{lines}{f' ({details})' if details else ''}"

@@ -1,0 +1,228 @@
+"""Creates the secrets, configs and services of an adoption, and touches nothing of others.
+
+A name is not ownership. An object is this project's only if it has the label `LABEL` with the
+adoption's owner, which nobody can compute without the key of the operator who began it. An existing
+secret goes to a further service only if it is known to have that service's value.
+"""
+
+import socket
+from collections.abc import Mapping
+from contextlib import closing
+from pathlib import Path
+from typing import Final, TypeVar
+
+from strongroom.cluster.cli.secret_versions import warn_if_exposed
+from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.client.service_changes import references_of, update_request
+from strongroom.cluster.features.adopt.moves import Adoption, Move
+from strongroom.cluster.features.adopt.planning import Plan
+from strongroom.cluster.features.imports.marked_values import MarkedValues, Value
+from strongroom.cluster.features.imports.ownership import (
+    explain_commands,
+    explain_conflicting_labels,
+)
+from strongroom.cluster.pki.value_mark import salt_of
+from strongroom.cluster.protocol.api import configs, secrets, services
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.nodes import list_nodes
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    NodeNotFound,
+    NotFound,
+    PermissionDenied,
+)
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+LABEL: Final = "adopted"
+
+Response = TypeVar("Response")
+
+
+def choose_node(connection: Connection, named: str | None) -> str:
+    """Return this machine's name in the cluster."""
+    wanted = named or socket.gethostname()
+    try:
+        found = [one for page in connection.pages(list_nodes()) for one in page["nodes"]]
+    except PermissionDenied:
+        return wanted  # a deployer
+    nodes = [one["name"] for one in found if one.get("state") != "evicted"]
+    if wanted in nodes:
+        return wanted
+    if named is None and len(nodes) == 1:
+        return nodes[0]
+    raise NodeNotFound(
+        f"there is no node {wanted}; add --node with this machine's name in `strongroom node ls`"
+    )
+
+
+def derive_owner(connection: Connection, project: str, node: str, directory: Path) -> str:
+    """Return the value of `LABEL`; an interrupted run gets the same one again."""
+    mark = salt_of(connection.context.key_pem, f"adopted {project} {node} {directory}")
+    return f"{project[:64]}@{mark[:10].hex()}"
+
+
+def is_owned(labels: Mapping[str, str], owner: str) -> bool:
+    """Return whether the secret, config or service with these labels is this project's."""
+    return labels.get(LABEL) == owner
+
+
+class Objects:
+    """The objects that a plan needs, compared with those of the cluster."""
+
+    def __init__(self, connection: Connection, plan: Plan, labels: Mapping[str, str]) -> None:
+        """`labels`: those of the objects that are created."""
+        self._given = labels
+        self._connection, self._adoption = connection, plan.adoption
+        self._values = {
+            one.secret: SecretBytes(one.value.encode(errors="surrogateescape")) for one in plan.new
+        }
+        self._changed = {one.service for one in plan.new} | {*plan.repaired}
+        pages = connection.pages
+        existing_secrets = _fetch_secrets(connection)
+        self._secrets = {one["name"].lower(): one for one in existing_secrets}
+        self._marked = MarkedValues(connection)
+        existing_configs = [
+            one for page in pages(configs.list_configs()) for one in page["configs"]
+        ]
+        self._services = {
+            one["name"].lower(): one
+            for page in pages(services.list_services())
+            for one in page["services"]
+        }
+        self._labels = {
+            "secret": {one["name"].lower(): one["labels"] for one in existing_secrets},
+            "config": {one["name"].lower(): one["labels"] for one in existing_configs},
+            "service": {name: one["spec"]["labels"] for name, one in self._services.items()},
+        }
+        """The labels of each object that exists, by kind and by name in lower case."""
+
+    def check(self) -> None:
+        """Raise ClusterError if an object is in the way, or one of an earlier run is gone."""
+        for move in self._adoption.moves:
+            self._require_own("service", move.name, is_new=move.service in self._changed)
+            found = self._services.get(move.name.lower())
+            if found is not None and move.service in self._changed:
+                wanted = _references(move)
+                if refusal := explain_commands(move.name, found["spec"], wanted):
+                    raise AlreadyExists(refusal)
+            for template in move.templates().values():
+                if move.service in self._changed:
+                    self._require_own("config", move.config_name(template), is_new=True)
+            for name in move.secret_files().values():
+                self._require_own("secret", name, is_new=name in self._values)
+        present = {
+            name: (self._secrets[name.lower()], value)
+            for name, value in self._values.items()
+            if self._exists("secret", name)
+        }
+        unchanged = self._marked.find_unchanged(present.values())
+        for name in present:
+            if name not in unchanged:
+                raise AlreadyExists(
+                    f"secret {name} is this project's, but is not known to have the value in the "
+                    "files; choose a new name with --secret-name, or remove the secret"
+                )
+
+    def create(self) -> dict[str, int]:
+        """Create what is missing; return the spec's number of each service that has to wait."""
+        labels = {**self._given, LABEL: self._adoption.owner}
+        pairs = [f"{key}={value}" for key, value in labels.items()]
+        missing = [
+            Value(name, value, labels=pairs)
+            for name, value in self._values.items()
+            if not self._exists("secret", name)
+        ]
+        with closing(self._marked.store(missing)) as responses:
+            for one, response in zip(missing, responses, strict=True):
+                if response is None:  # its labels hide it from this operator
+                    raise _foreign("secret", one.name)
+                warn_if_exposed(response)
+        specs = {}
+        for move in self._adoption.moves:
+            if move.service in self._changed:
+                for template in set(move.templates().values()):
+                    if not self._exists("config", name := move.config_name(template)):
+                        config = configs.create_config(
+                            body=SecretBytes(template.encode()),
+                            name=name,
+                            label=pairs,
+                            template_driver="golang",
+                        )
+                        self._create("config", name, config)
+                specs[move.name] = self._declare_service(move, labels)["spec_number"]
+        return specs
+
+    def _declare_service(self, move: Move, labels: Mapping[str, str]) -> services.ServiceChanged:
+        references = _references(move)
+        found = self._services.get(move.name.lower())
+        if found is None:
+            body = ServiceDraft(
+                name=move.name,
+                references=references,
+                constraints=[f"node.name=={self._adoption.node}"],
+                labels=dict(labels),
+            )
+            return self._create("service", move.name, services.create_service(body=body))
+        # What operators have set since stays; only templates are replaced.
+        by_target = {one.target: one for one in references}
+        for one in references_of(found["spec"]):
+            if not one.config or one.target not in by_target:
+                by_target[one.target] = one
+        changes = ServiceDraft(name=move.name, references=list(by_target.values()))
+        return self._connection.send(update_request(found, changes))
+
+    def _create(self, kind: str, name: str, request: ApiRequest[Response]) -> Response:
+        try:
+            return self._connection.send(request)
+        except AlreadyExists:  # its labels hide it from this operator
+            raise _foreign(kind, name) from None
+
+    def _exists(self, kind: str, name: str) -> bool:
+        return name.lower() in self._labels[kind]
+
+    def _require_own(self, kind: str, name: str, *, is_new: bool) -> None:
+        labels = self._labels[kind].get(name.lower())
+        if labels is None and not is_new:
+            raise NotFound(
+                f"the override needs {kind} {name}, which this cluster does not show you; check "
+                "--context, or restore a backup; while the original values are in the files, you "
+                "can also delete the override and begin again"
+            )
+        if labels is not None and not is_owned(labels, self._adoption.owner):
+            raise _foreign(kind, name)
+        if is_new and (reason := explain_conflicting_labels(labels or {}, self._given)):
+            raise AlreadyExists(
+                f"{kind} {name} {reason}; it stays as it is: give the same --label as before, or "
+                "change its labels first"
+            )
+
+
+def _references(move: Move) -> list[ReferenceDraft]:
+    references = [
+        ReferenceDraft(source=secret, target=target)
+        for target, secret in move.secret_files().items()
+    ]
+    references += [
+        ReferenceDraft(source=move.config_name(template), target=target, config=True)
+        for target, template in move.templates().items()
+    ]
+    return references
+
+
+def fetch_own_secrets(connection: Connection, adoption: Adoption) -> dict[str, secrets.Secret]:
+    """Return the adoption's secrets by name."""
+    found = _fetch_secrets(connection)
+    return {one["name"]: one for one in found if is_owned(one["labels"], adoption.owner)}
+
+
+def _fetch_secrets(connection: Connection) -> list[secrets.Secret]:
+    return [one for page in connection.pages(secrets.list_secrets()) for one in page["secrets"]]
+
+
+def _foreign(kind: str, name: str) -> AlreadyExists:
+    flags = "--prefix or --secret-name" if kind == "secret" else "--prefix"
+    return AlreadyExists(
+        f"{kind} {name} exists, and was not created for this project; it stays as it is: choose "
+        f"other names with {flags}"
+    )

@@ -1,0 +1,4 @@
+"""`strongroom completion`: the completion scripts for shells.
+
+It needs no other feature.
+"""

@@ -1,0 +1,109 @@
+"""`strongroom dev`: a temporary cluster on this machine, with a shell or a command inside it."""
+
+import argparse
+import os
+import sys
+from argparse import Namespace
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from strongroom.cluster.cli.arguments import Parser
+from strongroom.cluster.client.output import ExitCode, complain
+from strongroom.cluster.protocol import dev_paths
+from strongroom.cluster.protocol.ids import check_service_name
+from strongroom.cluster.protocol.parsing import flag
+
+if TYPE_CHECKING:
+    from strongroom.cluster.features.dev.cluster import DevCluster
+
+_DESCRIPTION = """\
+Starts an unlocked cluster of one manager and one node on loopback, with its web
+page, and opens your shell. In that shell, strongroom and strongroom-agent use
+this cluster and not your own contexts. Everything is in memory, and is deleted
+when the shell or COMMAND ends. Without root, services are not isolated from
+each other. See docs/how-to/dev.md.
+"""
+_EPILOG = """\
+examples:
+  strongroom dev
+  strongroom dev -- ./test.sh     exits with the exit code of ./test.sh
+"""
+
+
+def add_commands(parser: Parser) -> None:
+    """Add the flags of `strongroom dev`."""
+    parser.description, parser.epilog = _DESCRIPTION, _EPILOG
+    parser.usage = "%(prog)s [-h] [-q] [--keep-alive SERVICE] [-- COMMAND ...]"
+    parser.add_argument("-q", "--quiet", action="store_true", help="print only warnings and errors")
+    parser.add_argument(
+        "--keep-alive",
+        action="append",
+        type=flag(check_service_name),
+        metavar="SERVICE",
+        help="keep HTTP connections to this service's socket open; repeatable; not for a program "
+        "whose forked processes share a client",
+    )
+    parser.add_argument(
+        "words",
+        metavar="COMMAND",
+        nargs=argparse.REMAINDER,
+        type=str,
+        help="after --: run this command instead of a shell",
+    )
+    parser.set_defaults(run=_run)
+
+
+def _run(args: Namespace) -> int:
+    from strongroom.cluster.features.dev.supervisor import run_in_dev_cluster
+
+    command = args.words[1:] if args.words[:1] == ["--"] else args.words
+    if args.context is not None:
+        return complain("a dev cluster has its own context; leave out --context", ExitCode.USAGE)
+    if args.words and not (command and command[0]):
+        return complain("give a command after --, or leave -- out for a shell", ExitCode.USAGE)
+    return run_in_dev_cluster(
+        command, lambda cluster: _announce(cluster, args), args.keep_alive or ()
+    )
+
+
+def _announce(cluster: "DevCluster", args: Namespace) -> None:
+    """Print what runs, on standard error: standard output belongs to the command."""
+    from strongroom.cluster.protocol.memory import active_swaps
+
+    lines = []
+    if not args.quiet:
+        until = "the command ends" if args.words else "you exit this shell"
+        lines += [
+            f"A temporary cluster is ready. It is deleted when {until}.",
+            f"Web page: {cluster.page_address}",
+            f"Files of services: ${dev_paths.VARIABLE}/{dev_paths.SECRETS}/SERVICE/",
+        ]
+        if warning := describe_other_port(cluster.page_address, os.environ):
+            lines.append(warning)
+    is_swapped = cluster.is_swappable and bool(active_swaps())
+    if warning := describe_missing_isolation(cluster.isolation, is_swapped=is_swapped):
+        lines.append(warning)
+    sys.stderr.write("".join(f"{line}\n" for line in lines))
+    sys.stderr.flush()
+
+
+def describe_other_port(address: str, environment: Mapping[str, str]) -> str:
+    """Return one line if the page is not on the port that the environment selects, or ""."""
+    port = environment.get("STRONGROOM_UI_PORT", "").lstrip("0")
+    if not port or f":{port}/" in address:
+        return ""
+    return (
+        "The port in STRONGROOM_UI_PORT is not available, so a browser outside a container cannot "
+        "reach this page. End the other lab, task or `strongroom dev` first."
+    )
+
+
+def describe_missing_isolation(isolation: str, *, is_swapped: bool) -> str:
+    """Return one line about what this cluster does not protect, or ""."""
+    if isolation == dev_paths.FULL_ISOLATION:
+        return "Swap is active, and the cluster's keys may be written to it." if is_swapped else ""
+    line = "No isolation without root's right to mount: services share your uid and can read each "
+    line += "other's files"
+    if isolation == dev_paths.NO_ISOLATION:
+        line += "; `exec` has no /run/secrets"
+    return f"{line}; keys and files may be swapped to disk." if is_swapped else f"{line}."

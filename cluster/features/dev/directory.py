@@ -1,0 +1,116 @@
+"""The directory of a dev cluster: on a tmpfs, private, locked while in use, removed afterwards.
+
+    bin/        links to both commands         secrets/SERVICE/   a service's files
+    log/        one file for each process      shell/             start files of the shell
+    run/        sockets                        var/               the store, keys and contexts
+
+The kernel releases the lock however its holders end. So a directory that has the marker file and no
+lock is abandoned, and the next `strongroom dev` of the same user removes it.
+"""
+
+import fcntl
+import os
+import re
+import shutil
+import stat
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster.features.dev import kernel
+from strongroom.cluster.protocol import dev_paths, memory
+from strongroom.cluster.protocol.errors import Conflict
+
+PREFIX: Final = "strongroom-dev-"
+MARKER: Final = dev_paths.MARKER
+_PRIVATE: Final = 0o700
+_OPEN_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_OCTAL_ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
+
+
+def find_memory_directories() -> list[Path]:
+    """Return the directories on a tmpfs in which this user can safely create one, best first."""
+    named = (os.environ.get("XDG_RUNTIME_DIR", ""), "/dev/shm", "/tmp", "/run")  # noqa: S108  # `_is_safe` checks each
+    places = dict.fromkeys(Path(os.path.realpath(name)) for name in named if name.startswith("/"))
+    return [place for place in places if memory.is_tmpfs(place) and _is_safe(place)]
+
+
+def _is_safe(place: Path) -> bool:
+    """Return whether this user may write there, and no other user can replace their entries."""
+    found = place.stat()
+    is_shared = found.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+    return (
+        stat.S_ISDIR(found.st_mode)
+        and found.st_uid in {os.geteuid(), Path("/").stat().st_uid}
+        and (not is_shared or bool(found.st_mode & stat.S_ISVTX))
+        and os.access(place, os.W_OK | os.X_OK)
+    )
+
+
+def create_directory() -> Path:
+    """Return a new directory, locked until this process and its forked children have ended."""
+    places = find_memory_directories()
+    if not places:
+        raise Conflict(
+            "secrets must stay in memory, and neither $XDG_RUNTIME_DIR nor /dev/shm is a tmpfs "
+            "that you can write to; set XDG_RUNTIME_DIR to a directory of yours on a tmpfs"
+        )
+    for place in places:
+        remove_abandoned(place)
+    directory = Path(tempfile.mkdtemp(prefix=PREFIX, dir=places[0]))
+    # The lock comes before the marker: otherwise another start could find it abandoned.
+    fcntl.flock(os.open(directory, _OPEN_FLAGS), fcntl.LOCK_EX)
+    (directory / MARKER).touch()
+    return directory
+
+
+def remove_abandoned(place: Path) -> None:
+    """Remove the directories that killed dev clusters of this user have left in `place`."""
+    for directory in place.glob(f"{PREFIX}*"):
+        with suppress(OSError):  # in use, another user's, or removed by another start just now
+            descriptor = os.open(directory, _OPEN_FLAGS)
+            try:
+                if _is_own(descriptor):
+                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    remove_directory(directory)
+            finally:
+                os.close(descriptor)
+
+
+def _is_own(descriptor: int) -> bool:
+    """Return whether a `strongroom dev` of this user created the directory."""
+    found = os.fstat(descriptor)
+    is_private = found.st_uid == os.geteuid() and stat.S_IMODE(found.st_mode) == _PRIVATE
+    return is_private and os.access(MARKER, os.F_OK, dir_fd=descriptor)
+
+
+def remove_directory(directory: Path) -> None:
+    """Unmount and delete everything. Raises OSError, and deletes nothing, if a mount stays."""
+    if not directory.exists():
+        return
+    if remaining := unmount_below(directory):
+        raise OSError(0, "cannot be unmounted", str(remaining[0]))
+    for entry in directory.iterdir():
+        if entry.is_dir() and not entry.is_symlink():
+            shutil.rmtree(entry)
+        elif entry.name != MARKER:
+            entry.unlink()
+    # Last, so that the next start continues a removal that was interrupted.
+    (directory / MARKER).unlink(missing_ok=True)
+    directory.rmdir()
+
+
+def unmount_below(directory: Path) -> list[Path]:
+    """Detach the mounts at and below a directory; return those that remain."""
+    for place in reversed(_find_mounts(directory)):
+        kernel.unmount(place)
+    return _find_mounts(directory)
+
+
+def _find_mounts(directory: Path) -> list[Path]:
+    lines = Path("/proc/self/mountinfo").read_bytes().split(b"\n")
+    escaped = (line.split(b" ")[4] for line in lines if line)
+    names = (_OCTAL_ESCAPE.sub(lambda code: bytes([int(code[1], 8)]), name) for name in escaped)
+    places = (Path(os.fsdecode(name)) for name in names)
+    return [place for place in places if place.is_relative_to(directory)]

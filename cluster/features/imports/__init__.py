@@ -1,0 +1,6 @@
+"""`strongroom secret import`: takes secrets from .env files, directories, Kubernetes and Vault.
+
+`formats` chooses the reader for an input, and `importing` plans and reports the import.
+`marked_values` stores the values, and `ownership` decides which existing objects may change.
+It needs no other feature.
+"""

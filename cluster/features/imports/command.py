@@ -1,0 +1,60 @@
+"""The flags of `strongroom secret import`."""
+
+from argparse import Namespace
+
+from strongroom.cluster.cli.arguments import Verbs, add_connection, add_labels
+
+
+def add_verbs(verbs: Verbs) -> None:
+    """Add `import` to the verbs of `strongroom secret`."""
+    imported = verbs.add_parser(
+        "import",
+        help="import secrets from a .env file, a directory, Kubernetes or Vault",
+        description="Imports a .env file (read as docker compose reads it), the files in a "
+        "directory, Kubernetes Secrets in YAML, or the output of `vault kv get "
+        "-format=json`. Before anything is stored, the input is validated and "
+        "compared with the secrets that you can see. A name that another team uses is "
+        "detected only when it is stored: that value is skipped, and the exit code is "
+        "1. Run the command again to complete an interrupted import.",
+    )
+    imported.add_argument(
+        "file", metavar="FILE", help="the file or directory to import; - is standard input"
+    )
+    imported.add_argument(
+        "keys",
+        metavar="KEY",
+        nargs="*",
+        help="import only these entries, named as in the file; for Kubernetes, SECRET-KEY",
+    )
+    imported.add_argument(
+        "--from",
+        dest="form",
+        choices=("env", "kubernetes", "vault"),
+        help="the file's format (default: detected from its content)",
+    )
+    imported.add_argument(
+        "--dry-run",
+        action="store_true",
+        help="only show what would be imported; does not check your permissions, or names that "
+        "other teams use",
+    )
+    imported.add_argument(
+        "--rotate", action="store_true", help="rotate existing secrets to the values in the file"
+    )
+    imported.add_argument(
+        "--prefix", default="", metavar="TEXT", help="add this prefix to the name of each secret"
+    )
+    imported.add_argument(
+        "--keep-names",
+        action="store_true",
+        help="keep names such as DB_PASSWORD instead of converting them to db-password",
+    )
+    add_labels(imported, help_text="set a label on new secrets; existing secrets must have it")
+    add_connection(imported)
+    imported.set_defaults(run=_import)
+
+
+def _import(args: Namespace) -> int:
+    from strongroom.cluster.features.imports.importing import run
+
+    return run(args)

@@ -1,0 +1,302 @@
+r"""Reads `.env` files as `docker compose` 2 does, so that services get the passwords they had.
+
+python-dotenv takes `$`, backslashes and comments for something else, and no library for Python
+reads them as compose does. The patterns here are those of compose-go's package `dotenv`:
+
+- `#` starts a comment at the start of a line and after a space.
+- Without quotes and in double quotes, `$$` is a dollar, and `$NAME` and `${NAME}` are variables.
+  Double quotes also take `\n`, `\t`, `\"`, `\\`, `\$` and octal `\0101`.
+- In single quotes, only `\'` has a meaning.
+- Quoted values may have several lines.
+
+Refused is what compose takes from its environment, which is not known here: variables that the file
+does not define earlier, and names without a value. So is what it reads in a way that nobody means,
+such as text after a quote. A line's problem is raised only if a chosen value depends on that line.
+"""
+
+import re
+from collections.abc import Collection, Iterator
+from typing import Final, NamedTuple
+
+from strongroom.cluster.client.credentials import VALUE_LIMIT
+from strongroom.cluster.features.imports.encrypted import find_encryption
+from strongroom.cluster.features.imports.entries import (
+    EXPANDED_LIMIT,
+    STORE_WHOLE_FILE,
+    Entry,
+    is_chosen,
+    match_end,
+)
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+_SPACES: Final = "\t\n\v\f\r \x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000" + "".join(
+    map(chr, range(0x2000, 0x200B))
+)
+"""What Go takes for a space."""
+_BLANK: Final = r"[\t\v\f\r \x85\xa0]*+"
+"""Spaces within a line."""
+_SKIPPED: Final = re.compile(rf"(?:[{_SPACES}]|#[^\n]*)*+")
+"""Empty lines and comments."""
+_NAME: Final = re.compile(rf"(?:export[\t\v\f\r ]+)?(\w[\w.-]*+){_BLANK}([=:])({_BLANK})", re.ASCII)
+_QUOTED: Final = re.compile(r"""(?:"((?:[^"\\]|\\.)*+)"|'((?:[^'\\]|\\.)*+)')""", re.DOTALL)
+_LINE_END: Final = re.compile(rf"{_BLANK}(?=[#\n]|\Z)")
+_PLAIN: Final = re.compile(r"[^\n]*")
+_PAIR: Final = re.compile(r"\\(.)", re.DOTALL)
+_ESCAPE: Final = re.compile(r"\\(?:[abcfnrtv$\"\\]|0[0-9]{0,3})")
+_MEANING: Final = {
+    r"\a": "\a", r"\b": "\b", r"\f": "\f", r"\n": "\n", r"\r": "\r", r"\t": "\t", r"\v": "\v",
+    r"\"": '"', r"\\": "\\", r"\$": "$$",
+}  # fmt: skip
+_OCTAL: Final = re.compile(r"\\0([0-3][0-7]{2})")
+_LETTER: Final = r"A-Za-z_\u017f\u212a"
+"""Go's patterns that ignore case also match the long s and the Kelvin sign."""
+_VARIABLE: Final = re.compile(
+    rf"""\$ (?: \$ | (?P<bare>[{_LETTER}][{_LETTER}0-9]*+)
+              | \{{ (?: (?P<braced>[{_LETTER}][{_LETTER}0-9]*+)
+                        (?: (?P<operator>:?[-+?]) (?P<operand>[^${{}}\n]*+) )? \}} )? )""",
+    re.VERBOSE,
+)
+_INHERITED: Final = re.compile(rf"(?:export[\t ]+)?([A-Z_][A-Z0-9_]*+){_BLANK}(?=\n|\Z)")
+"""A variable without a value, which compose takes from its environment."""
+_BASE64_LINE: Final = re.compile(r"[A-Za-z0-9+/]{60,}")
+_BASE64_END: Final = re.compile(r"(?=.*[a-z])(?:[A-Za-z0-9]{4})*+[A-Za-z0-9]{3}=\r?")
+_SECTION: Final = re.compile(r"\[[^\n=]*\][ \t\r]*+(?:[#;\n]|\Z)")
+_BLOCK: Final = re.compile(
+    r"""([ \t]*+)[\w.-]++[ \t]*+:[ \t]*+(?:(?:[|>][-+\d]*+|&[\w-]++)[ \t]*+)?(?:\#[^\n]*+)?\r?\n
+    (?:[ \t]*+(?:\#[^\n]*+)?\r?\n)*  # empty lines and comments
+    \1(?:[ \t]++[^\s\#]|-[ ])""",
+    re.ASCII | re.VERBOSE,
+)
+"""A name of YAML, whose value is the indented lines or the list below it."""
+
+
+class _Statement(NamedTuple):
+    """A line of the file, or several lines in quotes."""
+
+    line: int
+    name: str
+    """Empty if it is no assignment."""
+    end: int
+    value: str = ""
+    """Without quotes and escapes, but with `$$` and variables."""
+    quote: str = ""
+    problem: str = ""
+    is_continuation: bool = False
+    """Whether it may be the rest of an unquoted value in the line before."""
+
+
+def read_dotenv(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
+    """Yield the chosen variables. Raises InvalidRequest, which names the line."""
+    variables = _Variables()
+    for statement in _read_statements(text, keys):
+        value = variables.define(statement)
+        if not is_chosen(statement.name, keys):
+            continue
+        if isinstance(value, _Problem):
+            raise InvalidRequest(value.message)
+        yield Entry(f"line {statement.line}", statement.name, SecretBytes(value.encode()))
+
+
+class Assignment(NamedTuple):
+    """A variable of the file, with the place of its value, quotes included."""
+
+    name: str
+    value: str
+    """Without quotes and escapes, but with `$$` and variables."""
+    start: int
+    end: int
+    is_literal: bool
+    """Whether it has single quotes, in which `$` has no meaning."""
+
+
+def read_assignments(text: str) -> Iterator[Assignment]:
+    """Yield the assignments, for editing. Lines that are none are left out."""
+    at = match_end(_SKIPPED, text, 0)
+    while at < len(text):
+        statement = _read_statement(text, at, 0, ())
+        if named := _NAME.match(text, at):
+            end = statement.end if statement.quote else named.end() + len(statement.value)
+            yield Assignment(named[1], statement.value, named.end(), end, statement.quote == "'")
+        at = match_end(_SKIPPED, text, statement.end)
+
+
+def _read_statements(text: str, keys: Collection[str]) -> Iterator[_Statement]:
+    """Yield the statements; a value that the next line seems to continue gets that problem."""
+    at = match_end(_SKIPPED, text, 0)
+    line = 1 + text.count("\n", 0, at)
+    previous: _Statement | None = None
+    while at < len(text):
+        _refuse_other_format(text, at, line)
+        statement = _read_statement(text, at, line, keys)
+        is_next_line = previous is not None and previous.line + 1 == line and not previous.quote
+        after_base64 = is_next_line and previous and _BASE64_LINE.fullmatch(previous.value)
+        is_whole_file = previous is None and match_end(_SKIPPED, text, statement.end) == len(text)
+        if (after_base64 or is_whole_file) and _BASE64_END.fullmatch(text, at, statement.end):
+            statement = _refuse_base64_end(statement)
+        if previous is not None:
+            if is_next_line and statement.is_continuation and not previous.problem:
+                previous = previous._replace(problem=statement.problem)
+            yield previous
+        end = match_end(_SKIPPED, text, statement.end)
+        line += text.count("\n", at, end)
+        at, previous = end, statement
+    if previous is not None:
+        yield previous
+
+
+def _refuse_other_format(text: str, at: int, line: int) -> None:
+    if _BLOCK.match(text, text.rfind("\n", 0, at) + 1):
+        raise InvalidRequest(
+            f"line {line} begins a block of YAML, such as a compose file has; this command "
+            "reads .env files, folders, Kubernetes Secrets (--from kubernetes) and Vault's "
+            "JSON: import the .env file, or store each value with `strongroom secret create "
+            "NAME FILE`"
+        )
+    if _SECTION.match(text, at):
+        raise InvalidRequest(
+            f"line {line} begins a section, as in an ini or TOML file, which this command does not "
+            f"read; {STORE_WHOLE_FILE}"
+        )
+
+
+def _read_statement(text: str, at: int, line: int, keys: Collection[str]) -> _Statement:
+    end = match_end(_PLAIN, text, at)
+    named = _NAME.match(text, at)
+    if named is None:
+        inherited = _INHERITED.match(text, at)
+        problem = (
+            f"line {line} is not NAME=VALUE; a value of several lines needs double quotes; if "
+            f"this is no .env file, {STORE_WHOLE_FILE}"
+        )
+        name = inherited[1] if inherited else ""
+        return _Statement(line, name, end, problem=problem, is_continuation=not inherited)
+    statement = _Statement(line, named[1], end)
+    rest = text[named.end() : end]
+    if rest.startswith(('"', "'")):
+        return _read_quoted(statement._replace(quote=rest[0]), text, named.end(), keys)
+    if rest.rstrip("\r") == "=":
+        return _refuse_base64_end(statement)
+    value = rest.partition(" #")[0].rstrip(_SPACES)
+    return statement._replace(value=value, problem=_find_unquoted_problem(named, value, line))
+
+
+def _find_unquoted_problem(named: re.Match[str], value: str, line: int) -> str:
+    _, separator, blank = named.groups()
+    if separator == ":" and value and not blank:
+        return (
+            f"line {line} has fields with colons, as in .pgpass, .htpasswd or a URL, and is not "
+            f"NAME=VALUE; {STORE_WHOLE_FILE}"
+        )
+    if value.startswith("-----BEGIN ") and "-----END " not in value:
+        return f"the key in line {line} has several lines; put it in double quotes"
+    if value.startswith("# ") or (blank and value.startswith("#")):
+        return (
+            f"compose takes the comment in line {line} for the value; remove the comment, or put "
+            "the value in single quotes"
+        )
+    if "\r" in value:
+        return f"line {line} contains a carriage return; save the file with LF or CRLF line ends"
+    return ""
+
+
+def _refuse_base64_end(statement: _Statement) -> _Statement:
+    problem = (
+        f"line {statement.line} looks like the end of a value in base64; put the whole value in "
+        f"double quotes after NAME=, or {STORE_WHOLE_FILE}"
+    )
+    return statement._replace(problem=problem, is_continuation=True)
+
+
+def _read_quoted(statement: _Statement, text: str, at: int, keys: Collection[str]) -> _Statement:
+    quoted = _QUOTED.match(text, at)
+    if quoted is None or not _LINE_END.match(text, quoted.end()):
+        problem = (
+            f"the value in line {statement.line} has no closing quote, or text after it; write "
+            "\\' or \\\" for a quote in the value"
+        )
+        end = statement.end if quoted is None else match_end(_PLAIN, text, quoted.end())
+        if any(key in text[statement.end : end] for key in keys):
+            raise InvalidRequest(problem)  # the open quote hides a chosen variable
+        return statement._replace(end=end, problem=problem)
+    if quoted[2] is not None:
+        value = _unescape_quotes(quoted[2], "'")
+    else:
+        value = _ESCAPE.sub(_resolve_escape, _unescape_quotes(quoted[1], '"'))
+    return statement._replace(end=quoted.end(), value=value)
+
+
+def _unescape_quotes(body: str, quote: str) -> str:
+    return _PAIR.sub(lambda pair: quote if pair[1] == quote else pair[0], body)
+
+
+def _resolve_escape(escape: re.Match[str]) -> str:
+    octal = _OCTAL.fullmatch(escape[0])
+    if octal is not None:
+        return chr(int(octal[1], 8))
+    # Go cannot read shorter ones, and compose keeps them, but without the zero.
+    return _MEANING.get(escape[0], escape[0].replace("\\0", "\\", 1))
+
+
+class _Problem(NamedTuple):
+    """Why a variable has no value."""
+
+    message: str
+
+
+class _Variables:
+    """The variables that the file has defined so far."""
+
+    def __init__(self) -> None:
+        self._values: dict[str, str | _Problem] = {}
+        self._expansion_left = EXPANDED_LIMIT
+
+    def define(self, statement: _Statement) -> str | _Problem:
+        """Return the statement's value with its variables inserted, and remember it."""
+        value: str | _Problem = statement.value
+        if statement.problem:
+            value = _Problem(statement.problem)
+        elif encryption := find_encryption(statement.value.encode()):
+            value = _Problem(encryption.refusal(f"the value in line {statement.line}").message)
+        elif statement.quote != "'" and "$" in statement.value:
+            try:
+                value = self._expand(statement.value, statement.line)
+            except InvalidRequest as error:
+                value = _Problem(error.message)
+        self._values[statement.name] = value
+        return value
+
+    def _expand(self, value: str, line: int) -> str:
+        inserted = 0
+
+        def replace(found: re.Match[str]) -> str:
+            nonlocal inserted
+            if found[0] == "$$":
+                return "$"
+            replacement = self._look_up(found, line)
+            inserted += len(replacement)
+            if inserted > min(VALUE_LIMIT, self._expansion_left):
+                raise InvalidRequest(
+                    f"the variables in line {line} expand to too much text; a value has at most "
+                    f"{VALUE_LIMIT:,} bytes, a file {EXPANDED_LIMIT // 1024**2} MiB"
+                )
+            return replacement
+
+        expanded = _VARIABLE.sub(replace, value)
+        self._expansion_left -= inserted
+        return expanded
+
+    def _look_up(self, found: re.Match[str], line: int) -> str:
+        """Return what compose inserts for `$NAME`, `${NAME}`, `${NAME:-default}` and the like."""
+        name = found["bare"] or found["braced"]
+        value = self._values.get(name) if name else None
+        if isinstance(value, _Problem):
+            raise InvalidRequest(value.message)
+        if value is None or (found["operator"] == ":?" and not value):
+            cause = "that no earlier line defines" if name else "in a form that is not read here"
+            raise InvalidRequest(
+                f"compose replaces the $ in line {line} by a variable {cause}; put the value in "
+                "single quotes if the $ belongs to it, or write the variable's value"
+            )
+        takes_operand = {"+", ":+"} if value else {"+", ":-"}
+        return found["operand"] if found["operator"] in takes_operand else value

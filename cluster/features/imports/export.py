@@ -1,0 +1,58 @@
+"""Reads for `secret import` what `backup export` wrote: a stream, or a directory with an index.
+
+These were secrets already, so names and values are taken as they are, also values that look
+encrypted or mistyped. All batches are read before the first secret is stored.
+"""
+
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+from strongroom.cluster.cli.export_format import BATCH_BYTES, INDEX, ExportedSecret, decode_batches
+from strongroom.cluster.client.credentials import VALUE_LIMIT
+from strongroom.cluster.features.imports.entries import Entry, is_chosen
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.written_files import open_secret_file, read_secret_file
+
+
+def read_export_stream(start: bytes, rest: BinaryIO, keys: Collection[str] = ()) -> list[Entry]:
+    """Return the chosen entries of a stream; `start` was read from it already."""
+    return [
+        _entry(number, secret, SecretBytes(secret.value))
+        for number, secret in decode_batches(_read_lines(start, rest))
+        if is_chosen(secret.name, keys)
+    ]
+
+
+def read_export_folder(folder: Path, keys: Collection[str] = ()) -> list[Entry]:
+    """Return the chosen entries that the index of a folder lists."""
+    entries = []
+    with open_secret_file(str(folder / INDEX), "index of the export") as index:
+        listed = list(decode_batches(_read_lines(b"", index)))
+    for number, secret in listed:
+        if not is_chosen(secret.name, keys):
+            continue
+        # A folder from elsewhere could name this operator's own keys, by a path or by a link.
+        path = folder / check_name(secret.name)
+        if path.is_symlink() or not path.is_file():
+            raise InvalidRequest(
+                f"{secret.name} is missing from the export, or is not a regular file; nothing was "
+                "imported; export it again, or name the secrets to import as KEYs"
+            )
+        value = read_secret_file(str(path), VALUE_LIMIT, "secret")
+        entries.append(_entry(number, secret, value))
+    return entries
+
+
+def _entry(batch: int, secret: ExportedSecret, value: SecretBytes) -> Entry:
+    where = f"batch {batch}"
+    return Entry(where, secret.name, value, labels=secret.labels, confined_to=secret.confined_to)
+
+
+def _read_lines(start: bytes, rest: BinaryIO) -> Iterator[bytes]:
+    """Yield the lines, of which the first begins with `start`; one that is too long is split."""
+    yield start + rest.readline(BATCH_BYTES)
+    while line := rest.readline(BATCH_BYTES):
+        yield line

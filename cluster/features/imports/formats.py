@@ -1,0 +1,211 @@
+"""Reads the values of a file or folder to import: `.env`, Kubernetes, Vault, or a file for each.
+
+Chooses the reader, and refuses what is encrypted or has another format. Only the chosen keys are
+checked. No error quotes the file: even a variable's name may be the next line of an unquoted key.
+"""
+
+import re
+import stat
+import sys
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from itertools import islice
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from strongroom.cluster.cli.export_format import INDEX, MAGIC
+from strongroom.cluster.client.credentials import VALUE_LIMIT, warn_of_additions
+from strongroom.cluster.client.output import warn
+from strongroom.cluster.features.imports.dotenv import read_dotenv
+from strongroom.cluster.features.imports.encrypted import find_encryption, find_whole_encryption
+from strongroom.cluster.features.imports.entries import (
+    STORE_WHOLE_FILE,
+    Entry,
+    JsonObject,
+    is_chosen,
+    read_json_documents,
+)
+from strongroom.cluster.features.imports.export import read_export_folder, read_export_stream
+from strongroom.cluster.features.imports.kubernetes import read_kubernetes
+from strongroom.cluster.features.imports.vault import read_vault
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.written_files import decoded, open_secret_file, read_secret_file
+
+FILE_LIMIT: Final = 4 * 1024 * 1024
+"""The most bytes of a file. Its values may have 511,999 each."""
+ENTRIES_LIMIT: Final = 1000
+
+READERS: Final[Mapping[str, Callable[[str, Collection[str]], Iterator[Entry]]]] = {
+    "env": read_dotenv,
+    "kubernetes": read_kubernetes,
+    "vault": read_vault,
+}
+"""Reads each format that `--from` names."""
+
+_JSON: Final = re.compile(r"\s*+(?:\[\s*+)?\{")
+_YAML_START: Final = re.compile(r"""(?:\s|#[^\n]*|---[^\n]*)*+(?:- +)?["']?(\w+)["']?\s*:""")
+_MANIFEST_FIELD: Final = re.compile(r"^kind[ \t]*:", re.MULTILINE)
+_FIRST_MANIFEST_FIELDS: Final = frozenset({"metadata", "data", "stringData", "type", "items"})
+_OTHER_FORMATS: Final = {
+    ".properties": "Java properties",
+    ".ini": "an ini file",
+    ".cnf": "an ini file",
+    ".toml": "TOML",
+    ".tfvars": "Terraform variables",
+    ".yaml": "YAML",
+    ".yml": "YAML",
+}
+"""Formats whose lines can look like those of a .env file, but have other quotes and escapes."""
+
+
+def read_entries(source: str, form: str | None, keys: Collection[str] = ()) -> list[Entry]:
+    """Return the values of `keys`, or all, from a file, a folder or standard input (`-`).
+
+    `form`: a key of `READERS`; None: by the content. Raises InvalidRequest. No error quotes
+    `source`: it may be a value that was typed in place of a file name. The limits on size and
+    number apply to each batch of an export, not to all of it.
+    """
+    if source != "-" and _is_folder(source):
+        if form is not None:
+            raise InvalidRequest("--from is for files; each file of a folder is one value")
+        if (Path(source) / INDEX).is_file():
+            return read_export_folder(Path(source), keys)
+        found = _read_folder(Path(source), keys)
+    else:
+        with _open_source(source) as file:
+            start = file.read(len(MAGIC))
+            if start == MAGIC and form is None:
+                return read_export_stream(start, file, keys)
+            content = _read_rest(start, file)
+        found = read_content(content, form, keys, Path(source).suffix.lower())
+    entries = list(islice(found, ENTRIES_LIMIT + 1))
+    if len(entries) > ENTRIES_LIMIT:
+        raise InvalidRequest(f"there are more than {ENTRIES_LIMIT:,} values; import them in parts")
+    return entries
+
+
+def _is_folder(source: str) -> bool:
+    try:
+        return Path(source).is_dir()
+    except (OSError, ValueError):  # too long for a path, or with a NUL
+        return False
+
+
+def _open_source(source: str) -> AbstractContextManager[BinaryIO]:
+    if source != "-":
+        return open_secret_file(source, "secrets")
+    if sys.stdin.isatty():
+        raise InvalidRequest("standard input is a terminal; name a file or use a pipe")
+    return nullcontext(sys.stdin.buffer)
+
+
+def _read_rest(start: bytes, file: BinaryIO) -> SecretBytes:
+    content = SecretBytes(start + file.read(FILE_LIMIT + 1 - len(start)))
+    if len(content) > FILE_LIMIT:
+        raise InvalidRequest(
+            f"the file has more than {FILE_LIMIT // 1024**2} MiB; is it the right one?"
+        )
+    return content
+
+
+def read_content(
+    content: SecretBytes, form: str | None, keys: Collection[str] = (), suffix: str = ""
+) -> Iterator[Entry]:
+    """Yield the chosen entries of a file, whose name ends in `suffix`; see `read_entries`."""
+    raw = content.reveal()
+    content.wipe()
+    if encryption := find_whole_encryption(raw):
+        raise encryption.refusal("the file")
+    text = _decode_text(raw)
+    # A file with encrypted values can also have plain ones, and these can be chosen.
+    encryption = find_encryption(text.encode())
+    is_empty = True
+    try:
+        for entry in _read_text(text, form, keys, suffix):
+            _refuse_encrypted(entry.value, f"the value in {entry.where}")
+            is_empty = False
+            yield entry
+    except InvalidRequest:
+        if encryption is None:
+            raise
+        raise encryption.refusal("the file") from None
+    if is_empty and encryption is not None:
+        raise encryption.refusal("the file")
+
+
+def _decode_text(raw: bytes) -> str:
+    try:
+        text = decoded(raw)
+    except InvalidRequest as error:
+        raise InvalidRequest(f"{error.message}, or {STORE_WHOLE_FILE}") from None
+    if "\0" in text:
+        raise InvalidRequest(f"the file contains NUL bytes; if it is no text, {STORE_WHOLE_FILE}")
+    return text
+
+
+def _read_text(text: str, form: str | None, keys: Collection[str], suffix: str) -> Iterator[Entry]:
+    detected = form or _detect_form(text)
+    if form is None and detected == "env" and suffix in _OTHER_FORMATS:
+        raise InvalidRequest(
+            f"by its name the file is {_OTHER_FORMATS[suffix]}, but this command reads .env files, "
+            f"folders, Kubernetes Secrets and Vault's JSON; {STORE_WHOLE_FILE}, or add --from env "
+            "if its quotes, backslashes and $ mean what they do in a .env file"
+        )
+    return READERS[detected](text, frozenset(keys))
+
+
+def _detect_form(text: str) -> str:
+    if _JSON.match(text):
+        return _detect_json_form(text)
+    start = _YAML_START.match(text)
+    first = start[1] if start else ""
+    is_manifest = first in {"apiVersion", "kind"} or (
+        first in _FIRST_MANIFEST_FIELDS and _MANIFEST_FIELD.search(text)
+    )
+    return "kubernetes" if is_manifest else "env"
+
+
+def _detect_json_form(text: str) -> str:
+    try:
+        document, _ = next(read_json_documents(text))
+    except InvalidRequest:
+        return "kubernetes" if '"apiVersion"' in text else "vault"  # YAML takes more than JSON
+    if isinstance(document, list):
+        document = document[0]
+    names = dict(document) if isinstance(document, JsonObject) else {}
+    return "kubernetes" if "apiVersion" in names or "kind" in names else "vault"
+
+
+def _refuse_encrypted(value: SecretBytes, what: str) -> None:
+    if encryption := find_encryption(value.reveal()):
+        raise encryption.refusal(what)
+
+
+def _read_folder(folder: Path, keys: Collection[str]) -> Iterator[Entry]:
+    """Yield the chosen files of a folder; hidden ones only if `keys` names them."""
+    inside = folder.resolve()
+    for path in sorted(folder.iterdir()):
+        if not is_chosen(path.name, keys):
+            continue
+        if path.name.startswith(".") and not keys:
+            # Kubernetes mounts a Secret with a folder `..data`, which is no file of the user's.
+            if path.is_file():
+                warn(
+                    f"{path.name} is hidden and left out; {STORE_WHOLE_FILE}, or import it by "
+                    "itself if it is a .env file"
+                )
+            continue
+        found = path.resolve()
+        if not found.is_relative_to(inside):
+            # A folder from elsewhere could name this operator's own keys.
+            raise InvalidRequest(f"{path.name} is a link out of the folder; put the file there")
+        if found.is_dir():
+            warn(f"{path.name} is a folder and left out; import it by itself")
+            continue
+        if not stat.S_ISREG(found.stat().st_mode):
+            raise InvalidRequest(f"{path.name} is not a file")
+        value = read_secret_file(str(found), VALUE_LIMIT, "secret")
+        _refuse_encrypted(value, path.name)
+        warn_of_additions(value, path.name)
+        yield Entry(path.name, path.name, value)

@@ -1,0 +1,294 @@
+"""`strongroom secret import`: plans an import, writes it, and reports each value by its place.
+
+The file and the secrets that the operator sees are checked before the first write. New secrets come
+first, and all have the same labels (except those of an export), so a request that is refused for
+them has changed nothing. A name that another team has is found only by its write. To complete an
+interrupted import, run it again: `marked_values` recognises the values that arrived.
+"""
+
+import shlex
+from argparse import Namespace
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from enum import StrEnum
+from typing import Final, NamedTuple, NotRequired, TypedDict
+
+from strongroom.cluster.cli.restrictions import require_confinement
+from strongroom.cluster.cli.secret_versions import warn_if_exposed
+from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.credentials import VALUE_LIMIT
+from strongroom.cluster.client.output import (
+    ExitCode,
+    cell,
+    clear_progress,
+    complain,
+    print_json,
+    say,
+    show_progress,
+    warn,
+)
+from strongroom.cluster.features.imports.entries import STORE_WHOLE_FILE, Entry
+from strongroom.cluster.features.imports.formats import read_entries
+from strongroom.cluster.features.imports.marked_values import MarkedValues, Value
+from strongroom.cluster.features.imports.ownership import explain_lacking_labels
+from strongroom.cluster.protocol.api import secrets as api
+from strongroom.cluster.protocol.errors import ClusterError, InvalidName, InvalidRequest
+from strongroom.cluster.protocol.ids import check_name
+
+_SHOWN: Final = 20
+"""The most problems that are printed."""
+
+
+class _Plan(StrEnum):
+    """What happens to a value, in the words of the report."""
+
+    CREATE = "new"
+    ROTATE = "changed"
+    KEEP = "unchanged"
+    SKIP = "empty, left out"
+
+
+_DONE: Final = {_Plan.CREATE: "created", _Plan.ROTATE: "rotated"}
+
+
+class _Step(NamedTuple):
+    name: str
+    entry: Entry
+    plan: _Plan
+
+
+class _ReportLine(TypedDict):
+    where: str
+    name: str
+    result: str
+    version: NotRequired[int]
+
+
+def run(args: Namespace) -> int:
+    """Import the values of a file, a folder or standard input."""
+    named = _named(args, read_entries(args.file, args.form, args.keys))
+    connection = connect(args)
+    if any(entry.confined_to for entry in named.values()):
+        require_confinement(connection)
+    values = MarkedValues(connection)
+    steps = _planned(connection, values, named, dict(args.label), rotate=args.rotate)
+    if args.dry_run:
+        _report(args, [_line(args, step, step.plan) for step in steps])
+        return ExitCode.DONE
+    steps.sort(key=lambda step: step.plan is not _Plan.CREATE)
+    return _write(args, values, steps)
+
+
+def secret_name(key: str, prefix: str = "", *, keep: bool = False) -> str:
+    """Return the secret's name for a name in a file: `DB_PASSWORD` becomes `db-password`.
+
+    `keep`: the name stays as it is. Raises InvalidName.
+    """
+    name = key if keep else key.removesuffix(".txt").lower().replace("_", "-").strip("-.")
+    return check_name(prefix + name)
+
+
+def _named(args: Namespace, entries: Sequence[Entry]) -> Mapping[str, Entry]:
+    """Return the entries by the secret's name; raise InvalidRequest for names and sizes."""
+    problems = []
+    named: dict[str, Entry] = {}
+    first_entries: dict[str, Entry] = {}
+    for entry in entries:
+        is_exported = entry.labels is not None
+        try:
+            name = secret_name(entry.key, args.prefix, keep=args.keep_names or is_exported)
+        except InvalidName:
+            problems.append(
+                f"{entry.where}: no secret can have its name; use 1 to 64 letters, digits, "
+                "'-', '_' and '.'"
+            )
+            continue
+        if len(entry.value) > VALUE_LIMIT:
+            problems.append(f"{entry.where}: the value has more than {VALUE_LIMIT:,} bytes")
+        # Managers ignore case in names.
+        first = first_entries.setdefault(name.lower(), entry)
+        if first is not entry:
+            problems.append(_describe_collision(name, first, entry))
+        named[name] = entry
+    found = {entry.key for entry in entries}
+    # By position: a mistyped command line may have a value in place of a KEY.
+    missing = [str(place) for place, key in enumerate(args.keys, 1) if key not in found]
+    if missing:
+        problems.append(
+            f"{len(missing)} of the KEYs to import are not in the file (KEY number "
+            f"{', '.join(missing)}); case matters, and a key of a Kubernetes Secret is written "
+            "SECRET-KEY, such as web-password"
+        )
+    _refuse(problems)
+    if not named:
+        raise InvalidRequest(
+            "the file has no values; if it is the right one, name its format with --from, or "
+            + STORE_WHOLE_FILE
+        )
+    return named
+
+
+def _describe_collision(name: str, first: Entry, second: Entry) -> str:
+    if first.namespace and second.namespace and first.namespace != second.namespace:
+        return (
+            f"{second.where}: namespace {second.namespace} gives {name} a value, as namespace "
+            f"{first.namespace} does; import each namespace by itself: `kubectl get secrets -n "
+            "NAMESPACE -o yaml | strongroom secret import - --prefix NAMESPACE-`"
+        )
+    other = "another entry there" if first.where == second.where else first.where
+    step = "keep one" if first.key == second.key else "keep one, or name one of them as KEY"
+    return f"{second.where}: gives {name} a value, as {other} does; {step}"
+
+
+def _refuse(problems: Sequence[str]) -> None:
+    if not problems:
+        return
+    for problem in problems[:_SHOWN]:
+        warn(problem)
+    more = len(problems) - _SHOWN
+    raise InvalidRequest(
+        f"nothing was imported; see the lines above{f' ({more} more are like them)' * (more > 0)}"
+    )
+
+
+def _planned(
+    connection: Connection,
+    values: MarkedValues,
+    named: Mapping[str, Entry],
+    labels: Mapping[str, str],
+    *,
+    rotate: bool,
+) -> list[_Step]:
+    """Return what to do with each value; raise InvalidRequest if a secret is in the way."""
+    existing = {
+        one["name"].lower(): one
+        for page in connection.pages(api.list_secrets())
+        for one in page["secrets"]
+    }
+    present = {
+        name: existing[name.lower()]
+        for name, entry in named.items()
+        if entry.value and name.lower() in existing
+    }
+    obstacles = {
+        name: _explain_foreign(there, named[name], labels)
+        or _explain_unconfined(there, named[name])
+        for name, there in present.items()
+    }
+    unchanged = values.find_unchanged(
+        (there, named[name].value) for name, there in present.items() if not obstacles[name]
+    )
+    steps, problems = [], []
+    for name, entry in named.items():
+        there = present.get(name)
+        if not entry.value:
+            steps.append(_Step(name, entry, _Plan.SKIP))
+        elif there is None:
+            steps.append(_Step(name, entry, _Plan.CREATE))
+        elif obstacles[name]:
+            problems.append(f"{entry.where}: {obstacles[name]}")
+        else:
+            step = _Step(there["name"], entry, _Plan.ROTATE)
+            if step.name in unchanged:
+                steps.append(step._replace(plan=_Plan.KEEP))
+                if there.get("must_rotate"):
+                    warn(f"secret {step.name} {there['must_rotate']}")
+            elif hook := _hook_of(there):
+                problems.append(f"{entry.where}: {step.name} is changed by its hook {hook} alone")
+            elif rotate:
+                steps.append(step)
+            else:
+                problems.append(
+                    f"{entry.where}: {step.name} exists already; --rotate gives it this value"
+                )
+    _refuse(problems)
+    return steps
+
+
+def _explain_foreign(secret: api.Secret, entry: Entry, given: Mapping[str, str]) -> str:
+    """Return why the secret that has an entry's name may be another team's, or ""."""
+    name, present = secret["name"], secret.get("labels", {})
+    wanted = {**(entry.labels or {}), **given}
+    reason = explain_lacking_labels(present, wanted)
+    step = f"label it with `strongroom secret label {name}`"
+    # An export has all labels of a secret, so there the lack of labels says something too.
+    if entry.labels is not None and present and not wanted:
+        reason = f"has the labels {cell(present)}, and the export has none"
+        step = "name one of them with --label"
+    return reason and (
+        f"{name} exists already and {reason}, so it may be another team's; import it under another "
+        f"name with --prefix, or if it is yours, {step}"
+    )
+
+
+def _explain_unconfined(secret: api.Secret, entry: Entry) -> str:
+    """Return why an existing secret could take a confined value to other nodes, or ""."""
+    name, lacking = secret["name"], set(entry.confined_to) - set(secret.get("confined_to", ()))
+    flags = " ".join(f"--confine {shlex.quote(one)}" for one in sorted(lacking))
+    return flags and (
+        f"{name} exists already, and is not confined as in the export; run `strongroom secret "
+        f"update {name} {flags}` first, or import it under another name with --prefix"
+    )
+
+
+def _hook_of(secret: api.Secret) -> str:
+    schedule = secret.get("schedule")
+    return schedule.get("hook", "") if schedule is not None else ""
+
+
+def _write(args: Namespace, values: MarkedValues, steps: Sequence[_Step]) -> int:
+    lines: list[_ReportLine] = []
+    code = ExitCode.DONE
+    written = [_value_of(args, step) for step in steps if step.plan in _DONE]
+    try:
+        with closing(values.store(written)) as responses:
+            for count, step in enumerate(steps, 1):
+                if step.plan not in _DONE:
+                    lines.append(_line(args, step, step.plan))
+                    continue
+                show_progress(f"storing {count} of {len(steps)}")
+                if (response := next(responses)) is None:
+                    # Its labels hide it from this operator.
+                    code = complain(
+                        f"{step.entry.where}: {step.name} exists already, for another team, and is "
+                        "left out; to import it under another name, name only its KEY and add "
+                        "--prefix"
+                    )
+                    continue
+                warn_if_exposed(response)
+                lines.append(_line(args, step, _DONE[step.plan], response["version"]))
+    except ClusterError:
+        if any("version" in line for line in lines):
+            warn("the import is incomplete; run the same command again for the rest")
+        raise
+    finally:
+        clear_progress()
+        _report(args, lines)
+    rotated = sum(step.plan is _Plan.ROTATE for step in steps)
+    if rotated and args.format == "table" and not args.quiet:
+        say("the nodes are getting the new versions; see `strongroom rollout ls`")
+    return code
+
+
+def _value_of(args: Namespace, step: _Step) -> Value:
+    entry, given = step.entry, dict(args.label)
+    exported = (pair for pair in (entry.labels or {}).items() if pair[0] not in given)
+    labels = [f"{key}={item}" for key, item in (*exported, *args.label)]
+    return Value(step.name, entry.value, step.plan is _Plan.CREATE, labels, entry.confined_to)
+
+
+def _line(args: Namespace, step: _Step, result: str, version: int | None = None) -> _ReportLine:
+    """Return a line of the report, and print it at once if it is no JSON."""
+    if args.quiet:
+        say(step.name)
+    elif args.format == "table":
+        # An empty variable may be the end of an unquoted value in base64.
+        name = "" if step.plan is _Plan.SKIP else f"{step.name} "
+        say(f"{step.entry.where}: {name}{result}")
+    line: _ReportLine = {"where": step.entry.where, "name": step.name, "result": result}
+    return line if version is None else {**line, "version": version}
+
+
+def _report(args: Namespace, lines: Sequence[_ReportLine]) -> None:
+    if args.format == "json" and not args.quiet:
+        print_json(lines)

@@ -1,0 +1,222 @@
+"""Reads Kubernetes Secrets in YAML or JSON: `kubectl get secrets -o yaml`, or a manifest.
+
+The YAML is only composed to nodes, not constructed: nodes know their lines, and an alias is not a
+copy. Reading through an alias still costs time and memory, so all that is read counts against a
+limit. Objects of other kinds are ignored.
+"""
+
+import json
+import re
+import string
+from base64 import b64decode
+from collections.abc import Collection, Iterator
+from itertools import islice
+from typing import Final
+
+import yaml
+
+from strongroom.cluster.features.imports.encrypted import SOPS
+from strongroom.cluster.features.imports.entries import (
+    EXPANDED_LIMIT,
+    Entry,
+    is_chosen,
+    read_json_documents,
+)
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+NODES_LIMIT: Final = 400_000
+"""A node takes some 400 bytes of memory, and can have two in the file."""
+
+_LOADER: Final = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
+"""libyaml is ten times faster and bounds the depth."""
+_TEXT: Final = "tag:yaml.org,2002:str"
+_NULL: Final = "tag:yaml.org,2002:null"
+_MERGE: Final = "tag:yaml.org,2002:merge"
+_NODE_COST: Final = 16
+"""What visiting a node counts against `EXPANDED_LIMIT`, besides its text."""
+_ITEM_KINDS: Final = {"SecretList": "Secret", "SealedSecretList": "SealedSecret"}
+"""The API omits the kind of the items in these lists."""
+_NAMESPACE: Final = re.compile(r"[a-z0-9-]{1,63}")
+_JSON_STRING: Final = re.compile(r'"(?:[^"\\]|\\.)*+"')
+_NOT_PLAIN: Final = re.compile(r'[^ -~]|["\\]')
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
+
+
+def read_kubernetes(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
+    """Yield the chosen values of all Secrets, named SECRET-KEY. Raises InvalidRequest."""
+    reader = _Reader(keys)
+    for document, first_line in _split_documents(text):
+        reader.first_line = first_line
+        for node in _compose(document, first_line):
+            yield from reader.read_document(node)
+
+
+def _split_documents(text: str) -> Iterator[tuple[str, int]]:
+    """Yield YAML texts with their first lines: one for each JSON document, or else the text."""
+    try:
+        places = [place for _, place in islice(read_json_documents(text), NODES_LIMIT)]
+    except InvalidRequest:
+        yield text, 1
+        return
+    if len(places) == NODES_LIMIT:
+        raise _too_many_nodes()
+    line, counted = 1, 0
+    for place in places:
+        line += text.count("\n", counted, place.start)
+        counted = place.start
+        yield _JSON_STRING.sub(_as_yaml_string, text[place]), line
+
+
+def _as_yaml_string(found: re.Match[str]) -> str:
+    """Rewrite a JSON string: YAML has no surrogate pairs, and folds Unicode's line breaks."""
+    text = json.loads(found[0])
+    if _SURROGATE.search(text):
+        return '!invalid ""'
+    return '"' + _NOT_PLAIN.sub(lambda one: f"\\U{ord(one[0]):08x}", text) + '"'
+
+
+def _compose(text: str, first_line: int) -> list[yaml.Node]:
+    try:
+        if len(text) > NODES_LIMIT and any(islice(yaml.parse(text, _LOADER), NODES_LIMIT, None)):
+            raise _too_many_nodes()
+        return list(yaml.compose_all(text, Loader=_LOADER))
+    except yaml.MarkedYAMLError as error:
+        mark = error.problem_mark or error.context_mark
+        where = f"line {mark.line + first_line}" if mark is not None else "the file"
+        raise InvalidRequest(f"{where} is not valid YAML") from None
+    except (yaml.YAMLError, RecursionError):
+        raise InvalidRequest("the file is not valid YAML") from None
+
+
+def _too_many_nodes() -> InvalidRequest:
+    return InvalidRequest(f"the file has more than {NODES_LIMIT:,} fields; import it in parts")
+
+
+class _Reader:
+    """Finds the chosen values in the documents of one file."""
+
+    def __init__(self, keys: Collection[str]) -> None:
+        self.first_line = 1
+        """The line of the file at which the nodes' own line numbers start."""
+        self._keys = keys
+        self._bytes_left = EXPANDED_LIMIT
+
+    def read_document(self, document: yaml.Node) -> Iterator[Entry]:
+        pending = [(document, "")]
+        seen_lists: set[yaml.Node] = set()  # a list can contain itself
+        while pending:
+            node, implied_kind = pending.pop()
+            fields = self._read_fields(node)
+            kind = _scalar(fields.get("kind")) or implied_kind
+            items = fields.get("items", node)
+            if not isinstance(items, yaml.SequenceNode):
+                yield from self._read_object(node, kind, fields)
+            elif items not in seen_lists:
+                seen_lists.add(items)
+                item_kind = _ITEM_KINDS.get(kind, "")
+                pending += [(item, item_kind) for item in reversed(items.value)]
+
+    def _read_object(
+        self, node: yaml.Node, kind: str, fields: dict[str, yaml.Node]
+    ) -> Iterator[Entry]:
+        if "sops" in fields and not self._keys:
+            raise SOPS.refusal(f"the object in {self._where(node)}")
+        if kind not in {"Secret", "SealedSecret"}:
+            has_values = "stringData" in fields or ("data" in fields and kind in {"", "secret"})
+            if has_values and not self._keys:
+                raise InvalidRequest(
+                    f"the object in {self._where(node)} has values, but not `kind: Secret`; "
+                    "correct its kind, or name the KEYs to import"
+                )
+            return
+        metadata = self._read_fields(fields.get("metadata"))
+        name = _scalar(metadata.get("name"))
+        self._count(len(name))
+        prefix = f"{name}-" if name else ""
+        if kind == "SealedSecret":
+            sealed = self._read_fields(fields.get("spec")).get("encryptedData")
+            if self._choose_values(sealed, prefix) or not self._keys:
+                raise InvalidRequest(
+                    f"the object in {self._where(node)} is a SealedSecret, which is encrypted; "
+                    "import the Secret that the cluster made of it: `kubectl get secret NAME -o "
+                    "yaml | strongroom secret import -`; to import only the other Secrets of this "
+                    "file, name their KEYs"
+                )
+            return
+        namespace = _scalar(metadata.get("namespace"))
+        namespace = namespace if _NAMESPACE.fullmatch(namespace) else ""
+        encoded = self._choose_values(fields.get("data"), prefix)
+        plain = self._choose_values(fields.get("stringData"), prefix)
+        for key, item in {**encoded, **plain}.items():
+            where = self._where(item)
+            value = _read_text(item, where).encode()
+            self._count(len(value))
+            value = value if key in plain else _decode_base64(value, where)
+            yield Entry(where, key, SecretBytes(value), namespace)
+
+    def _choose_values(self, node: yaml.Node | None, prefix: str) -> dict[str, yaml.Node]:
+        is_usable = node is None or node.tag == _NULL or isinstance(node, yaml.MappingNode)
+        if node is not None and not is_usable and not self._keys:
+            raise InvalidRequest(f"the data in {self._where(node)} is not a mapping of KEY: VALUE")
+        return self._read_fields(node, prefix, self._keys)
+
+    def _read_fields(
+        self, node: yaml.Node | None, prefix: str = "", keys: Collection[str] = ()
+    ) -> dict[str, yaml.Node]:
+        """Return the chosen fields of a mapping, with merged ones (`<<`); other nodes have none."""
+        fields: dict[str, yaml.Node] = {}
+        pending = [node]
+        while pending:
+            mapping = pending.pop()
+            self._count(0)
+            if not isinstance(mapping, yaml.MappingNode):
+                continue
+            own: set[str] = set()
+            for key, value in mapping.value:
+                self._count(len(prefix) + len(key.value))
+                name = prefix + _scalar(key)
+                if key.tag == _MERGE:
+                    merged = value.value if isinstance(value, yaml.SequenceNode) else [value]
+                    self._count(len(merged) * _NODE_COST)
+                    pending += reversed(merged)
+                elif is_chosen(name, keys):
+                    if not isinstance(key, yaml.ScalarNode) or name in own:
+                        raise InvalidRequest(
+                            f"the key in {self._where(key)} is there twice, or is no text; keep one"
+                        )
+                    own.add(name)
+                    fields.setdefault(name, value)
+        return fields
+
+    def _count(self, size: int) -> None:
+        self._bytes_left -= _NODE_COST + size
+        if self._bytes_left < 0:
+            raise InvalidRequest(
+                f"the file's aliases expand to more than {EXPANDED_LIMIT // 1024**2} MiB; is it "
+                "the right one?"
+            )
+
+    def _where(self, node: yaml.Node) -> str:
+        return f"line {node.start_mark.line + self.first_line}"
+
+
+def _scalar(node: yaml.Node | None) -> str:
+    return str(node.value) if isinstance(node, yaml.ScalarNode) else ""
+
+
+def _read_text(node: yaml.Node, where: str) -> str:
+    if node.tag == _NULL:
+        return ""
+    if not isinstance(node, yaml.ScalarNode) or node.tag != _TEXT:
+        raise InvalidRequest(f"the value in {where} is not text; put it in quotes")
+    return str(node.value)
+
+
+def _decode_base64(value: bytes, where: str) -> bytes:
+    try:
+        return b64decode(value.translate(None, string.whitespace.encode()), validate=True)
+    except ValueError:
+        raise InvalidRequest(
+            f"the value in {where} is not base64; plain text belongs in `stringData`, not in `data`"
+        ) from None

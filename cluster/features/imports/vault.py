@@ -1,0 +1,61 @@
+"""Reads what `vault kv get -format=json` and `bao kv get -format=json` print, for KV 1 and 2."""
+
+from collections.abc import Collection, Iterator
+
+from strongroom.cluster.features.imports.entries import (
+    STORE_WHOLE_FILE,
+    Entry,
+    JsonObject,
+    is_chosen,
+    read_json_documents,
+)
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+
+def read_vault(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
+    """Yield the chosen fields of each secret. Raises InvalidRequest."""
+    documents = (document for document, _ in read_json_documents(text))
+    fields = (field for document in documents for field in _secret_fields(document))
+    for number, (key, value) in enumerate(fields, 1):
+        if is_chosen(key, keys):
+            yield Entry(f"field {number}", key, SecretBytes(_encode_value(value, number)))
+
+
+def _secret_fields(document: object) -> JsonObject:
+    fields = _get_field(document, "data")
+    is_kv_2 = isinstance(fields, JsonObject) and "data" in dict(fields)
+    if is_kv_2 and isinstance(_get_field(fields, "metadata"), JsonObject):
+        fields = _get_field(fields, "data")
+    if not isinstance(fields, JsonObject):
+        raise InvalidRequest(
+            "the JSON contains no secret; take the output of `vault kv get -format=json PATH`, or "
+            + STORE_WHOLE_FILE
+        )
+    return fields
+
+
+def _get_field(parent: object, name: str) -> object:
+    found = [item for key, item in parent if key == name] if isinstance(parent, JsonObject) else []
+    if len(found) > 1:
+        raise InvalidRequest(f"the JSON has the field `{name}` twice; keep one")
+    return found[0] if found else None
+
+
+def _encode_value(value: object, number: int) -> bytes:
+    """Return a value as `vault kv get -field` prints it."""
+    match value:
+        case None:
+            return b""
+        case str():
+            try:
+                return value.encode()
+            except UnicodeEncodeError:  # half of a pair of \\u escapes
+                raise InvalidRequest(f"field {number} is not valid text") from None
+        case bool():
+            return b"true" if value else b"false"
+        case _:
+            raise InvalidRequest(
+                f"field {number} contains fields itself; store it as JSON with "
+                "`strongroom secret create`, and name the other KEYs to import"
+            )

@@ -1,0 +1,68 @@
+"""The form of `node evict`, which first shows what the eviction would rotate."""
+
+from typing import Final
+
+from strongroom.cluster.client import cautions
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.forms.form import (
+    Entries,
+    FieldError,
+    Form,
+    Outcome,
+    Submission,
+    require_offer,
+)
+from strongroom.cluster.features.ui.forms.offers import Offers
+from strongroom.cluster.protocol.api import exposure as api
+from strongroom.cluster.protocol.ids import check_name
+
+
+def _preview(exposure: api.NodeExposure) -> list[api.EvictionPreview]:
+    if "eviction" in exposure:
+        return exposure["eviction"]
+    # An older manager has no preview, and does not tell which secrets rotate by themselves.
+    live: dict[str, set[int]] = {}
+    for row in exposure["receipts"]:
+        if row["live"] and not row.get("config"):
+            live.setdefault(row["secret"], set()).add(row["version"])
+    return [{"secret": name, "versions": sorted(live[name]), "rotates": False} for name in live]
+
+
+def _state(exposure: api.NodeExposure) -> str:
+    """Return what changes with the node behind the name, and with the secrets that it has."""
+    previewed = frozenset((one["secret"], one["rotates"]) for one in _preview(exposure))
+    return f"{exposure['id']}.{hash(previewed)}"
+
+
+def _view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+    require_offer(offers.is_admin())
+    exposure = client.send(api.show_node_exposure(check_name(entries.text("node"))))
+    return {
+        "exposure": exposure,
+        "preview": _preview(exposure),
+        "warnings": [*cautions.of_removed_secrets(exposure), *cautions.of_lost_records(exposure)],
+        "seen": _state(exposure),
+        "defaults": {"rotate": "yes"},
+    }
+
+
+def _words(entries: Entries) -> list[str]:
+    rotate = ["--rotate"] if entries.text("rotate") == "yes" else []
+    return ["node", "evict", entries.text("node"), *rotate]
+
+
+def _evict(submission: Submission) -> Outcome:
+    entries = submission.entries
+    exposure = submission.connection.send(api.show_node_exposure(check_name(entries.text("node"))))
+    name = exposure["name"]
+    submission.require_unchanged(f"node {name}, or the list of its secrets,", _state(exposure))
+    if entries.text("confirm") != name:
+        raise FieldError("confirm", f"to evict this node, type {name}")
+    body = api.Eviction(rotate=entries.text("rotate") == "yes")
+    report = submission.change(api.evict_node(entries.text("node"), body=body))
+    warnings = [*cautions.of_damage(report), *cautions.of_removed_secrets(exposure)]
+    warnings += cautions.of_lost_records(report)
+    return Outcome(f"Node {name} evicted", warnings=warnings, eviction=report)
+
+
+FORMS: Final = (Form("evict", "/nodes", _view, _words, _evict),)

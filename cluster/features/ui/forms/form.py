@@ -1,0 +1,155 @@
+"""What a form is: what was entered, what was wrong with it, and what came of it."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Final, NamedTuple, TypeVar
+
+from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.forms.offers import Offers
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.exposure import EvictionReport
+from strongroom.cluster.protocol.api.rotations import RotationStarted
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    InvalidRequest,
+    MalformedMessage,
+    PermissionDenied,
+)
+from strongroom.cluster.protocol.labels import check_labels
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+R = TypeVar("R")
+
+WHOLE_FORM: Final = ""
+"""In place of a field's name, for an error that concerns no single field."""
+_DIGITS: Final = 9
+
+
+class FieldError(InvalidRequest):
+    """An error that the form shows beside a field."""
+
+    def __init__(self, name: str, message: str) -> None:
+        super().__init__(message)
+        self.name = name
+
+
+@contextmanager
+def beside(name: str, *kinds: type[ClusterError], about: str = "") -> Iterator[None]:
+    """Assign errors of these kinds, by default InvalidRequest, to a field.
+
+    `about`: only errors whose message contains this text.
+    """
+    try:
+        yield
+    except (FieldError, MalformedMessage):  # the latter is no fault of an entry
+        raise
+    except ClusterError as error:
+        if not isinstance(error, kinds or InvalidRequest) or about not in error.message:
+            raise
+        raise FieldError(name, error.message) from None
+
+
+@dataclass(frozen=True, slots=True)
+class Entries:
+    """The fields of a form, except for a secret's value."""
+
+    texts: Mapping[str, str]
+
+    def text(self, name: str, default: str = "") -> str:
+        """Return a field without the blanks around it."""
+        return self.texts.get(name, default).strip()
+
+    def lines(self, name: str) -> list[str]:
+        """Return the lines of a field that are not empty, each once."""
+        stripped = (line.strip() for line in self.text(name).splitlines())
+        return [line for line in dict.fromkeys(stripped) if line]
+
+    def required(self, name: str, advice: str) -> str:
+        """Return a field. Raises FieldError with `advice` if it is empty."""
+        if not self.text(name):
+            raise FieldError(name, advice)
+        return self.text(name)
+
+    def number(self, name: str) -> int | None:
+        """Return a whole number, or None for an empty field. Raises FieldError."""
+        text = self.text(name)
+        if text and not (text.isascii() and text.isdecimal() and len(text) <= _DIGITS):
+            raise FieldError(name, "enter a whole number")
+        return int(text) if text else None
+
+    def labels(self) -> dict[str, str]:
+        """Return the field `labels`. Raises FieldError."""
+        labels: dict[str, str] = {}
+        for line in self.lines("labels"):
+            key, equals, value = line.partition("=")
+            if not equals or key in labels:
+                raise FieldError("labels", "write one KEY=VALUE on each line, and each key once")
+            labels[key] = value
+        with beside("labels"):
+            return check_labels(labels)
+
+    def flags(self, flag: str, name: str) -> list[str]:
+        """Return the words of a command for a field with one value on each line."""
+        return [word for line in self.lines(name) for word in (flag, line)]
+
+
+@dataclass(frozen=True, slots=True)
+class Submission:
+    """A form that was sent."""
+
+    entries: Entries
+    values: dict[str, SecretBytes]
+    """Wiped when the submission ends."""
+    connection: Connection
+    request_id: str
+
+    def change(self, request: ApiRequest[R]) -> R:
+        """Send the form's one write."""
+        return self.connection.send(request, request_id=self.request_id)
+
+    def require_unchanged(self, what: str, state: str) -> None:
+        """Raise FieldError unless an object is in the state that the form showed."""
+        if self.entries.text("seen") != state:
+            raise FieldError(
+                WHOLE_FORM,
+                f"{what} has changed since you opened this form, so nothing was done; the form "
+                "now shows the present state: check it, and send it again",
+            )
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """A change that the managers have accepted."""
+
+    heading: str
+    secret: str = ""
+    service: str = ""
+    warnings: Sequence[str] = ()
+    notes: Sequence[str] = ()
+    rollout: str | None = None
+    rotation: RotationStarted | None = None
+    eviction: EvictionReport | None = None
+    words: Sequence[str] = ()
+    """Of the command that does the same."""
+
+
+class Form(NamedTuple):
+    """A form at /edit/NAME, whose template is forms/NAME.html."""
+
+    name: str
+    tab: str
+    """The path of the tab that it belongs to."""
+    view: Callable[[PageClient, Offers, Entries], dict[str, object]]
+    """Returns the template's values. `seen`: the state that `submit` requires. `defaults`: the
+    entries of a form that was just opened."""
+    words: Callable[[Entries], list[str]]
+    """Returns the command that does the same, with placeholders for empty fields."""
+    submit: Callable[[Submission], Outcome]
+
+
+def require_offer(is_offered: bool) -> None:
+    """Raise PermissionDenied in place of a form that the managers would refuse."""
+    if not is_offered:
+        raise PermissionDenied

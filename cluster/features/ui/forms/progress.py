@@ -1,0 +1,95 @@
+"""The page after a submission: follows the change to the nodes, as the command does."""
+
+from typing import Final, NamedTuple
+
+from strongroom.cluster.client import cautions, rotation_report
+from strongroom.cluster.client.rollout_report import describe_no_tasks, describe_reach
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.forms.form import Outcome
+from strongroom.cluster.protocol.api import rotations
+from strongroom.cluster.protocol.api.exposure import show_node_exposure
+from strongroom.cluster.protocol.api.rollouts import RolloutProgress, inspect_rollout
+from strongroom.cluster.protocol.api.services import list_tasks
+
+ROWS: Final = 50
+
+
+class Line(NamedTuple):
+    """A statement about a change."""
+
+    tone: str
+    """`good`, `bad`, or `warn` for what is unfinished or needs attention."""
+    text: str
+
+
+def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
+    """Return the present state of a change, for forms/done.html."""
+    lines: list[Line] = []
+    shown: dict[str, object] = {"lines": lines}
+    rollout_id = outcome.rollout
+    if outcome.eviction is not None:
+        exposure = client.send(show_node_exposure(outcome.eviction["id"]))
+        wipe = cautions.describe_wipe(exposure)
+        lines.append(Line("good", "the node gets no more secrets and cannot reconnect"))
+        lines.append(Line("good" if cautions.has_wiped(exposure) else "warn", wipe))
+        shown["exposure"] = exposure
+    if outcome.rotation is not None:
+        requested = outcome.rotation.get("requested_operation") or ""
+        status = client.send(rotations.inspect_rotation(outcome.secret, operation=requested))
+        lines += describe_rotation(outcome.rotation, status)
+        own = rotation_report.own_rotation(status, outcome.rotation)
+        rollout_id = own.get("rollout") if own else None
+    if rollout_id is not None:
+        rollout = client.send(inspect_rollout(rollout_id))
+        lines.insert(0, describe_rollout(rollout))
+        if outcome.service and (waiting := client.send(list_tasks(outcome.service)).get("waiting")):
+            lines.append(Line("warn", waiting))
+        targets = sorted(rollout["targets"], key=lambda one: (not one["error"], bool(one["at"])))
+        shown |= {"rollout": rollout, "targets": targets[:ROWS]}
+    return shown
+
+
+def describe_rollout(rollout: RolloutProgress) -> Line:
+    """Return how far a change has come, and the next step if it has stopped."""
+    total, nodes = rollout["total"], describe_reach(rollout)
+    state, reason = rollout.get("state", "finished"), rollout.get("reason")
+    if not rollout["done"]:
+        so_far = f"delivering: on {nodes} so far"
+        return Line("warn", so_far if total else "stored, but no node has it yet")
+    if rollout.get("superseded_by"):
+        return Line("bad", "a newer change superseded this one before it was on every node")
+    if state == "paused":
+        resume = f"continue it with `strongroom rollout resume {rollout['id']}`"
+        back = f", or roll it back with `strongroom rollout rollback {rollout['id']}`"
+        back = back if rollout.get("can_go_back") else ""
+        return Line("bad", f"the rollout is paused on {nodes}: {reason}; {resume}{back}")
+    if state != "finished":
+        ended = "was rolled back" if state == "rolled_back" else f"ended as {state} on {nodes}"
+        return Line("bad", f"the rollout {ended}: {reason}")
+    if reason:
+        return Line("warn", f"on {nodes}; {reason}; these get it when they reconnect")
+    return Line("good", f"arrived on {nodes}" if total else describe_no_tasks(rollout))
+
+
+def describe_rotation(
+    started: rotations.RotationStarted, status: rotations.RotationStatus
+) -> list[Line]:
+    """Return the state of a rotation to a generated value, and of its revocations."""
+    see = f"see `strongroom secret rotation {started['name']}`"
+    rotation = rotation_report.own_rotation(status, started)
+    if rotation is None:
+        if rotation_report.is_still_queued(status, started):
+            queue = rotation_report.describe_queue(started["name"], started)
+            return [Line("warn", f"the value is not replaced yet: the rotation is queued {queue}")]
+        return [Line("warn", f"the result is not known, because a later rotation followed; {see}")]
+    error = rotation.get("error")
+    if rotation["step"] == "failed":
+        return [Line("bad", f"the rotation failed: {error}; {see}")]
+    if not rotation["settled"]:
+        why = f"; last error: {error}; {see}" if error else ""
+        return [Line("warn", f"the rotation is in step {rotation['step']}{why}")]
+    since = str(started.get("requested_at") or rotation.get("started_at"))
+    revoked = rotation_report.revoked_since(status, since)
+    result = rotation_report.describe_result("primary", status, rotation, revoked)
+    remains = rotation_report.describe_remains(status, rotation, revoked)
+    return [*(Line("good", text) for text in result), *(Line("warn", text) for text in remains)]

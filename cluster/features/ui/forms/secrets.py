@@ -1,0 +1,172 @@
+"""The forms of `secret create`, `secret rotate` and `secret rollback`."""
+
+from typing import Final
+
+from strongroom.cluster.client import cautions
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.forms import values
+from strongroom.cluster.features.ui.forms.form import (
+    Entries,
+    FieldError,
+    Form,
+    Outcome,
+    Submission,
+    beside,
+    require_offer,
+)
+from strongroom.cluster.features.ui.forms.offers import Offers
+from strongroom.cluster.protocol.api import rotations
+from strongroom.cluster.protocol.api import secrets as api
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    Conflict,
+    InvalidRequest,
+    PermissionDenied,
+    VersionNotFound,
+)
+from strongroom.cluster.protocol.ids import check_name
+
+
+def _new_view(_client: PageClient, offers: Offers, _entries: Entries) -> dict[str, object]:
+    require_offer(offers.may_create())
+    return {"defaults": {"labels": offers.suggested_label()}}
+
+
+def _new_words(entries: Entries) -> list[str]:
+    name, labels = entries.text("name") or "NAME", entries.flags("--label", "labels")
+    return ["secret", "create", name, *values.value_words(entries), *labels]
+
+
+def _create(submission: Submission) -> Outcome:
+    entries = submission.entries
+    with beside("name"):
+        name = check_name(entries.required("name", "enter a name"))
+    labels = entries.labels()
+    warnings: list[str] = []
+    notes: list[str] = []
+    if values.is_generated(entries):
+        recipe = api.GeneratedSecret(
+            generator=values.kind_of(entries), length=values.length_of(entries) or 0
+        ).without_defaults()
+        body = api.GeneratedSecret(
+            generator=recipe.generator, labels=labels, terms=api.VersionTerms()
+        ).over(recipe)
+        request, checked = api.generate_secret(name, body=body), "length"
+    else:
+        value, warnings, notes = values.given_value(submission)
+        label = [f"{key}={item}" for key, item in labels.items()]
+        request, checked = api.create_secret(body=value, name=name, label=label), "source"
+    with beside("name", AlreadyExists), beside("labels", PermissionDenied), beside(checked):
+        response = submission.change(request)
+    warnings += cautions.of_exposed_value(response)
+    return Outcome(f"Secret {name} created", secret=name, warnings=warnings, notes=notes)
+
+
+def _state(secret: api.Secret) -> str:
+    """Return what changes with each rotation and rollback, and if the secret is created anew."""
+    newest = max(one["number"] for one in secret["versions"])
+    return f"{secret['id']}.{_primary(secret)['number']}.{newest}"
+
+
+def _primary(secret: api.Secret) -> api.Version:
+    return next(one for one in secret["versions"] if one["state"] == "primary")
+
+
+def _secret_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+    secret = client.send(api.inspect_secret(check_name(entries.text("secret"))))
+    require_offer(offers.may("control", secret["labels"]))
+    generated = {"source": "generated", "kind": values.SCHEDULE}
+    return {
+        "secret": secret,
+        "primary": _primary(secret),
+        "seen": _state(secret),
+        "defaults": generated if secret.get("schedule") else {},
+    }
+
+
+def _unchanged_secret(submission: Submission) -> str:
+    """Return the name of the form's secret. Raises FieldError if its value was changed since."""
+    name = check_name(submission.entries.text("secret"))
+    secret = submission.connection.send(api.inspect_secret(name))
+    submission.require_unchanged(f"secret {name}", _state(secret))
+    return name
+
+
+def _rotate_words(entries: Entries) -> list[str]:
+    overlap = ["--overlap", "0s"] if entries.text("urgent") else []
+    return ["secret", "rotate", entries.text("secret"), *values.value_words(entries), *overlap]
+
+
+def _rotate(submission: Submission) -> Outcome:
+    entries = submission.entries
+    name = _unchanged_secret(submission)
+    overlap_s = 0.0 if entries.text("urgent") else None
+    if values.is_generated(entries):
+        return _rotate_to_generated(submission, name, overlap_s)
+    value, warnings, notes = values.given_value(submission)
+    response = submission.change(api.rotate_secret(name, body=value, overlap_s=overlap_s))
+    return Outcome(
+        f"Secret {name} rotated to version {response['version']}",
+        secret=name,
+        warnings=[
+            *warnings,
+            *cautions.of_skipped_hook(response),
+            *cautions.of_exposed_value(response),
+        ],
+        notes=notes,
+        rollout=response["rollout"],
+    )
+
+
+def _rotate_to_generated(submission: Submission, name: str, overlap_s: float | None) -> Outcome:
+    body = rotations.RotationDraft(overlap_s=overlap_s)
+    if (kind := values.kind_of(submission.entries)) != values.SCHEDULE:
+        body = rotations.RotationDraft(generator=kind).over(body)
+    if (length := values.length_of(submission.entries)) is not None:
+        body = rotations.RotationDraft(length=length).over(body)
+    with beside("kind" if length is None else "length", InvalidRequest):
+        started = submission.change(rotations.start_rotation(name, body=body.without_nulls()))
+    return Outcome(f"Rotation of secret {name}", secret=name, rotation=started)
+
+
+def _roll_back_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+    shown = _secret_view(client, offers, entries)
+    versions = client.send(api.list_versions(entries.text("secret")))["versions"]
+    earlier = [
+        one
+        for one in reversed(versions)
+        if one["value"] == "kept" and one["state"] in {"active", "retired"}
+    ]
+    # Only a version without a known fault is selected in advance.
+    sound = (
+        str(one["number"])
+        for one in earlier
+        if not (one.get("taken_back") or one.get("exposed_at") or one.get("revocation") == "done")
+    )
+    return {**shown, "earlier": earlier, "defaults": {"version": next(sound, "")}}
+
+
+def _roll_back_words(entries: Entries) -> list[str]:
+    return ["secret", "rollback", entries.text("secret"), "--to", entries.text("version") or "N"]
+
+
+def _roll_back(submission: Submission) -> Outcome:
+    name = _unchanged_secret(submission)
+    version = submission.entries.number("version")
+    if version is None:
+        raise FieldError("version", "choose a version")
+    with beside("version", Conflict, VersionNotFound, PermissionDenied):
+        response = submission.change(api.roll_back_secret(name, body=api.Rollback(version=version)))
+    return Outcome(
+        f"Secret {name} rolled back from version {response['from_version']} to {version}",
+        secret=name,
+        warnings=list(cautions.of_rollback(response)),
+        rollout=response["rollout"],
+    )
+
+
+FORMS: Final = (
+    Form("new-secret", "/secrets", _new_view, _new_words, _create),
+    Form("rotate", "/secrets", _secret_view, _rotate_words, _rotate),
+    Form("roll-back", "/secrets", _roll_back_view, _roll_back_words, _roll_back),
+)

@@ -1,0 +1,226 @@
+"""The forms of `service create`, `update --secret-add`, `update --secret-rm` and `rollback`.
+
+An update is made to the spec as it is when the form is sent, and names that spec's number, so it
+keeps what a colleague changed meanwhile.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from strongroom.cluster.client.service_changes import references_of, update_request
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.forms.form import (
+    Entries,
+    FieldError,
+    Form,
+    Outcome,
+    Submission,
+    beside,
+    require_offer,
+)
+from strongroom.cluster.features.ui.forms.offers import Offers
+from strongroom.cluster.protocol.api import services as api
+from strongroom.cluster.protocol.api.secrets import list_secrets
+from strongroom.cluster.protocol.api.service_specs import Reference, ReferenceDraft, ServiceDraft
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    InvalidName,
+    InvalidReference,
+    PermissionDenied,
+    ServiceNotFound,
+)
+from strongroom.cluster.protocol.ids import check_name, check_service_name, check_target
+
+CHOICES: Final = 500
+"""The most names that a field suggests; others can be typed."""
+CHECKBOXES: Final = 40
+
+
+def _usable_secrets(client: PageClient, offers: Offers, most: int) -> tuple[list[str], bool]:
+    """Return the first names, and whether there are more."""
+    page = client.send(list_secrets(limit=most))
+    names = [one["name"] for one in page["secrets"] if offers.may("use", one["labels"])]
+    return names, page.get("next") is not None
+
+
+def _new_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+    require_offer(offers.may_create())
+    names, has_more = _usable_secrets(client, offers, CHECKBOXES)
+    return {
+        "secrets": list(dict.fromkeys((*entries.lines("secret"), *names))),
+        "has_more": has_more,
+        "defaults": {"labels": offers.suggested_label(), "replicas": "1"},
+    }
+
+
+def _chosen_secrets(entries: Entries) -> list[str]:
+    return list(dict.fromkeys((*entries.lines("secret"), *entries.lines("more_secrets"))))
+
+
+def _is_global(entries: Entries) -> bool:
+    return entries.text("mode") == "global"
+
+
+def _new_words(entries: Entries) -> list[str]:
+    return [
+        *("service", "create", entries.text("name") or "NAME"),
+        *(word for name in _chosen_secrets(entries) for word in ("--secret", name)),
+        *(["--global"] if _is_global(entries) else entries.flags("--replicas", "replicas")),
+        *entries.flags("--constraint", "constraints"),
+        *entries.flags("--label", "labels"),
+    ]
+
+
+def _create(submission: Submission) -> Outcome:
+    entries = submission.entries
+    with beside("name"):
+        name = check_service_name(entries.required("name", "enter a name"))
+    body = ServiceDraft(
+        name=name,
+        references=tuple(ReferenceDraft(source=one) for one in _chosen_secrets(entries)),
+        constraints=tuple(entries.lines("constraints")),
+        labels=entries.labels(),
+    ).without_defaults()
+    if _is_global(entries):
+        body = ServiceDraft(global_=True).over(body)
+    elif (replicas := entries.number("replicas")) is not None:
+        body = ServiceDraft(global_=False, replicas=replicas).over(body)
+    with (
+        beside("labels", PermissionDenied),
+        beside("name", AlreadyExists),
+        beside("replicas", about="replicas"),
+        beside("constraints", about="constraint"),
+        beside("secret", InvalidReference),
+    ):
+        response = submission.change(api.create_service(body=body))
+    return Outcome(f"Service {name} created", service=name, rollout=response["rollout"])
+
+
+def _state(service: api.Service) -> str:
+    return f"{service['id']}.{service['spec_number']}"
+
+
+def _service_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+    service = client.send(api.inspect_service(check_service_name(entries.text("service"))))
+    require_offer(offers.may("control", service["spec"]["labels"]))
+    return {"service": service, "seen": _state(service)}
+
+
+def _fetch_service(submission: Submission) -> api.Service:
+    with beside("service"):
+        name = check_service_name(submission.entries.required("service", "choose a service"))
+    return submission.connection.send(api.inspect_service(name))
+
+
+def _unchanged_service(submission: Submission) -> api.Service:
+    service = _fetch_service(submission)
+    submission.require_unchanged(f"service {service['name']}", _state(service))
+    return service
+
+
+def _set_references(
+    submission: Submission, service: api.Service, references: Sequence[ReferenceDraft]
+) -> api.ServiceChanged:
+    changes = ServiceDraft(name=service["name"], references=references)
+    return submission.change(update_request(service, changes))
+
+
+def _attach_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
+    require_offer(offers.may_create())
+    listed = client.send(api.list_services(limit=CHOICES))["services"]
+    service = None
+    with suppress(InvalidName, ServiceNotFound, PermissionDenied):  # `_attach` reports these
+        service = client.send(api.inspect_service(check_service_name(entries.text("service"))))
+    return {
+        "secrets": _usable_secrets(client, offers, CHOICES)[0],
+        "services": [one["name"] for one in listed if offers.may("control", one["spec"]["labels"])],
+        "occupant": _occupant(service, entries) if service else None,
+        "seen": _state(service) if service else "",
+    }
+
+
+def _occupant(service: api.Service, entries: Entries) -> Reference | None:
+    """Return the service's reference to a secret that has the form's file name."""
+    target = entries.text("target") or entries.text("secret")
+    references = service["spec"]["references"]
+    return next((one for one in references if one["target"] == target and not one["config"]), None)
+
+
+def _attach_words(entries: Entries) -> list[str]:
+    reference = entries.text("secret") or "SECRET"
+    if target := entries.text("target"):
+        reference = f"source={reference},target={target}"
+    return ["service", "update", entries.text("service") or "SERVICE", "--secret-add", reference]
+
+
+def _attach(submission: Submission) -> Outcome:
+    entries = submission.entries
+    with beside("secret"):
+        secret = check_name(entries.required("secret", "choose a secret"))
+    with beside("target"):
+        target = check_target(entries.text("target") or secret)
+    with beside("service", ServiceNotFound, PermissionDenied):
+        service = _fetch_service(submission)
+    name, references = service["name"], references_of(service["spec"])
+    added = ReferenceDraft(source=secret, target=entries.text("target")).without_defaults()
+    if (occupant := _occupant(service, entries)) is None:
+        references.append(added)
+    elif entries.text("replace") == f"{name}/{target}":
+        submission.require_unchanged(f"service {name}", _state(service))
+        references = [added if one.target == target else one for one in references]
+    else:
+        raise FieldError(
+            "target",
+            f"service {name} already has secret {occupant['source']} in the file {target}; enter "
+            "another file name, or confirm below that you replace it",
+        )
+    with (
+        beside("service", PermissionDenied),
+        beside("secret", InvalidReference),
+        beside("target", InvalidReference, about="the target"),
+    ):
+        response = _set_references(submission, service, references)
+    heading = f"Secret {secret} attached to service {name}"
+    return Outcome(heading, secret=secret, service=name, rollout=response["rollout"])
+
+
+def _detach_words(entries: Entries) -> list[str]:
+    target = entries.text("target") or "FILE"
+    return ["service", "update", entries.text("service"), "--secret-rm", target]
+
+
+def _detach(submission: Submission) -> Outcome:
+    service = _unchanged_service(submission)
+    target = submission.entries.required("target", "choose a secret")
+    references = references_of(service["spec"])
+    # As `--secret-rm`, which takes the name of a file or of a secret.
+    gone = [one for one in references if not one.config and target in {one.target, one.source}]
+    if not gone:
+        raise FieldError("target", "choose one of the service's secrets")
+    with beside("target", InvalidReference):
+        staying = [one for one in references if one not in gone]
+        response = _set_references(submission, service, staying)
+    return Outcome(
+        f"Secret {gone[0].source} detached from service {service['name']}",
+        service=service["name"],
+        rollout=response["rollout"],
+    )
+
+
+def _roll_back_words(entries: Entries) -> list[str]:
+    return ["service", "rollback", entries.text("service")]
+
+
+def _roll_back(submission: Submission) -> Outcome:
+    name = _unchanged_service(submission)["name"]
+    response = submission.change(api.roll_back_service(name))
+    return Outcome(f"Service {name} rolled back", service=name, rollout=response["rollout"])
+
+
+FORMS: Final = (
+    Form("new-service", "/services", _new_view, _new_words, _create),
+    Form("attach", "/services", _attach_view, _attach_words, _attach),
+    Form("detach", "/services", _service_view, _detach_words, _detach),
+    Form("roll-back-service", "/services", _service_view, _roll_back_words, _roll_back),
+)

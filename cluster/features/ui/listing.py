@@ -1,0 +1,161 @@
+"""A list on a page: what its address selects, the rows that match, and the links to other parts.
+
+The managers search secrets, configs, services and nodes. Short lists, and those of managers that
+have no search, are selected here by the same rules.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, Generic, TypeVar, cast
+from urllib.parse import urlencode
+
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.search import SearchKind, SearchOrder, search_objects
+from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
+from strongroom.cluster.protocol.labels import carries
+
+ROWS: Final = 50
+FROM_DIGITS: Final = 7
+OLD_PAGE: Final = 1_000
+OLD_PAGES: Final = 5
+"""How many pages of how many objects are read from a manager that has no search."""
+
+T = TypeVar("T", bound=Mapping[str, Any])
+
+
+def first_row(query: Mapping[str, str]) -> int:
+    """Return how many rows are before the page that `from` in an address selects."""
+    given = query.get("from", "")
+    return int(given) if given.isdecimal() and len(given) <= FROM_DIGITS else 0
+
+
+def label_filters(text: str) -> list[str]:
+    """Return the filters `KEY` or `KEY=VALUE` that a field holds, separated by spaces or commas."""
+    return text.replace(",", " ").split()
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The search, order and page in an address."""
+
+    name: str
+    label: str
+    attention: bool
+    sort: str
+    """The name of an order; with a leading "-", reversed."""
+    first: int
+
+    @property
+    def is_filtered(self) -> bool:
+        """Whether rows may be left out."""
+        return bool(self.name or self.label or self.attention)
+
+    def link(self, *, sort: str = "", first: int = 0) -> str:
+        """Return the address of the same search, in another order or from another row."""
+        fields = {
+            "name": self.name,
+            "label": self.label,
+            "attention": int(self.attention),
+            "sort": sort or self.sort,
+            "from": first,
+        }
+        return "?" + urlencode({key: value for key, value in fields.items() if value})
+
+
+@dataclass(frozen=True, slots=True)
+class Listing(Generic[T]):
+    """A page of a list."""
+
+    selection: Selection
+    rows: Sequence[T]
+    found: int
+    attention: Mapping[str, str] = field(default_factory=dict)
+    """Why rows need attention, by name, if the managers say so."""
+    searched_only: int | None = None
+    """How many objects were searched, if that is not all."""
+
+
+@dataclass(frozen=True)
+class Searchable(Generic[T]):
+    """How the rows of one list are filtered and sorted."""
+
+    default_sort: str
+    orders: Mapping[str, Callable[[T], str]]
+    """Sort keys beside `name` and `state`."""
+    needs_attention: Callable[[T], bool] = lambda _row: False
+    labels_of: Callable[[T], Iterable[tuple[str, str]]] = lambda row: row.get("labels", {}).items()
+
+    def select(self, rows: Iterable[T], query: Mapping[str, str]) -> Listing[T]:
+        """Return the page that an address selects; equal rows keep their order."""
+        selection = self._selection(query)
+        part, filters = selection.name.lower(), label_filters(selection.label)
+        found = [
+            row
+            for row in rows
+            if part in row["name"].lower()
+            and all(self._carries(row, one) for one in filters)
+            and (not selection.attention or self.needs_attention(row))
+        ]
+        keys: Mapping[str, Callable[[T], str | bool]] = {
+            "name": lambda row: row["name"],
+            "state": lambda row: not self.needs_attention(row),
+            **self.orders,
+        }
+        order = selection.sort.removeprefix("-")
+        found.sort(key=keys[order], reverse=order != selection.sort)
+        return Listing(selection, found[selection.first : selection.first + ROWS], len(found))
+
+    def search(
+        self,
+        client: PageClient,
+        kind: SearchKind,
+        query: Mapping[str, str],
+        list_page: Callable[..., ApiRequest[Any]],
+    ) -> Listing[T]:
+        """Return the page that an address selects of all objects of a kind.
+
+        `list_page`: the operation that lists them, for managers without a search.
+        """
+        selection = self._selection(query)
+        request = search_objects(
+            kind=kind,
+            contains=selection.name,
+            label=label_filters(selection.label),
+            attention=selection.attention,
+            sort=cast("SearchOrder", selection.sort.removeprefix("-")),
+            reverse=selection.sort.startswith("-"),
+            skip=selection.first,
+            limit=ROWS,
+        )
+        try:
+            result: Mapping[str, Any] = client.send(request)
+        except NotFound:
+            return self._search_lists(client, f"{kind}s", query, list_page)
+        return Listing(selection, result[f"{kind}s"], result["found"], result["attention"])
+
+    def _search_lists(
+        self,
+        client: PageClient,
+        key: str,
+        query: Mapping[str, str],
+        list_page: Callable[..., ApiRequest[Any]],
+    ) -> Listing[T]:
+        rows: list[T] = []
+        after = ""
+        for _ in range(OLD_PAGES):
+            page = client.send(list_page(limit=OLD_PAGE, after=after))
+            rows += page[key]
+            if not (after := page.get("next")):
+                return self.select(rows, query)
+        return replace(self.select(rows, query), searched_only=len(rows))
+
+    def _carries(self, row: T, wanted: str) -> bool:
+        return any(carries({key: value}, [wanted]) for key, value in self.labels_of(row))
+
+    def _selection(self, query: Mapping[str, str]) -> Selection:
+        sort = query.get("sort") or self.default_sort
+        if sort.removeprefix("-") not in {"name", "state", *self.orders}:
+            raise InvalidRequest("this list has no such order; choose the list above again")
+        name, label = query.get("name", "").strip(), query.get("label", "").strip()
+        return Selection(name, label, bool(query.get("attention")), sort, first_row(query))

@@ -1,0 +1,170 @@
+"""Runs the page's server until the command is interrupted, on sockets and a host name of its own.
+
+In a container the page listens on another address, whose port the engine publishes on the loopback
+address of the machine.
+
+Browsers resolve `NAME.localhost` themselves, to ::1 and 127.0.0.1 (RFC 6761 section 6.3). So the
+port is taken on both: otherwise another user of the machine could listen on the other one and
+receive the one-time address. Each run has a random name, because cookies ignore ports: a server on
+another port of `localhost` never receives this run's cookie.
+"""
+
+import errno
+import socket
+from argparse import Namespace
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import uvicorn
+from starlette.routing import Route
+
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.features.ui.forms.routes import Forms
+from strongroom.cluster.features.ui.guard import FORMS, Guard
+from strongroom.cluster.features.ui.pages import Pages, application
+from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.system import Clock, Entropy
+
+_FAMILIES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
+_NO_FAMILY: Final = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}
+"""The errors of a machine without IPv6, or without IPv4."""
+_TRIES: Final = 20
+_STRANGE: Final = (
+    "{name!r} is no address of this machine or container; give --listen one of its own, or leave "
+    "it out for loopback"
+)
+_OTHER_PORT: Final = "choose another one with --port, or leave it out"
+_FREE_THE_PORT: Final = (
+    "STRONGROOM_UI_PORT selects it, and the lab image publishes no other: end the lab, task or "
+    "`strongroom dev` whose page has it"
+)
+NAME_BYTES: Final = 10
+
+
+def new_host_name(entropy: Entropy) -> str:
+    """Return a host name that no other run has."""
+    return f"{entropy.token(NAME_BYTES).hex()}.localhost"
+
+
+def listen(port: int, name: str = "", advice: str = _OTHER_PORT) -> list[socket.socket]:
+    """Return listening sockets on one port of all loopback addresses; 0 selects a free port.
+
+    `name`: a name or address of this machine to listen on instead. Raises Conflict, with `advice`,
+    if the port is taken on any address, and also if the name is none of this machine's.
+    """
+    places = _places(name) if name else _FAMILIES
+    for _ in range(_TRIES if port == 0 else 1):
+        sockets: list[socket.socket] = []
+        try:
+            for family, address in places:
+                chosen = sockets[0].getsockname()[1] if sockets else port
+                _add(sockets, family, address, chosen)
+        except OSError as error:
+            for one in sockets:
+                one.close()
+            if error.errno != errno.EADDRINUSE:
+                raise
+        else:
+            if sockets:
+                return sockets
+            raise Conflict(_STRANGE.format(name=name[:64]))
+    raise Conflict(
+        f"port {port} is in use on this machine; {advice}"
+        if port
+        else "no port is free on all loopback addresses; choose one with --port"
+    )
+
+
+def _places(name: str) -> list[tuple[socket.AddressFamily, str]]:
+    """Return family and address of what a name stands for."""
+    try:
+        found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        raise Conflict(_STRANGE.format(name=name[:64])) from None
+    return [(family, str(address[0])) for family, _, _, _, address in found]
+
+
+def _add(sockets: list[socket.socket], family: int, address: str, port: int) -> None:
+    """Add a listening socket, unless the machine lacks the address family."""
+    try:
+        one = socket.socket(family, socket.SOCK_STREAM)
+    except OSError as error:
+        if error.errno in _NO_FAMILY:
+            return
+        raise
+    sockets.append(one)
+    # Lets a new run take the port of an ended one. Linux still refuses a port that is listened on.
+    one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    if family == socket.AF_INET6:
+        one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+    try:
+        one.bind((address, port))
+        one.listen()
+    except OSError as error:
+        if error.errno not in _NO_FAMILY:
+            raise
+        sockets.remove(one)
+        one.close()
+
+
+CONNECTIONS: Final = 100
+"""Connections at the same time; a browser uses six, and one for each page that updates itself."""
+
+
+class Addition(NamedTuple):
+    """A start page that another package adds. It also works while there is no cluster."""
+
+    path: str
+    """The paths below it take POST."""
+    routes: Callable[[Pages], list[Route]]
+
+
+class Server:
+    """One run of `strongroom ui`."""
+
+    def __init__(
+        self, args: Namespace, *, is_default_port: bool, addition: Addition | None = None
+    ) -> None:
+        """Take a port. Raises the errors of `connect` if the operator has no usable context."""
+        first, posts = "/picture" if args.picture else "/", [FORMS] if args.edit else []
+        entropy = Entropy()
+        more: list[Callable[[Pages], list[Route]]] = []
+        if args.edit:
+            more.append(lambda pages: Forms(args, entropy, pages).routes())
+        if addition is None:
+            connect(args)
+        else:
+            first = addition.path
+            posts.append(f"{addition.path}/")
+            more.append(addition.routes)
+        pages = application(args, Clock(), *more)
+        advice = _FREE_THE_PORT if is_default_port else _OTHER_PORT
+        self._sockets = listen(args.port, args.listen, advice)
+        port = self._sockets[0].getsockname()[1]
+        host = f"{new_host_name(entropy)}:{port}"
+        self._guard = Guard(pages, host, entropy, first=first, posts=posts)
+
+    @property
+    def address(self) -> str:
+        """The one-time address that opens the page."""
+        return self._guard.address
+
+    def run(self) -> None:
+        """Serve until SIGINT."""
+        config = uvicorn.Config(
+            self._guard,
+            lifespan="off",
+            ws="none",
+            log_config=None,
+            # Views show their failures themselves. What is left are the tracebacks of pages that
+            # were updating themselves when Ctrl-C came.
+            log_level="critical",
+            access_log=False,
+            server_header=False,
+            proxy_headers=False,
+            limit_concurrency=CONNECTIONS,
+            timeout_graceful_shutdown=1,
+        )
+        with suppress(KeyboardInterrupt):
+            uvicorn.Server(config).run(self._sockets)

@@ -1,0 +1,64 @@
+"""The entries of the audit log."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from strongroom.cluster.client.summaries import with_delivery_names
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.commands import Commands
+from strongroom.cluster.features.ui.listing import ROWS
+from strongroom.cluster.protocol.api.audit import AuditLogEntry, read_audit
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+FILTERS: Final = ("request_id", "caller", "action", "resource")
+READINGS: Final = 5
+"""Requests of one page; a rare entry can take more, and the page then offers to search on."""
+
+
+def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a page of the audit's entries that match, the newest first.
+
+    It does not update itself: each reading of the audit is an entry in it.
+    """
+    wanted = [(name, query[name]) for name in FILTERS if query.get(name)]
+    if query.get("refused"):
+        wanted.append(("refused", "true"))
+    entries: list[AuditLogEntry] = []
+    cursor = _parse_cursor(query.get("cursor", ""))
+    for _ in range(READINGS):
+        request = read_audit(
+            order="newest",
+            limit=ROWS,
+            request_id=query.get("request_id", ""),
+            caller=query.get("caller", ""),
+            action=query.get("action", ""),
+            resource=query.get("resource", ""),
+            refused=bool(query.get("refused")),
+            cursor=cursor,
+        )
+        response = client.send_if_permitted("the audit", request)
+        if response is None:
+            cursor = None
+            break
+        entries += map(with_delivery_names, response["entries"])
+        cursor = response.get("next")
+        if entries or cursor is None:
+            break
+    flags = [word for name, value in wanted for word in _flag(name, value)]
+    return {
+        "query": {name: query.get(name, "") for name in (*FILTERS, "refused")},
+        "entries": entries,
+        "next": cursor,
+        "line": commands.command("audit", "query", *flags),
+    }
+
+
+def _parse_cursor(text: str) -> int | None:
+    try:
+        return int(text) if text else None
+    except ValueError:
+        raise InvalidRequest("the cursor in the address is no number; start again") from None
+
+
+def _flag(name: str, value: str) -> tuple[str, ...]:
+    return ("--refused",) if name == "refused" else (f"--{name.replace('_', '-')}", value)

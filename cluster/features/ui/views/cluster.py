@@ -1,0 +1,127 @@
+"""The start page with its findings, and the page of managers and keys."""
+
+import re
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+from urllib.parse import quote
+
+from strongroom.cluster.client.summaries import list_api_addresses
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.commands import Commands
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyState, list_recovery_keys
+from strongroom.cluster.protocol.api.status import Finding, FindingObject, read_status
+from strongroom.cluster.protocol.errors import NotFound
+
+_WITH_STATE: Final = frozenset({"secret", "service", "node", "rollout"})
+"""Kinds whose list can show only what needs attention."""
+_FOR_ALL: Final = frozenset({"cluster", "secret", "config", "service", "rollout", "team"})
+_RESTRICTED: Final = frozenset({"node", "operator"})
+_ORDER: Final = ("cluster", "node", "service", "rollout")
+"""Kinds whose findings come first: one of them is often the cause of many others."""
+_SEE: Final = re.compile(r"[;:] see `strongroom [^`]+`$")
+
+
+class ShownFinding(NamedTuple):
+    """A finding with its links and commands."""
+
+    parts: list[tuple[str, str]]
+    """Its text in pieces, each with the path that it links to, or ""."""
+    links: list[tuple[str, str]]
+    """Text and path for the objects that the text does not name."""
+    commands: list[tuple[str, str]]
+    """Each line, and when it is the right one."""
+
+
+def attention(
+    client: PageClient, commands: Commands, _query: Mapping[str, str]
+) -> dict[str, object]:
+    """Return the cluster's numbers and the findings, those that are unhealthy first."""
+    status = client.send(read_status())
+    client.remember_managers(list_api_addresses(status))
+    shown: dict[bool, list[ShownFinding]] = {True: [], False: []}
+    for finding in sorted(status["findings"], key=_rank):
+        shown[finding.get("level") == "unhealthy"].append(_shown(finding, client, commands))
+    return {
+        "unhealthy": shown[True],
+        "weak": shown[False],
+        "managers": status["managers"],
+        "nodes": status.get("nodes") or {},
+        "status": status,
+    }
+
+
+def _rank(finding: Finding) -> int:
+    kind = next((one["kind"] for one in finding.get("objects") or []), "")
+    return _ORDER.index(kind) if kind in _ORDER else len(_ORDER)
+
+
+def _shown(finding: Finding, client: PageClient, commands: Commands) -> ShownFinding:
+    kinds = _FOR_ALL | _RESTRICTED if client.sees_all else _FOR_ALL
+    objects = [one for one in finding.get("objects") or [] if one["kind"] in kinds]
+    why = finding.get("why") or ""
+    if any(one["name"] or why.endswith(f" {one['kind']} ls`") for one in objects):
+        why = _SEE.sub("", why)  # the linked page shows the same
+    parts = [(why, "")]
+    unnamed = [one for one in objects if not _link_name(parts, one)]
+    links = [(_title(one), _path(one)) for one in unnamed]
+    fixes = [
+        (line, one["when"])
+        for one in finding.get("fixes") or []
+        if (line := commands.offered(one["command"]))
+    ]
+    return ShownFinding(parts, links, [*fixes, *((line, "") for line in commands.named_in(why))])
+
+
+def _link_name(parts: list[tuple[str, str]], named: FindingObject) -> bool:
+    """Make a link of an object's name in the text; return whether the text has the name.
+
+    The name must follow its kind or stand in a list, because it may be an ordinary word as well.
+    """
+    kind, name = re.escape(named["kind"]), re.escape(named["name"])
+    pattern = re.compile(rf"(?:\b{kind}s? |\(|, )({name})(?=[ ,:;)]|$)")
+    for at, (text, path) in enumerate(parts):
+        found = pattern.search(text) if name and not path else None
+        if found is not None and text.count("`", 0, found.start()) % 2 == 0:
+            before, after = text[: found.start(1)], text[found.end(1) :]
+            parts[at : at + 1] = [(before, ""), (found[1], _path(named)), (after, "")]
+            return True
+    return False
+
+
+def _title(named: FindingObject) -> str:
+    kind, name = named["kind"], named["name"]
+    if kind == "cluster":
+        return "Managers and keys"
+    if not name:
+        return f"{kind.capitalize()}s"
+    return "The rollout" if kind == "rollout" else f"{kind.capitalize()} {name}"
+
+
+def _path(named: FindingObject) -> str:
+    kind, name = named["kind"], named["name"]
+    if kind == "cluster":
+        return "/cluster"
+    if name:
+        return f"/{kind}s/{quote(name, safe='')}"
+    return f"/{kind}s?attention=1" if kind in _WITH_STATE else f"/{kind}s"
+
+
+def managers(
+    client: PageClient, _commands: Commands, _query: Mapping[str, str]
+) -> dict[str, object]:
+    """Return the managers, their engine, and the keys that open the store and its backups."""
+    status = client.send(read_status())
+    return {
+        "status": status,
+        "managers": status["managers"],
+        "recovery_keys": _recovery_keys(client) if client.sees_all else None,
+    }
+
+
+def _recovery_keys(client: PageClient) -> list[RecoveryKeyState] | None:
+    """Return the recovery keys; None if the role may not see them, or the managers have none."""
+    try:
+        response = client.send_if_permitted("recovery keys", list_recovery_keys())
+    except NotFound:
+        return None  # managers of 0.1.0
+    return None if response is None else response["recovery_keys"]

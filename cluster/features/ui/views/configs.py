@@ -1,0 +1,21 @@
+"""The list of configs, and one config. No view reads a content: people put secrets into configs."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.commands import Commands
+from strongroom.cluster.features.ui.listing import Searchable
+from strongroom.cluster.protocol.api.configs import Config, inspect_config, list_configs
+
+_CONFIGS: Final = Searchable[Config]("name", {"changed": lambda config: config["updated_at"]})
+
+
+def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a page of the configs that match."""
+    return {"listing": _CONFIGS.search(client, "config", query, list_configs)}
+
+
+def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a config's metadata."""
+    return {"config": client.send(inspect_config(query["name"]))}

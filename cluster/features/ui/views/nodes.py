@@ -1,0 +1,74 @@
+"""The list of nodes, and one node with what it received."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from strongroom.cluster.features.ui import deliveries
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.commands import Commands
+from strongroom.cluster.features.ui.listing import ROWS, Searchable, first_row
+from strongroom.cluster.protocol.api import exposure as exposure_api
+from strongroom.cluster.protocol.api.nodes import Node, inspect_node, list_nodes
+from strongroom.cluster.protocol.errors import NotFound
+
+SECRETS: Final = 20
+"""Secrets on a page of what an eviction would rotate."""
+_NODES: Final = Searchable[Node](
+    "state",
+    {"changed": lambda node: node.get("state_since") or ""},
+    lambda node: node["state"] != "ready" or bool(node.get("rival_address")),
+)
+
+
+def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a page of the nodes that match, by default those that are not ready first."""
+    return {"listing": _NODES.search(client, "node", query, list_nodes)}
+
+
+def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return one node, also an evicted one, with a page of its deliveries."""
+    name = query["name"]
+    exposure = client.send(exposure_api.show_node_exposure(name))
+    try:
+        record = client.send(inspect_node(name))
+    except NotFound:
+        record = None  # evicted
+    receipts = deliveries.with_states(exposure["receipts"])
+    secret = query.get("secret", "")
+    found = [row for row in receipts if secret.lower() in row["secret"].lower()]
+    live = _eviction(exposure)
+    after = query.get("secrets_after", "")
+    visible = [one for one in live if one.secret > after][:SECRETS]
+    first = first_row(query)
+    return {
+        "name": name,
+        "exposure": exposure,
+        "node": record,
+        "rotated": visible,
+        "live": len(live),
+        "more_secrets": visible[-1].secret if visible and visible[-1] != live[-1] else None,
+        "receipts": found[first : first + ROWS],
+        "found": len(found),
+        "first": first,
+        "next": first + ROWS if first + ROWS < len(found) else None,
+        "secret": secret,
+        "kept_days": deliveries.KEPT_DAYS,
+    }
+
+
+class _EvictionRow(NamedTuple):
+    secret: str
+    versions: Sequence[int]
+    rotates: bool | None
+    """None: the managers do not say."""
+
+
+def _eviction(exposure: exposure_api.NodeExposure) -> Sequence[_EvictionRow]:
+    """Return the secrets that `node evict --rotate` would rotate or mark, by name."""
+    if (previews := exposure.get("eviction")) is not None:
+        return [_EvictionRow(one["secret"], one["versions"], one["rotates"]) for one in previews]
+    live: dict[str, set[int]] = {}  # managers of 0.1.0, which do not say what has a schedule
+    for row in exposure["receipts"]:
+        if row.get("live") and not row.get("config"):
+            live.setdefault(row["secret"], set()).add(row["version"])
+    return [_EvictionRow(name, sorted(live[name]), None) for name in sorted(live)]

@@ -1,0 +1,35 @@
+"""The list of rollouts, and one rollout with its tasks."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.commands import Commands
+from strongroom.cluster.features.ui.listing import ROWS, Searchable, first_row
+from strongroom.cluster.protocol.api.rollouts import Rollout, inspect_rollout, list_rollouts
+
+_ROLLOUTS: Final = Searchable[Rollout](
+    "state",
+    {"started": lambda rollout: rollout["started_at"]},
+    lambda rollout: rollout["state"] == "paused",
+)
+
+
+def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a page of the rollouts that match: by default paused, running, then the newest."""
+    listed = client.send(list_rollouts())["rollouts"]
+    listed.sort(key=lambda one: bool(one.get("finished_at")))
+    return {"listing": _ROLLOUTS.select(listed, query)}
+
+
+def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return one rollout with a page of its tasks, those that failed or wait first."""
+    progress = client.send(inspect_rollout(query["id"]))
+    targets = sorted(progress["targets"], key=lambda one: not one.get("error"))
+    first = first_row(query)
+    return {
+        "rollout": progress,
+        "targets": targets[first : first + ROWS],
+        "found": len(targets),
+        "first": first,
+    }

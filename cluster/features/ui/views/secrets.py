@@ -1,0 +1,148 @@
+"""The list of secrets, one secret, and the matrix of secrets and nodes."""
+
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from typing import Final
+
+from strongroom.cluster.features.ui import deliveries
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.commands import Commands
+from strongroom.cluster.features.ui.listing import Searchable, label_filters
+from strongroom.cluster.features.ui.timeline import timeline
+from strongroom.cluster.protocol.api import exposure as exposure_api
+from strongroom.cluster.protocol.api.access import list_secret_access
+from strongroom.cluster.protocol.api.rotations import inspect_rotation
+from strongroom.cluster.protocol.api.secrets import Secret, inspect_secret, list_secrets
+from strongroom.cluster.protocol.errors import NotFound
+
+MATRIX_ROWS: Final = 20
+"""Secrets on a page of the matrix. The manager selects its columns."""
+NODES: Final = 25
+"""Nodes on a secret's page, each with all its receipts."""
+SOON: Final = timedelta(days=7)
+"""As in the findings of `strongroom status`."""
+_NEVER: Final = "9999"
+
+
+def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a page of the secrets that match, by default those with a problem first."""
+    now = client.now()
+    searchable = Searchable[Secret](
+        "state",
+        {
+            "changed": lambda secret: secret["updated_at"],
+            "expires": lambda secret: secret.get("expires_at") or _NEVER,
+        },
+        lambda secret: problem_of(secret, now) is not None,
+    )
+    listing = searchable.search(client, "secret", query, list_secrets)
+    return {"listing": listing, "problems": [problem_of(one, now) for one in listing.rows]}
+
+
+def problem_of(secret: Secret, now: datetime) -> tuple[str, str] | None:
+    """Return the text and tone of a secret's worst problem, or None."""
+    rotation, expires_at = secret.get("rotation"), secret.get("expires_at")
+    if why := secret.get("must_rotate"):
+        return "must be retired" if why.startswith("version ") else "must be rotated", "bad"
+    if rotation is not None and rotation.get("failing"):
+        return "rotation fails", "bad"
+    if expires_at and (left := datetime.fromisoformat(expires_at) - now) <= SOON:
+        return ("expires soon", "warn") if left > timedelta() else ("expired", "bad")
+    return None
+
+
+def matrix(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a page of secrets with a column for each node of a page that had any of them."""
+    at = deliveries.moment(query.get("at", ""))
+    found = _fetch_matrix(client, query, by_prefix=False)
+    is_by_prefix = not found.get("searched") and bool(query.get("name") or query.get("label"))
+    if is_by_prefix:
+        found = _fetch_matrix(client, query, by_prefix=True)
+    nodes, secrets = found["nodes"], found["secrets"]
+    held = [deliveries.by_node(deliveries.known_at(one["receipts"], at)) for one in secrets]
+    return {
+        "query": {key: query.get(key, "") for key in ("name", "label", "node", "at")},
+        "after": query.get("after", ""),
+        "nodes_after": query.get("nodes_after", ""),
+        "is_by_prefix": is_by_prefix,
+        "nodes": nodes,
+        "all_nodes": found.get("nodes_found"),
+        "more_nodes": found.get("nodes_next"),
+        "secrets": [
+            (secret, [one.get(name, []) for name in nodes])
+            for secret, one in zip(secrets, held, strict=True)
+        ],
+        "next": found.get("next"),
+        "kept_days": deliveries.KEPT_DAYS,
+    }
+
+
+def _fetch_matrix(
+    client: PageClient, query: Mapping[str, str], *, by_prefix: bool
+) -> exposure_api.DeliveryMatrix:
+    name = query.get("name", "").strip()
+    request = exposure_api.list_deliveries(
+        limit=MATRIX_ROWS,
+        prefix=name if by_prefix else "",
+        contains="" if by_prefix else name,
+        label=() if by_prefix else tuple(label_filters(query.get("label", ""))),
+        delivered=True,
+        after=query.get("after", ""),
+        node=query.get("node", ""),
+        nodes_after=query.get("nodes_after", ""),
+    )
+    try:
+        return client.send(request)
+    except NotFound:
+        raise NotFound(
+            "the managers run an older release, which shows one secret at a time: use `strongroom "
+            "secret where NAME`"
+        ) from None
+
+
+def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a secret's metadata with a page of its deliveries; of a removed one the deliveries."""
+    name = query["name"]
+    node_part, nodes_after = query.get("node", ""), query.get("nodes_after", "")
+    where = client.send(
+        exposure_api.locate_secret(name, nodes=NODES, node=node_part, nodes_after=nodes_after)
+    )
+    try:
+        secret = client.send(inspect_secret(name))
+    except NotFound:
+        secret = None  # removed; its receipts are kept for some time
+    versions = secret["versions"] if secret is not None else []
+    now = client.now()
+    return {
+        "name": name,
+        "secret": secret,
+        "problem": secret and problem_of(secret, now),
+        "versions": versions[::-1],
+        "timeline": timeline(versions, now),
+        "rollback_to": secret and rollback_target(secret),
+        "backlog": client.send_optional(inspect_rotation(name)) if secret else None,
+        "access": secret and client.send_optional(list_secret_access(name)),
+        "receipts": deliveries.with_states(where["receipts"]),
+        "found": where.get("nodes_found"),
+        "next": where.get("nodes_next"),
+        "node_part": node_part,
+        "nodes_after": nodes_after,
+        "left_out": where.get("left_out", 0),
+        "kept_days": deliveries.KEPT_DAYS,
+    }
+
+
+def rollback_target(secret: Secret) -> int | None:
+    """Return the version before the primary one, unless going back to it is known to do harm.
+
+    It does if that value was stolen, was rolled back from or has an expiry, and if a hook has
+    replaced it at a third party.
+    """
+    schedule, versions = secret.get("schedule"), secret["versions"]
+    primary = next((one["number"] for one in versions if one["state"] == "primary"), 0)
+    earlier = [one for one in versions if one["number"] < primary]
+    if not earlier or (schedule is not None and schedule.get("hook")):
+        return None
+    last = earlier[-1]
+    is_unfit = last.get("exposed_at") or last.get("taken_back") or last.get("expires_at")
+    return last["number"] if last.get("value") == "kept" and not is_unfit else None

@@ -1,0 +1,72 @@
+"""The list of services, and one service with its tasks."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.commands import Commands
+from strongroom.cluster.features.ui.listing import ROWS, Searchable, first_row
+from strongroom.cluster.protocol.api import services as api
+
+ENDED: Final = 5
+"""Ended tasks on a service's page."""
+
+
+def problem_of(service: api.Service) -> tuple[str, str] | None:
+    """Return the text and tone of what the counts of a service's tasks show to be wrong."""
+    if failing := service.get("tasks_failing"):
+        return f"{failing} failing", "bad"
+    if service["tasks_running"] < service["tasks_desired"]:
+        return "lacks tasks", "bad"
+    return None
+
+
+def task_state(task: api.Task) -> tuple[str, str]:
+    """Return the text and tone of a task's state; "ready" only if its node reported that."""
+    if task["node_state"] != "ready":
+        return f"node {task['node_state']}", "bad"
+    if task.get("error"):
+        return "failing", "bad"
+    if task.get("health") == "unhealthy":
+        return "unhealthy", "bad"
+    if task["desired_state"] != "running":
+        return task["desired_state"], "warn"
+    is_behind = any(one["version_mounted"] != one["version_desired"] for one in task["references"])
+    if is_behind or task.get("spec_number") is None:
+        return "waits for files", "warn"
+    return "healthy" if task.get("health") == "healthy" else "ready", "good"
+
+
+_SERVICES: Final = Searchable[api.Service](
+    "state",
+    {"changed": lambda service: service["updated_at"]},
+    lambda service: problem_of(service) is not None,
+    lambda service: service["spec"]["labels"].items(),
+)
+_WORST_FIRST: Final = ("bad", "warn", "good")
+
+
+def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a page of the services that match, by default those with a problem first."""
+    listing = _SERVICES.search(client, "service", query, api.list_services)
+    return {"listing": listing, "problems": [problem_of(one) for one in listing.rows]}
+
+
+def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a service with a page of its tasks, those that fail or wait first."""
+    service = client.send(api.inspect_service(query["name"]))
+    listed = client.send(api.list_tasks(query["name"]))
+    tasks = [(task, *task_state(task)) for task in listed["tasks"]]
+    tasks.sort(key=lambda one: _WORST_FIRST.index(one[2]))
+    first = first_row(query)
+    return {
+        "service": service,
+        "tasks": tasks[first : first + ROWS],
+        "ready": sum(tone == "good" for _, _, tone in tasks),
+        "failing": sum(tone == "bad" for _, _, tone in tasks),
+        "found": len(tasks),
+        "first": first,
+        "waiting": listed.get("waiting") or "",
+        "held": (listed.get("held") or [])[:ROWS],
+        "ended": (listed.get("ended") or [])[:ENDED],
+    }

@@ -1,0 +1,82 @@
+"""Teams with the projects, and operators."""
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.commands import Commands
+from strongroom.cluster.features.ui.listing import Searchable
+from strongroom.cluster.protocol.api.operators import Operator, list_operators
+from strongroom.cluster.protocol.api.projects import list_projects
+from strongroom.cluster.protocol.api.teams import Team, inspect_team, list_teams
+from strongroom.cluster.protocol.errors import NotFound
+
+
+def _granted_labels(team: Team) -> Iterator[tuple[str, str]]:
+    for label in team["grants"]:
+        key, _, value = label.partition("=")
+        yield key, value
+
+
+_TEAMS: Final = Searchable[Team](
+    "name", {"created": lambda team: team.get("created_at") or ""}, labels_of=_granted_labels
+)
+_OPERATORS: Final = Searchable[Operator](
+    "name",
+    {
+        "role": lambda operator: operator["role"],
+        "expires": lambda operator: operator.get("certificate_expires_at") or "",
+    },
+)
+
+
+def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a page of the teams that match, and the projects. Labels are those of grants."""
+    projects = client.send_optional(list_projects())
+    return {
+        "listing": _TEAMS.select(_fetch_teams(client), query),
+        "projects": projects["projects"] if projects is not None else [],
+    }
+
+
+def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
+    """Return a team with its people and grants."""
+    return {"team": client.send(inspect_team(query["name"]))}
+
+
+def operators(
+    client: PageClient, _commands: Commands, query: Mapping[str, str]
+) -> dict[str, object]:
+    """Return a page of the operators that match, and the teams that name each."""
+    listing = _OPERATORS.select(client.send(list_operators())["operators"], query)
+    teams = _fetch_teams(client)
+    return {
+        "listing": listing,
+        "teams": [
+            [team["name"] for team in teams if one["name"] in team["members"]]
+            for one in listing.rows
+        ],
+        "now": client.now().isoformat(),
+    }
+
+
+def operator(
+    client: PageClient, _commands: Commands, query: Mapping[str, str]
+) -> dict[str, object]:
+    """Return an operator, and the teams that name them."""
+    name, listed = query["name"], client.send(list_operators())["operators"]
+    found = next((one for one in listed if one["name"] == name), None)
+    if found is None:
+        raise NotFound("there is no such operator; see `strongroom operator ls`")
+    return {
+        "operator": found,
+        "teams": [team for team in _fetch_teams(client) if name in team["members"]],
+        "now": client.now().isoformat(),
+    }
+
+
+def _fetch_teams(client: PageClient) -> list[Team]:
+    try:
+        return client.send(list_teams())["teams"]
+    except NotFound:
+        return []  # managers of 0.1.0 have none

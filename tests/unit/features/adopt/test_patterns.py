@@ -1,0 +1,87 @@
+"""What `compose adopt` takes for a credential, and where it finds a value again."""
+
+import pytest
+
+from strongroom.cluster.features.adopt.images import find_convention
+from strongroom.cluster.features.adopt.patterns import (
+    Needle,
+    find_embedded,
+    is_credential_name,
+    is_credential_value,
+)
+
+
+def test_names_and_values_of_credentials():
+    yes = ["DB_PASSWD", "WEBPASSWORD", "PG_PASS", "ADMIN_PW", "SECRET_KEY_BASE", "--requirepass"]
+    no = ["PASSWORD_FILE", "PWD", "BYPASS", "SSH_PUBLIC_KEY", "MAX_TOKENS", "KEYBOARD", "TOKEN_TTL"]
+    assert [name for name in (*yes, *no) if is_credential_name(name)] == yes
+    values = ["", "true", "/run/secrets/db", "/etc/ssl/tls.key", "file:///key", "/9xQ/Zz+A=", "x"]
+    assert [*filter(is_credential_value, values)] == ["/9xQ/Zz+A=", "x"]
+
+
+@pytest.mark.parametrize(
+    ("text", "found"),
+    [
+        ("postgres://app:app@db/app", ["app"]),
+        ("redis://:p%40ss@cache:6379", ["p%40ss"]),
+        ("amqp://me:p@ss@queue/", ["p@ss"]),
+        ("https://example.test:8443/a@b", []),
+        ("Server=db;User Id=sa;Password=x1;Encrypt=false", ["x1"]),
+        ("jdbc:mysql://db/app?user=me&password=x1&ssl=true", ["x1"]),
+        ("redis-server --requirepass 'two words'", ["two words"]),
+        ("--default-authentication-plugin=mysql_native_password", []),
+    ],
+)
+def test_credentials_inside_a_text(text, found):
+    assert [text[one.start : one.end] for one in find_embedded(text)] == found
+
+
+def test_a_password_that_is_also_a_name_counts_only_where_a_password_stands():
+    text = "USER=shop\nDB_PASSWORD: 'shop'\nurl=db://shop:shop@shop/\nmysql -ushop -pshop shopping"
+    marked = text
+    for start, end in Needle("shop", is_word=True).find(text):
+        marked = f"{marked[:start]}****{marked[end:]}"
+    assert marked == (
+        "USER=shop\nDB_PASSWORD: '****'\nurl=db://shop:****@shop/\nmysql -ushop -p**** shopping"
+    )
+
+
+@pytest.mark.parametrize("written", ["a$b'c@", "a$$b'c@", "a%24b%27c%40", "a$$b''c@", "a$b\\'c@"])
+def test_a_value_is_found_as_files_escape_it(written):
+    assert Needle("a$b'c@", is_word=False).is_in(f"x {written} y")
+
+
+@pytest.mark.parametrize(
+    ("image", "variable", "setting"),
+    [
+        (
+            "registry.example/library/postgres:17@sha256:00",
+            "POSTGRES_PASSWORD",
+            "POSTGRES_PASSWORD_FILE",
+        ),
+        ("registry.example/linuxserver/mariadb", "MYSQL_PASSWORD", "FILE__MYSQL_PASSWORD"),
+        ("grafana/grafana:12", "GF_SMTP_PASSWORD", "GF_SMTP_PASSWORD__FILE"),
+        ("postgres", "PGPASSWORD", None),
+        ("somebody/postgres", "POSTGRES_PASSWORD", None),
+        ("localhost:5000/postgres", "POSTGRES_PASSWORD", None),
+        ("goauthentik/server", "AUTHENTIK_SECRET_KEY", "AUTHENTIK_SECRET_KEY"),
+        ("goauthentik/server", "AUTHENTIK_BOOTSTRAP_PASSWORD", None),
+        ("goauthentik/server", "AUTHENTIK_BOOTSTRAP_TOKEN", None),
+        ("wordpress", "WORDPRESS_NONCE_SALT", "WORDPRESS_NONCE_SALT_FILE"),
+        ("wordpress", "WORDPRESS_API_KEY", None),
+        ("grafana/grafana", "GF_AWS_default_SECRET_ACCESS_KEY", None),
+        ("grafana/grafana:13.1.0-distroless@sha256:00", "GF_SECURITY_ADMIN_PASSWORD", None),
+        ("gitea/gitea:1.20", "GITEA__database__PASSWD", "GITEA__database__PASSWD__FILE"),
+        ("gitea/gitea:1.19.4", "GITEA__database__PASSWD", None),
+        ("gitea/gitea", "GITEA__TOKEN", None),
+        ("linuxserver/ffmpeg", "STREAM_KEY", None),
+        ("linuxserver/sonarr", "PROFILE__KEY", None),
+        ("paperlessngx/paperless-ngx:2.15", "PAPERLESS_DBPASS", "PAPERLESS_DBPASS_FILE"),
+        ("paperlessngx/paperless-ngx:1.7", "PAPERLESS_DBPASS", None),
+        ("paperlessngx/paperless-ngx", "PAPERLESS_FILES_KEY", None),
+        ("nextcloud", "POSTGRES_PASSWORD", None),
+    ],
+)
+def test_only_known_images_get_a_file(image, variable, setting):
+    found = find_convention(image, variable)
+    assert (found and found.setting.format(variable)) == setting

@@ -1,0 +1,17 @@
+"""`strongroom dev` says so if its page is not on the port that a container publishes."""
+
+import pytest
+
+from strongroom.cluster.features.dev.command import describe_other_port
+
+ADDRESS = "http://name.localhost:8000/enter/1"
+
+
+@pytest.mark.parametrize("port", ["", "0", "8000", "08000"])
+def test_expected_port_needs_no_warning(port: str) -> None:
+    assert describe_other_port(ADDRESS, {"STRONGROOM_UI_PORT": port}) == ""
+
+
+@pytest.mark.parametrize("port", ["800", "8001", "http"])
+def test_other_port_is_reported(port: str) -> None:
+    assert "cannot reach" in describe_other_port(ADDRESS, {"STRONGROOM_UI_PORT": port})

@@ -1,0 +1,84 @@
+"""Where a dev cluster may lie, and which directories a new one removes."""
+
+import fcntl
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.mounts.mounts import ServiceMount
+from strongroom.cluster.features.dev import directory
+from strongroom.cluster.features.dev.directory import MARKER, PREFIX, find_memory_directories
+from strongroom.cluster.protocol.errors import MountRefused
+from tests.support.dev import new_user
+
+
+@pytest.fixture
+def place(tmp_path):
+    with new_user(tmp_path) as user:
+        yield user.runtime
+
+
+def make_cluster(place, name):
+    made = place / f"{PREFIX}{name}"
+    made.mkdir(mode=0o700)
+    (made / MARKER).touch()
+    (made / "var").mkdir()
+    (made / "var/key").touch()
+    return made
+
+
+@pytest.mark.control("T-128", without="cluster/protocol/memory.py::is_tmpfs")
+def test_runtime_directory_on_a_disk_is_not_used(monkeypatch):
+    on_disk = Path("/var/tmp").resolve()
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(on_disk))
+    assert on_disk not in find_memory_directories()
+    monkeypatch.setattr("strongroom.cluster.protocol.memory.is_tmpfs", lambda _path: True)
+    assert find_memory_directories()[0] == on_disk
+
+
+def test_agent_writes_no_file_to_a_disk_either():
+    path = Path(f"/var/tmp/sr-{os.getpid()}")
+    with pytest.raises(MountRefused, match="not a tmpfs"):
+        ServiceMount.create_unisolated(path, "web")
+    path.rmdir()
+
+
+def test_runtime_directory_in_which_others_can_replace_entries_is_not_used(place, monkeypatch):
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(place))
+    assert find_memory_directories()[0] == place
+    place.chmod(0o777)
+    assert place not in find_memory_directories()
+
+
+@pytest.mark.control("T-128", without="cluster/features/dev/directory.py::_is_own")
+def test_only_abandoned_clusters_of_this_user_are_removed(place, tmp_path, monkeypatch):
+    abandoned, running, unmarked = (make_cluster(place, name) for name in "abc")
+    (unmarked / MARKER).unlink()
+    elsewhere = make_cluster(tmp_path, "d")
+    (place / f"{PREFIX}link").symlink_to(elsewhere)
+    (abandoned / "link").symlink_to(elsewhere)
+    spared = [running, unmarked, elsewhere]
+    if os.geteuid() == 0:
+        spared.append(make_cluster(place, "e"))
+        os.chown(spared[-1], 1000, 1000)
+    lock = os.open(running, os.O_RDONLY)
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    directory.remove_abandoned(place)
+    os.close(lock)
+    assert not abandoned.exists()
+    assert all((one / "var/key").exists() for one in spared)
+    monkeypatch.setattr(directory, "_is_own", lambda _descriptor: True)
+    directory.remove_abandoned(place)
+    assert not unmarked.exists()
+
+
+@pytest.mark.needs_root
+def test_mount_is_detached_and_not_emptied(place, tmp_path):
+    abandoned = make_cluster(place, "with space")
+    (tmp_path / "precious").touch()
+    subprocess.run(["mount", "--bind", tmp_path, abandoned / "var"], check=True)
+    directory.remove_abandoned(place)
+    assert not abandoned.exists()
+    assert (tmp_path / "precious").exists()

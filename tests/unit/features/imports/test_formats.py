@@ -1,0 +1,381 @@
+"""Files to import: their formats, and the values, for `.env` those of `docker compose` 5.5.1."""
+
+import io
+import json
+import os
+import sys
+import tracemalloc
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.features.imports.dotenv import read_dotenv
+from strongroom.cluster.features.imports.formats import ENTRIES_LIMIT, FILE_LIMIT, read_entries
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+MANIFEST = """\
+# of the shop
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: web
+data:
+  password: Zmlyc3Q=
+  tls.key: >
+    Zmly
+    c3Q=
+stringData:
+  user: shop
+  password: 'second'
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+---
+kind: Secret
+metadata: {name: db}
+stringData: {empty: }
+"""
+
+
+def read(
+    tmp_path: Path, content: str | bytes, form: str | None = None, *keys: str
+) -> dict[str, bytes]:
+    """Return the values of a file with this content."""
+    file = tmp_path / "a file"
+    file.write_bytes(content.encode() if isinstance(content, str) else content)
+    return {entry.key: entry.value.reveal() for entry in read_entries(str(file), form, keys)}
+
+
+def refusal(tmp_path: Path, content: str | bytes, form: str | None = None, *keys: str) -> str:
+    """Return why a file with this content is refused."""
+    with pytest.raises(InvalidRequest) as refused:
+        read(tmp_path, content, form, *keys)
+    return refused.value.message
+
+
+def test_kubernetes_secrets_are_read_from_a_manifest(tmp_path: Path) -> None:
+    assert read(tmp_path, MANIFEST) == {
+        "web-password": b"second", "web-tls.key": b"first", "web-user": b"shop", "db-empty": b"",
+    }  # fmt: skip
+
+
+def test_kubernetes_secrets_are_read_as_kubectl_prints_them(tmp_path: Path) -> None:
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "web"}}
+    listed = {"apiVersion": "v1", "items": [{**secret, "data": {"a": "AP8="}}], "kind": "List"}
+    assert read(tmp_path, json.dumps(listed, indent=4)) == {"web-a": b"\x00\xff"}
+
+
+def test_vault_secrets_are_read_for_both_versions(tmp_path: Path) -> None:
+    fields = '{"password": "s\\u00e9cret", "port": 5432, "rate": 1.10, "tls": true, "old": null}'
+    expected = {
+        "password": "sécret".encode(), "port": b"5432", "rate": b"1.10", "tls": b"true", "old": b"",
+    }  # fmt: skip
+    assert read(tmp_path, f'{{"lease_id": "", "data": {fields}}}') == expected
+    assert read(tmp_path, f'{{"data": {{"data": {fields}, "metadata": {{}}}}}}') == expected
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_files_are_read_as_editors_save_them(tmp_path: Path, encoding: str) -> None:
+    assert read(tmp_path, "A=é\r\nB='1'\r\n".encode(encoding)) == {"A": "é".encode(), "B": b"1"}
+    assert len(read(tmp_path, MANIFEST.replace("\n", "\r\n").encode(encoding))) == 4
+
+
+@pytest.mark.parametrize(
+    ("content", "form", "reason"),
+    [
+        (b"A=\xe9", None, "not UTF-8"),
+        (b"A=\0", None, "NUL"),
+        (b"A=1\n" * (FILE_LIMIT // 4 + 1), None, "more than 4 MiB"),
+        ("".join(f"A{one}=1\n" for one in range(ENTRIES_LIMIT + 1)), None, "more than 1,000"),
+        ('{"data": 1}', None, "contains no secret"),
+        ('{"data": {"a": ["b"]}}', None, "field 1 contains fields itself"),
+        ('{"data": {"a": "\\ud800"}}', None, "field 1 is not valid text"),
+        ('{\n"data": c4n4ry}', None, "line 2 is not valid JSON"),
+        ("[" * 100_000, "vault", "not valid JSON"),
+        ("[" * 100_000, "kubernetes", "not valid YAML"),
+        ("kind: Secret\ndata: {a: 'c4n4ry", None, "not valid YAML"),
+        ("kind: Secret\n---\nkind: secret\ndata: {a: c4n4ry}", None, "line 3 has values, but not"),
+        ("kind: Secret\ndata: [c4n4ry]", None, "line 2 is not a mapping"),
+        ("kind: Secret\ndata: {a: c4n4ry}", None, "line 2 is not base64"),
+        ("kind: Secret\nstringData: {a: 1234}", None, "line 2 is not text"),
+        ("kind: Secret\nstringData:\n  a: b\n  a: c", None, "line 4 is there twice"),
+    ],
+)  # fmt: skip
+def test_what_is_no_use_gets_a_clear_error_without_its_content(
+    tmp_path: Path, content: str | bytes, form: str | None, reason: str
+) -> None:
+    message = refusal(tmp_path, content, form)
+    assert reason in message
+    assert "c4n4ry" not in message
+
+
+def test_aliases_cannot_grow_or_run_in_circles(tmp_path: Path) -> None:
+    levels = [f"x{one}: &a{one} [{', '.join([f'*a{one - 1}'] * 9)}]\n" for one in range(1, 30)]
+    bomb = f"kind: Secret\nx0: &a0 [lol]\n{''.join(levels)}stringData: {{a: *a29}}"
+    assert "is not text" in refusal(tmp_path, bomb)
+    assert read(tmp_path, "kind: List\nitems: &a [{kind: List, items: *a}]") == {}
+
+
+def test_folder_gives_its_files_as_they_are(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "..data").mkdir()
+    (tmp_path / "..data" / "key").write_bytes(b"\0\xff")
+    (tmp_path / "key").symlink_to("..data/key")  # as Kubernetes and Strongroom mount them
+    (tmp_path / "password.txt").write_bytes(b"first\n")
+    (tmp_path / "more").mkdir()
+    (tmp_path / ".pgpass").write_bytes(b"hidden")
+    found = read_entries(str(tmp_path), None)
+    assert [(one.key, one.value.reveal()) for one in found] == [
+        ("key", b"\0\xff"), ("password.txt", b"first\n"),
+    ]  # fmt: skip
+    warned = capsys.readouterr().err
+    assert ".pgpass is hidden and left out; store the file as one value" in warned
+    assert "more is a folder and left out" in warned
+    assert "password.txt ends with a newline" in warned
+
+
+def test_folder_takes_nothing_from_outside(tmp_path: Path) -> None:
+    (tmp_path / "own.key").write_text("the operator's")
+    (tmp_path / "given").mkdir()
+    (tmp_path / "given" / "logo").symlink_to("../own.key")
+    with pytest.raises(InvalidRequest, match="logo is a link out of the folder"):
+        read_entries(str(tmp_path / "given"), None)
+    (tmp_path / "given" / "logo").unlink()
+    os.mkfifo(tmp_path / "given" / "pipe")
+    with pytest.raises(InvalidRequest, match="pipe is not a file"):
+        read_entries(str(tmp_path / "given"), None)
+
+
+def test_standard_input_is_read_and_a_value_typed_as_file_is_not_repeated(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"A=1")))
+    assert [one.key for one in read_entries("-", None)] == ["A"]
+    for typed in ("c4n4ry", "c4n4ry" * 1000, "c4n4ry\0"):
+        with pytest.raises(InvalidRequest) as refused:
+            read_entries(typed, None)
+        assert "c4n4ry" not in refused.value.message
+
+
+READ = {
+    "A=b": "b",
+    "A = b # c": "b",
+    "A: b": "b",
+    "\texport A=b": "b",
+    "# c\n\n  A=b\r\n": "b",
+    "A=": "",
+    "A=\nB=1": "",
+    "A=b#c": "b#c",
+    "A=b\t#c": "b\t#c",
+    "A=#c": "#c",
+    "A=b 'c' \"d\"": "b 'c' \"d\"",
+    "A=b\\nc": "b\\nc",
+    "A=pa$$word": "pa$word",
+    "A=$5 100$": "$5 100$",
+    "A='pa$$word ${B} # c'": "pa$$word ${B} # c",
+    "A='it\\'s'": "it's",
+    "A='a\\\\b\\n'": "a\\\\b\\n",
+    'A="b" # c': "b",
+    'A="b"#c': "b",
+    'A="two\nlines # here"\nB=1': "two\nlines # here",
+    'A="\\n\\t\\"\\\\"': '\n\t"\\',
+    'A="\\$B $$B"': "$B $B",
+    'A="\\0101 \\012 \\x41 \\c \\q \\\'"': "A \\12 \\x41 \\c \\q \\'",
+}
+
+
+@pytest.mark.parametrize("text", READ)
+def test_value_is_what_compose_gives_a_container(text: str) -> None:
+    first = next(read_dotenv(text))
+    assert (first.key, first.value.reveal().decode()) == ("A", READ[text])
+
+
+REFUSED = {
+    "A=1\nB=$OTHER": "replaces the $ in line 2",
+    'A=1\nB="${OTHER:-x}"': "replaces the $ in line 2",
+    "A=1\nINHERITED": "line 2 is not NAME=VALUE",
+    "A=1\nB=$C\nC=later": "line 2 by a variable that no earlier line defines",
+    "A=1\nB=$PATH": "line 2 by a variable that no earlier line defines",
+    "A=1\nB=${A:-${A}}": "line 2 by a variable in a form that is not read here",
+    "A=\nB=${A:?needed}": "line 2 by a variable",
+    "A=1\nADMIN=   # choose one": "takes the comment in line 2 for the value",
+    "A=1\rB=2\r": "line 1 contains a carriage return",
+    "A=" + "c2Vj" * 16 + "\ncmV0cmU=": "line 2 looks like the end of a value",
+    "c2VjcmV0cmU=\n": "line 1 looks like the end of a value",
+    "A=1\nB C=3": "line 2 is not NAME=VALUE",
+    "A='\n\n'\nB=\"open": "line 4 has no closing quote",
+    "A=1\nB='c'd": "line 2 has no closing quote, or text after it",
+    "A=1\nB=-----BEGIN " + "PRIVATE KEY-----\nMIIEvQ\n": "the key in line 2",
+    "A=c2Vjcm\nV0cw==": "line 2 looks like the end of a value",
+}
+
+
+@pytest.mark.threat("T-109")
+@pytest.mark.parametrize("text", REFUSED)
+def test_what_depends_on_the_environment_or_is_unclear_is_refused_by_line(text: str) -> None:
+    with pytest.raises(InvalidRequest) as refused:
+        list(read_dotenv(text))
+    assert REFUSED[text] in refused.value.message
+
+
+@pytest.mark.parametrize(
+    ("text", "line"),
+    [
+        ("services:\n  db:\n    image: postgres:17\n", 1),
+        ("# of the shop\nname: shop\nservices: # all\r\n\r\n  # the first\r\n  db: {}\r\n", 3),
+        ("port: 1\nhosts:\n- a\n", 2),
+        ("key: |-\n  first: line\n", 1),
+        ("x-image: &image\n  image: ${IMAGE}\n", 1),
+    ],
+)
+def test_yaml_is_not_taken_for_variables(tmp_path: Path, text: str, line: int) -> None:
+    message = refusal(tmp_path, text)
+    assert f"line {line} begins a block of YAML" in message
+    assert "strongroom secret create NAME FILE" in message
+
+
+def test_variables_with_colons_are_read_whatever_stands_around_them(tmp_path: Path) -> None:
+    text = "  A: b\n  EMPTY:\n  B: 1\nC=\n  D: 'x:\n  y: z'\nE:\n  # the end\n"
+    expected = {"A": b"b", "EMPTY": b"", "B": b"1", "C": b"", "D": b"x:\n  y: z", "E": b""}
+    assert read(tmp_path, text) == expected
+
+
+def test_lines_are_counted_across_quotes_and_comments() -> None:
+    text = "# c\nA='1\n2\n3'\n\n# d\nB=1\nC=2"
+    assert [entry.where for entry in read_dotenv(text)] == ["line 2", "line 7", "line 8"]
+
+
+def test_variables_of_earlier_lines_are_inserted(tmp_path: Path) -> None:
+    text = "A='$x'\nE=\n2B=\"${A}-$A \\$A\"\nC=${E:-d}${E-d}${A:+o}${E:+o}${A:?m}\nD='${A}'"
+    assert read(tmp_path, text) == {
+        "A": b"$x", "E": b"", "2B": b"$x-$x $A", "C": b"do$x", "D": b"${A}",
+    }  # fmt: skip
+    assert read(tmp_path, "A=1\nA=${A}2\nB=$A\nA=3", None, "B") == {"B": b"12"}
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        "B=$UNKNOWN", "INHERITED", "B='c'd", "B='open", "B=  # choose", "\nno assignment", "B:c",
+        "B=-----BEGIN KEY-----\nMIIEvQ+/\nV0cw==\n-----END KEY-----", "B=encrypted:BDqDBibm4wsY",
+        "B=1\n" * (ENTRIES_LIMIT + 1),
+    ],
+)  # fmt: skip
+def test_a_line_that_is_not_chosen_is_not_judged(tmp_path: Path, other: str) -> None:
+    text = f"A=1\n{other}\nZ=2\n"
+    assert read(tmp_path, text, None, "A", "Z") == {"A": b"1", "Z": b"2"}
+    assert refusal(tmp_path, text)
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("B=$UNKNOWN\nA=x$B", "replaces the $ in line 1"),
+        ("B=1\nB\nA=x$B", "line 2 is not NAME=VALUE"),
+        ("B=encrypted:BDqDBibm4wsY\nA=x$B", "line 1 is encrypted by dotenvx"),
+        ("A=first half\nsecond half", "line 2 is not NAME=VALUE"),
+        ("A=c2Vjcm\nV0cw==", "line 2 looks like the end of a value"),
+        ('A=old\nB="open\nA="new"', "line 2 has no closing quote"),
+    ],
+)
+def test_a_line_that_a_chosen_value_depends_on_is_judged(
+    tmp_path: Path, text: str, reason: str
+) -> None:
+    assert reason in refusal(tmp_path, text, None, "A")
+
+
+def test_fields_and_files_that_are_not_chosen_are_not_judged(tmp_path: Path) -> None:
+    vault = '{"data": {"data": {"token": "first", "hosts": ["a"]}, "metadata": {}}}'
+    assert read(tmp_path, vault, None, "token") == {"token": b"first"}
+    manifest = "kind: Secret\ndata: {a: MQ==, b: '!', c: 1, c: 2}"
+    assert read(tmp_path, manifest, None, "a") == {"a": b"1"}
+    (tmp_path / ".hidden").write_text("1")
+    os.mkfifo(tmp_path / "pipe")
+    assert [one.key for one in read_entries(str(tmp_path), None, [".hidden"])] == [".hidden"]
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "cause"),
+    [
+        (".pgpass", "db.example:5432:*:web:c4n4ry\n", "as in .pgpass"),
+        (".pgpass", "*:*:*:*:c4n4ry\n", "is not NAME=VALUE"),
+        (".htpasswd", "web:{SHA}c4n4ry=\n", "fields with colons"),
+        (".git-credentials", "https://web:c4n4ry@git.example\n", "fields with colons"),
+        (".netrc", "machine example login web password c4n4ry\n", "is not NAME=VALUE"),
+        ("credentials", "[default]\npassword = c4n4ry\n", "begins a section"),
+        ("app.properties", "password=c4n4ry\\\\\n", "is Java properties"),
+        ("app.yml", "password: c4n4ry$$\n", "is YAML"),
+        ("key.json", '{"private_key": "c4n4ry"}', "contains no secret"),
+        ("key.der", "c4n4ry\0", "NUL bytes"),
+    ],
+)
+def test_a_file_of_another_format_is_refused_with_the_command_that_stores_it(
+    tmp_path: Path, name: str, content: str, cause: str
+) -> None:
+    (tmp_path / name).write_text(content)
+    with pytest.raises(InvalidRequest, match="strongroom secret create NAME FILE") as refused:
+        read_entries(str(tmp_path / name), None)
+    assert cause in refused.value.message
+    assert "c4n4ry" not in refused.value.message
+
+
+def test_from_env_overrides_the_name_of_a_file(tmp_path: Path) -> None:
+    (tmp_path / "app.properties").write_text("password=1")
+    assert [one.key for one in read_entries(str(tmp_path / "app.properties"), "env")] == [
+        "password"
+    ]
+
+
+WEB = {"metadata": {"name": "web"}, "stringData": {"a": "\U0001f511\x85 /"}}
+SECRET = {"apiVersion": "v1", "kind": "Secret", **WEB}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        json.dumps(SECRET),
+        json.dumps(SECRET, ensure_ascii=False, indent="\t"),
+        json.dumps({"kind": "SecretList", "apiVersion": "v1", "items": [WEB]}),
+        json.dumps({"kind": "List", "items": [{"kind": "List", "items": [SECRET]}]}),
+        json.dumps([SECRET]),
+        json.dumps({"apiVersion": "v1", "kind": "Service"}) + json.dumps(SECRET),
+        'metadata: {name: web}\nkind: Secret\nx: &x {a: "\\U0001f511\\N /"}\nstringData: {<<: *x}',
+        '{"data": {"apiVersion": null, "web-a": "\\ud83d\\udd11\\u0085 \\/"}}',
+    ],
+)
+def test_what_kubectl_and_vault_print_is_read(tmp_path: Path, text: str) -> None:
+    values = {key: value for key, value in read(tmp_path, text).items() if value}
+    assert values == {"web-a": "\U0001f511\x85 /".encode()}
+
+
+def test_lines_are_counted_across_json_documents(tmp_path: Path) -> None:
+    (tmp_path / "all").write_text(f"{json.dumps(SECRET, indent=1)}\n" * 2)
+    assert [one.where for one in read_entries(str(tmp_path / "all"), None)] == ["line 8", "line 18"]
+
+
+BOMBS = {
+    "aliases of a value": f"kind: Secret\nx: &a {'A' * 400_000}\nstringData:\n"
+    + "".join(f"  k{one}: *a\n" for one in range(999)),
+    "merges": f"kind: Secret\nx: &s [{'a,' * 5000}]\nstringData: &a {{{'<<: *s,' * 5000}}}",
+    "doubling variables": "A0=xx\n" + "".join(f"A{one + 1}=$A{one}$A{one}\n" for one in range(99)),
+    "copies of a variable": f"A={'x' * 400_000}\n" + "".join(f"B{one}=$A\n" for one in range(999)),
+}
+
+
+@pytest.mark.threat("T-109")
+@pytest.mark.parametrize("bomb", BOMBS)
+def test_expansion_is_refused_within_bounded_memory(tmp_path: Path, bomb: str) -> None:
+    tracemalloc.start()
+    try:
+        assert "expand to" in refusal(tmp_path, BOMBS[bomb])
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 64 * 1024**2
+
+
+def test_a_manifest_of_too_many_fields_is_refused_before_it_is_loaded(tmp_path: Path) -> None:
+    assert "more than 400,000 fields" in refusal(tmp_path, f"kind: Secret\nx: [{'a,' * 400_000}]")

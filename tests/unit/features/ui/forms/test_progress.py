@@ -1,0 +1,54 @@
+"""The page after a form reports success only for a change that has arrived."""
+
+import pytest
+
+from strongroom.cluster.features.ui.forms.progress import describe_rollout, describe_rotation
+
+ROLLOUT = {"id": "r1", "state": "finished", "done": True, "reached": 2, "total": 2, "reason": ""}
+STARTED = {"name": "db", "operation": "o1", "queued": False, "step": "prepare"}
+OWN = {"operation": "o1", "step": "retire", "settled": True, "version": 2}
+
+
+@pytest.mark.parametrize(
+    ("changes", "tone", "said"),
+    [
+        ({}, "good", "arrived on 2 of 2 nodes"),
+        ({"reached": 0, "total": 0}, "good", "no running task uses it yet"),
+        ({"done": False, "reached": 1}, "warn", "on 1 of 2 nodes so far"),
+        ({"done": False, "reached": 1, "nodes": 1, "nodes_reached": 0}, "warn", "(1 of 2 tasks)"),
+        ({"done": False, "reached": 0, "total": 0}, "warn", "stored, but no node has it yet"),
+        ({"reason": "n2 is down", "reached": 1}, "warn", "n2 is down"),
+        ({"superseded_by": "r2"}, "bad", "superseded"),
+        ({"state": "paused", "reason": "n1 failed"}, "bad", "`strongroom rollout resume r1`"),
+        ({"state": "rolled_back", "reason": "n1 failed"}, "bad", "was rolled back: n1 failed"),
+        ({"state": "failed", "reason": "n1 failed"}, "bad", "ended as failed"),
+    ],
+)
+def test_the_state_of_a_rollout(changes: dict[str, object], tone: str, said: str) -> None:
+    line = describe_rollout(ROLLOUT | changes)
+    assert line.tone == tone
+    assert said in line.text
+
+
+@pytest.mark.parametrize(
+    ("started", "rotation", "tone", "said"),
+    [
+        ({}, {}, "good", "version 2 is primary"),
+        ({"queued": True}, {}, "warn", "the value is not replaced yet"),
+        ({}, {"operation": "o2"}, "warn", "a later rotation followed"),
+        ({}, {"settled": False, "error": "timeout"}, "warn", "last error: timeout"),
+        ({}, {"step": "failed", "error": "refused"}, "bad", "the rotation failed: refused"),
+    ],
+)
+def test_the_state_of_a_rotation(
+    started: dict[str, object], rotation: dict[str, object], tone: str, said: str
+) -> None:
+    (line,) = describe_rotation(STARTED | started, {"rotation": OWN | rotation})
+    assert line.tone == tone
+    assert said in line.text
+
+
+def test_an_owed_revocation_is_a_warning() -> None:
+    owed = {"version": 1, "state": "failing", "reason": "no connection"}
+    last = describe_rotation(STARTED, {"rotation": OWN, "revocations": [owed]})[-1]
+    assert last == ("warn", "version 1 must still be revoked: no connection")

@@ -1,0 +1,308 @@
+"""A form sends what its command sends, once, only from the page, and retains no value."""
+
+import html
+import json
+import re
+import shlex
+from argparse import Namespace
+from collections.abc import Mapping
+from pathlib import Path
+
+import pytest
+from starlette.applications import Starlette
+
+from strongroom.cluster.client import connection
+from strongroom.cluster.client.context_files import Context
+from strongroom.cluster.features.ui.forms import routes
+from strongroom.cluster.features.ui.forms.form import Submission
+from strongroom.cluster.features.ui.forms.multipart import BODY_LIMIT
+from strongroom.cluster.features.ui.forms.routes import Forms
+from strongroom.cluster.features.ui.guard import FORMS, Guard
+from strongroom.cluster.features.ui.pages import application
+from strongroom.cluster.system import Clock, Entropy
+from tests.support.web_forms import MULTIPART, error_of, hidden_fields, multipart
+from tests.unit.cli.canned import Canned
+from tests.unit.cli.conftest import Run
+from tests.unit.features.ui.browser import Browser, Seen
+
+HOST = "abc.localhost:4000"
+VALUE = "c4n4ry77"
+AT = "2026-01-01T00:00:00Z"
+Fields = Mapping[str, str | bytes]
+
+
+def secret(primary: int) -> dict[str, object]:
+    versions = [
+        {
+            "number": number,
+            "state": "primary" if number == primary else "retired",
+            "value": "kept",
+            "created_at": AT,
+        }
+        for number in range(1, primary + 1)
+    ]
+    return {"id": "s1", "name": "db", "labels": {}, "versions": versions, "used_by": []}
+
+
+@pytest.fixture(autouse=True)
+def objects(manager: Canned) -> None:
+    """The secret db, the service web and the node n1; every write succeeds."""
+    manager.follows_declarations = False
+    references = [{"source": "db", "target": "pw", "mode": "0400", "config": False}]
+    spec = {"references": references, "constraints": [], "labels": {"a": "b"}, "replicas": 2}
+    service = {"id": "w1", "name": "web", "spec": spec, "previous_spec": None, "spec_number": 7}
+    node = {"id": "i1", "name": "n1", "receipts": [], "eviction": [], "held": 0}
+    reads = {
+        "secrets": {"secrets": [], "next": None},
+        "secrets/db": secret(2),
+        "secrets/db/versions": secret(2),
+        "services": {"services": [], "next": None},
+        "services/web": service,
+        "nodes/n1/exposure": node,
+    }
+    for path, response in reads.items():
+        manager.on(f"GET /v1/{path}", (200, response))
+    done = {"name": "db", "version": 1, "from_version": 2, "spec_number": 8, "rollout": "r1"}
+    for path in ("", "/db/generated", "/db/versions", "/db/rollback", "/db/rotation"):
+        manager.on(f"POST /v1/secrets{path}", (200, done))
+    for request in ("POST /v1/services", "PUT /v1/services/web", "POST /v1/services/web/rollback"):
+        manager.on(request, (200, done))
+    manager.on("POST /v1/nodes/n1/evict", (200, {"id": "i1", "name": "n1", "secrets": []}))
+
+
+@pytest.fixture(scope="module")
+def pages() -> Starlette:
+    """Shared, so that the templates are compiled once; each request reads the context anew."""
+    args = Namespace(context=None, edit=True)
+    return application(args, Clock(), lambda drawn: Forms(args, Entropy(), drawn).routes())
+
+
+@pytest.fixture
+def page(context: Context, pages: Starlette) -> Browser:
+    """A browser that has entered a page with forms."""
+    guard = Guard(pages, HOST, Entropy(), posts=[FORMS])
+    browser = Browser(guard, HOST)
+    browser.get(guard.address)
+    return browser
+
+
+def opened(page: Browser, path: str) -> dict[str, str]:
+    form = page.get(FORMS + path)
+    assert form.status == 200, form.text
+    return hidden_fields(form.text)
+
+
+def post(page: Browser, path: str, fields: Fields, **headers: str) -> Seen:
+    session = page.cookie
+    sent = {"origin": f"http://{HOST}", "content_type": MULTIPART, **headers}
+    sent = {name: value for name, value in sent.items() if value}
+    seen = page.send("POST", FORMS + path.partition("?")[0], multipart(fields), **sent)
+    page.cookie = session
+    return seen
+
+
+def submit(page: Browser, path: str, fields: Fields) -> str:
+    """Return the page that follows a form."""
+    sent = post(page, path, {**opened(page, path), **fields})
+    assert sent.status == 303
+    return html.unescape(page.get(sent.headers["location"]).text)
+
+
+def writes(manager: Canned) -> list[tuple[str, str, object]]:
+    return [
+        (one.method, one.path, json.loads(one.body) if one.body[:1] == b"{" else one.body)
+        for one in manager.asked
+        if one.method != "GET"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("path", "fields"),
+    [
+        ("new-secret", {"name": "db", "labels": "a=b\r\nc=", "value": VALUE}),
+        ("new-secret", {"name": "db", "source": "file", "value": "other", "file": VALUE}),
+        ("new-secret", {"name": "db", "source": "generated", "kind": "hex", "length": "40"}),
+        ("new-secret", {"name": "db", "source": "generated", "kind": "ed25519", "length": "40"}),
+        ("rotate?secret=db", {"value": VALUE}),
+        ("rotate?secret=db", {"value": VALUE, "urgent": "yes"}),
+        ("rotate?secret=db", {"source": "generated", "kind": "schedule", "urgent": "yes"}),
+        ("rotate?secret=db", {"source": "generated", "kind": "rsa", "length": "2048"}),
+        ("roll-back?secret=db", {"version": "1"}),
+        ("new-service", {"name": "api", "replicas": "0", "secret": "db", "more_secrets": "x\r\ny"}),
+        ("new-service", {"name": "api", "mode": "global", "replicas": "1", "labels": "a=b"}),
+        ("new-service", {"name": "api", "replicas": "1", "constraints": "node.name != n1"}),
+        ("attach", {"service": "web", "secret": "tls"}),
+        ("attach?service=web", {"service": "web", "secret": "x", "target": "pw",
+                                "replace": "web/pw"}),
+        ("detach?service=web", {"target": "pw"}),
+        ("roll-back-service?service=web", {}),
+        ("evict?node=n1", {"confirm": "n1", "rotate": "yes"}),
+        ("evict?node=n1", {"confirm": "n1", "rotate": "no"}),
+    ],
+)  # fmt: skip
+def test_the_shown_command_sends_the_same_request(
+    page: Browser, manager: Canned, run: Run, tmp_path: Path, path: str, fields: Fields
+) -> None:
+    outcome = submit(page, path, fields)
+    assert 'id="outcome"' in outcome
+    shown = re.search(r"<code data-copy>(.*?)</code>", outcome)[1]
+    (by_form,) = writes(manager)
+    (tmp_path / "FILE").write_text(VALUE)
+    run(*shlex.split(shown.replace("FILE", str(tmp_path / "FILE")))[1:], "--detach")
+    assert writes(manager) == [by_form, by_form]
+
+
+@pytest.mark.parametrize(
+    ("path", "fields", "name", "said"),
+    [
+        ("new-secret", {"name": "a b", "value": VALUE}, "name", "not valid"),
+        ("new-secret", {"name": "db", "labels": "a", "value": VALUE}, "labels", "KEY=VALUE"),
+        ("new-secret", {"name": "db", "labels": "a=1\r\na=2"}, "labels", "each key once"),
+        ("new-secret", {"name": "db", "value": ""}, "value", "enter a value"),
+        ("new-secret", {"name": "db", "source": "file", "value": VALUE}, "file", "not empty"),
+        ("new-secret", {"name": "db", "value": VALUE * 64_000}, "value", "511,999"),
+        ("new-secret", {"name": "db", "file": bytes(2 * BODY_LIMIT)}, "file", "511,999"),
+        ("rotate?secret=db", {"source": "generated", "length": "\u00b2"}, "length", "whole number"),
+        ("roll-back?secret=db", {}, "version", "choose a version"),
+        ("new-service", {"name": "Web"}, "name", "lower-case"),
+        ("new-service", {"name": "web", "replicas": "-1"}, "replicas", "whole number"),
+        ("attach", {"service": "web", "secret": "db", "target": "../x"}, "target", "file name"),
+        ("attach", {"service": "web", "secret": "x", "target": "pw"}, "target", "has secret db"),
+        ("detach?service=web", {"target": "other"}, "target", "choose one"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_an_error_stands_beside_its_field(
+    page: Browser, manager: Canned, path: str, fields: Fields, name: str, said: str
+) -> None:
+    again = submit(page, path, fields)
+    assert said in error_of(again, name)
+    assert VALUE not in again
+    assert f'value="{fields.get("name", "")}"' in again or "name" not in fields
+    assert writes(manager) == []
+
+
+@pytest.mark.parametrize(
+    ("fields", "stored", "said"),
+    [
+        ({"value": "a\r\nb\r\n"}, b"a\nb\n", "stored as LF"),
+        ({"value": "a\r\nb", "line_ends": "crlf"}, b"a\r\nb", "stored as CRLF"),
+        ({"value": "a\r\n"}, b"a\n", "ends with a newline"),
+        ({"value": "\r\n" * 511_999}, b"\n" * 511_999, "stored as LF"),
+        ({"source": "file", "file": "\ufeffa\r\nb"}, b"\xef\xbb\xbfa\r\nb", "byte-order mark"),
+    ],
+    ids=["lf", "crlf", "newline", "largest", "file"],
+)
+def test_line_ends_never_change_silently(
+    page: Browser, manager: Canned, fields: Fields, stored: bytes, said: str
+) -> None:
+    assert said in submit(page, "new-secret", {"name": "db", **fields})
+    assert writes(manager)[0][2] == stored
+
+
+@pytest.mark.threat("T-163")
+@pytest.mark.parametrize(
+    ("fields", "headers"),
+    [
+        ({"token": ""}, {}),
+        ({"token": "0" * 64}, {}),
+        ({}, {"origin": ""}),
+        ({}, {"origin": "null"}),
+        ({}, {"origin": "http://abc.localhost:4001"}),
+        ({}, {"sec_fetch_site": "same-site"}),
+        ({}, {"cookie": "other=1"}),
+    ],
+)
+def test_a_form_of_another_site_is_refused(
+    page: Browser, manager: Canned, fields: Fields, headers: dict[str, str]
+) -> None:
+    own = {**opened(page, "new-secret"), "name": "db", "value": VALUE}
+    assert post(page, "new-secret", {**own, **fields}, **headers).status == 403
+    assert writes(manager) == []
+    assert post(page, "new-secret", own).status == 303
+
+
+@pytest.mark.control("T-163", without="cluster/features/ui/forms/routes.py::Forms")
+def test_without_the_token_a_form_of_others_is_carried_out(
+    page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    forged = {"request_id": "a" * 26, "name": "db", "value": VALUE}
+    assert post(page, "new-secret", forged).status == 403
+    monkeypatch.setattr(Forms, "_is_own", lambda _forms, _parts: True)
+    post(page, "new-secret", forged)
+    assert len(writes(manager)) == 1
+
+
+@pytest.mark.threat("T-164")
+@pytest.mark.control("T-164", without="cluster/features/ui/forms/routes.py::Forms")
+def test_a_form_that_is_sent_twice_takes_effect_once(
+    page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fields = {**opened(page, "rotate?secret=db"), "value": VALUE}
+    first, second = (post(page, "rotate", fields).headers["location"] for _ in range(2))
+    assert first == second
+    other = post(page, "rotate", {**fields, "value": "another"}).headers["location"]
+    assert "was sent before with other entries" in page.get(other).text
+    (write,) = (one for one in manager.asked if one.method == "POST")
+    assert write.headers["strongroom-request-id"] == fields["request_id"]
+
+    async def forgetting(forms: Forms, *arguments: object) -> str:
+        forms._attempts.clear()
+        return await remembering(forms, *arguments)
+
+    remembering = Forms._attempt_once
+    monkeypatch.setattr(Forms, "_attempt_once", forgetting)
+    post(page, "rotate", fields)
+    assert len(writes(manager)) == 2
+
+
+@pytest.mark.threat("T-166")
+@pytest.mark.control("T-166", without="cluster/features/ui/forms/form.py::Submission")
+def test_a_stale_form_does_not_replace_a_newer_value(
+    page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stale = {**opened(page, "rotate?secret=db"), "value": VALUE}
+    manager.on("GET /v1/secrets/db", (200, secret(3)))
+    again = page.get(post(page, "rotate", stale).headers["location"]).text
+    assert "has changed since you opened this form" in again
+    assert "Version 3" in again
+    assert writes(manager) == []
+    monkeypatch.setattr(Submission, "require_unchanged", lambda *_arguments: None)
+    post(page, "rotate", stale)
+    assert len(writes(manager)) == 1
+
+
+@pytest.mark.threat("T-165")
+@pytest.mark.control("T-165", without="cluster/features/ui/forms/multipart.py::parse_parts")
+def test_no_value_is_retained_with_the_entries(
+    page: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    retained: list[str] = []
+    attempt = routes._Attempt
+    monkeypatch.setattr(
+        routes, "_Attempt", lambda *fields: retained.append(repr(fields)) or attempt(*fields)
+    )
+    fields = {"name": "not valid", "value": VALUE, "file": VALUE}
+    submit(page, "new-secret", fields)
+    assert VALUE not in retained.pop()
+    monkeypatch.setattr("strongroom.cluster.features.ui.forms.multipart.VALUE_FIELDS", frozenset())
+    submit(page, "new-secret", fields)
+    assert VALUE in retained.pop()
+
+
+def test_an_unknown_outcome_is_reported_while_no_manager_answers(
+    page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "SETTLE_S", 0)
+    monkeypatch.setattr(connection, "RETRY_FOR_S", 0)
+    fields = {**opened(page, "rotate?secret=db"), "value": VALUE}
+    manager.on("POST /v1/secrets/db/versions", (200, None))
+    location = post(page, "rotate", fields).headers["location"]
+    manager.on("GET /v1/secrets/db", (200, None))
+    assert "it is unknown whether the change was made" in page.get(location).text
+
+
+def test_without_edit_there_is_no_form(context: Context) -> None:
+    plain = Browser(application(Namespace(context=None, edit=False), Clock()), HOST)
+    assert plain.get("/edit/new-secret").status == 404
+    assert "/edit/" not in plain.get("/secrets/db").text

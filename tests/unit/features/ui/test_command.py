@@ -1,0 +1,51 @@
+"""`strongroom ui` before it serves: wrong flags and unusable credentials end it at once."""
+
+import socket
+
+import pytest
+
+from strongroom.cluster.client.context_files import Context, ContextFiles
+from strongroom.cluster.features.ui.command import default_place
+from tests.unit.cli.conftest import Run
+
+
+def test_wrong_port_is_refused(run: Run) -> None:
+    done = run("ui", "--port", "65536")
+    assert (done.code, "takes a port up to 65535" in done.err) == (2, True)
+
+
+def test_page_leaves_loopback_only_if_the_environment_says_so() -> None:
+    assert default_place({}) == default_place({"STRONGROOM_UI_PORT": ""}) == ("", 0)
+    variables = {"STRONGROOM_UI_LISTEN": "127.0.0.2", "STRONGROOM_UI_PORT": "8000"}
+    assert default_place(variables) == ("127.0.0.2", 8000)
+
+
+def test_wrong_port_in_the_environment_is_named(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("STRONGROOM_UI_PORT", "http")
+    done = run("ui")
+    assert (done.code, "STRONGROOM_UI_PORT takes a whole number" in done.err) == (1, True)
+
+
+def test_advice_for_a_port_in_use_fits_where_the_port_came_from(
+    run: Run, files: ContextFiles, context: Context, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files.save(context)
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = str(other.getsockname()[1])
+        monkeypatch.setenv("STRONGROOM_UI_PORT", port)
+        by_variable, by_flag = run("ui"), run("ui", "--port", port)
+    assert (by_variable.code, by_flag.code) == (1, 1)
+    assert "STRONGROOM_UI_PORT" in by_variable.err
+    assert "leave it out" not in by_variable.err
+    assert "choose another one with --port" in by_flag.err
+
+
+def test_without_usable_credentials_there_is_no_page(
+    run: Run, files: ContextFiles, context: Context
+) -> None:
+    files.save(context._replace(not_after=1.0))
+    done = run("ui")
+    assert (done.code, done.out) == (3, "")
+    assert "strongroom operator renew alice" in done.err
+    files.remove(context.name)
+    assert "there is no context yet" in run("ui").err

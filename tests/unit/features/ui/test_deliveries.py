@@ -1,0 +1,253 @@
+"""Who has which secret, on the pages of `strongroom ui`: from receipts, now and in the past."""
+
+import re
+from typing import Any
+
+import pytest
+
+from strongroom.cluster.features.ui import deliveries
+from strongroom.cluster.features.ui.deliveries import Delivery, by_node, known_at, moment
+from tests.unit.cli.canned import Canned
+from tests.unit.features.ui.browser import Browser
+from tests.unit.features.ui.test_pages import HOSTILE
+
+
+def at(hour: int) -> str:
+    return f"2026-01-01T{hour:02}:00:00.000Z"
+
+
+def receipt(
+    node: str, version: int, since: int, acked: int = 0, dropped: int = 0
+) -> dict[str, Any]:
+    """Return a receipt as a manager shows it; times are hours, 0 for what did not happen."""
+    return {
+        "secret": "db",
+        "secret_id": "s" * 26,
+        "config": False,
+        "version": version,
+        "version_state": "primary",
+        "live": True,
+        "node": node,
+        "node_id": node,
+        "node_state": "ready",
+        "service": "web",
+        "service_gone": False,
+        "since": at(since),
+        "issued_at": at(since),
+        "acked_at": at(acked) if acked else None,
+        "dropped_at": at(dropped) if dropped else None,
+        "held": not dropped,
+        "volumes": [],
+    }
+
+
+HISTORY = [receipt("n1", 1, 1, 2, 5), receipt("n1", 2, 4, 5), receipt("n2", 2, 4)]
+VERSION = {
+    "number": 1,
+    "state": "retired",
+    "size": 1,
+    "created_at": at(1),
+    "created_by": "spiffe://t/operator/ada",
+    "retire_at": None,
+    "expires_at": None,
+    "value": "kept",
+}
+SECRET: dict[str, Any] = {
+    "name": "db",
+    "labels": {"team": "red"},
+    "must_rotate": "",
+    "versions": [VERSION, {**VERSION, "number": 2, "state": "primary", "created_at": at(4)}],
+    "expires_at": None,
+    "schedule": None,
+    "rotation": None,
+    "used_by": ["web"],
+    "used_by_others": 2,
+}
+NODE = {
+    "name": "n1",
+    "state": "ready",
+    "state_since": at(1),
+    "availability": "active",
+    "strength": "secure",
+    "tasks": 1,
+    "labels": {},
+    "agent_version": "1",
+}
+
+
+MATRIX: dict[str, Any] = {
+    "secrets": [{"name": "db", "must_rotate": "", "receipts": HISTORY}],
+    "next": "db",
+    "nodes": ["n1", "n2"],
+    "nodes_found": 14,
+    "nodes_next": "n2",
+    "searched": True,
+}
+
+
+@pytest.fixture(autouse=True)
+def cluster(manager: Canned) -> Canned:
+    """A secret that was rotated once, on two nodes."""
+    where = {"name": "db", "removed": False, "receipts": HISTORY, "left_out": 0}
+    exposure = {
+        "id": "n" * 26, "name": "n1", "state": "ready", "evicted_at": None, "versions": 2,
+        "live": 1, "held": 1, "same_name": [], "receipts": HISTORY[:2],
+        "eviction": [
+            {"secret": "db", "versions": [2], "rotates": False},
+            {"secret": "key", "versions": [1], "rotates": True},
+        ],
+    }  # fmt: skip
+    manager.on("GET /v1/deliveries", (200, MATRIX))
+    manager.on("GET /v1/secrets/db", (200, SECRET))
+    manager.on("GET /v1/secrets/db/where", (200, where))
+    manager.on("GET /v1/nodes", (200, {"nodes": [NODE, {**NODE, "name": "n2"}], "next": None}))
+    manager.on("GET /v1/nodes/n1", (200, NODE))
+    manager.on("GET /v1/nodes/n1/exposure", (200, exposure))
+    return manager
+
+
+def test_each_moment_has_its_own_state() -> None:
+    """As the receipts were then: nothing that happened later shows."""
+
+    def seen(hour: int | None) -> dict[str, list[Delivery]]:
+        return by_node(known_at(HISTORY, None if hour is None else at(hour)))
+
+    assert seen(0) == {}
+    assert seen(1) == {"n1": [Delivery(1, "sent")]}
+    assert seen(3) == {"n1": [Delivery(1, "mounted")]}
+    assert seen(4) == {
+        "n1": [Delivery(2, "sent"), Delivery(1, "mounted")],
+        "n2": [Delivery(2, "sent")],
+    }
+    assert seen(None) == {"n1": [Delivery(2, "mounted")], "n2": [Delivery(2, "sent")]}
+
+
+def test_what_a_node_keeps_is_never_understated() -> None:
+    evicted = [{**row, "node_state": "evicted"} for row in HISTORY]
+    assert by_node(evicted) == {"n1": [Delivery(2, "may have")], "n2": [Delivery(2, "may have")]}
+    still_there = [receipt("n1", 1, 1, 2), receipt("n1", 2, 4, 5)]
+    assert by_node(still_there) == {"n1": [Delivery(2, "mounted"), Delivery(1, "superseded")]}
+    gone = [receipt("n1", 1, 1, 2, 3), receipt("n1", 2, 4, 5, 6)]
+    assert by_node(gone) == {"n1": [Delivery(2, "dropped")]}
+
+
+def test_a_version_is_mounted_again_after_a_rollback() -> None:
+    rolled_back = [receipt("n1", 1, 1, 6), receipt("n1", 2, 4, 5, 6)]
+    assert by_node(rolled_back) == {"n1": [Delivery(1, "mounted")]}
+
+
+def test_matrix_shows_who_has_what_and_had(page: Browser, manager: Canned) -> None:
+    seen = page.get("/deliveries?name=d&label=a=b&node=n&after=b&limit=9")
+    assert (
+        manager.only().path == "/v1/deliveries?contains=d&label=a%3Db&delivered=true&after=b&node=n"
+    )
+    assert re.search(r"v2 .*mounted", seen.text)
+    assert re.search(r"v2 .*sent", seen.text)
+    assert "2 of 14 nodes" in seen.text
+    assert "after=db" in seen.text
+    assert "nodes_after=n2" in seen.text
+    past = page.get("/deliveries?at=2026-01-01T03:00").text
+    assert re.search(r"v1 .*mounted", past)
+    assert not re.search(r"v2 ", past)
+    assert f"{deliveries.KEPT_DAYS} days" in past
+    assert page.get("/deliveries?at=yesterday").status == 400
+
+
+def test_older_managers_are_named(page: Browser, manager: Canned) -> None:
+    manager.on("GET /v1/deliveries", (404, {"code": "not_found", "message": "no"}))
+    assert "<code data-copy>strongroom secret where NAME</code>" in page.get("/deliveries").text
+
+
+def test_matrix_of_a_manager_without_search_says_so(page: Browser, manager: Canned) -> None:
+    old = {key: value for key, value in MATRIX.items() if key != "searched"}
+    manager.on("GET /v1/deliveries", (200, old))
+    assert "only by the start of the name" not in page.get("/deliveries").text
+    assert "only by the start of the name" in page.get("/deliveries?name=d").text
+    assert manager.asked[-1].path == "/v1/deliveries?prefix=d&delivered=true"
+
+
+def test_moments_are_in_the_form_of_the_managers() -> None:
+    assert moment("") is None
+    assert moment("2026-01-01T03:00") == at(3)
+
+
+def test_secret_has_its_versions_services_and_nodes(page: Browser, manager: Canned) -> None:
+    text = page.get("/secrets/db").text
+    assert '<a href="/services/web">web</a>' in text
+    assert "2 of others" in text
+    assert "strongroom secret rotate db FILE" in text
+    assert text.count("<rect") == 2
+    scheduled = {"every_s": 60, "next_at": at(9), "generator": "hex", "length": 1, "hook": ""}
+    assert "signed by" not in text
+    changed = {"schedule": scheduled, "signed_by": ["release", "security"]}
+    manager.on("GET /v1/secrets/db", (200, {**SECRET, **changed}))
+    text = page.get("/secrets/db").text
+    assert "signed by</dt><dd>release and security<" in text
+    assert "2026-01-01 09:00:00" in text
+    assert "strongroom secret rotate db --generate" in text
+
+
+def test_removed_secret_shows_its_receipts(page: Browser, manager: Canned) -> None:
+    manager.on("GET /v1/secrets/db", (404, {"code": "secret_not_found", "message": "no db"}))
+    seen = page.get("/secrets/db")
+    assert (seen.status, "was removed" in seen.text, "/nodes/n1" in seen.text) == (200, True, True)
+
+
+def test_node_shows_what_an_eviction_would_rotate(page: Browser, manager: Canned) -> None:
+    text = page.get("/nodes/n1").text
+    assert "rotate it by hand" in text
+    assert re.search(r"/secrets/key.*rotates at once<", text)
+    assert [one.path for one in manager.asked] == ["/v1/nodes/n1/exposure", "/v1/nodes/n1"]
+    assert "strongroom node evict NAME --rotate" in text
+    assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2
+
+
+def test_managers_of_0_1_0_do_not_say_what_has_a_schedule(page: Browser, manager: Canned) -> None:
+    old = {"name": "n1", "state": "ready", "receipts": HISTORY[:2]}
+    manager.on("GET /v1/nodes/n1/exposure", (200, old))
+    assert "rotates at once if it has a schedule" in page.get("/nodes/n1").text
+
+
+def test_nodes_of_a_secret_are_paged_by_the_manager(page: Browser, manager: Canned) -> None:
+    where = {"receipts": HISTORY, "left_out": 0, "nodes_found": 90, "nodes_next": "n2"}
+    manager.on("GET /v1/secrets/db/where", (200, where))
+    text = page.get("/secrets/db?node=n&nodes_after=a").text
+    assert manager.asked[0].path == "/v1/secrets/db/where?nodes=25&node=n&nodes_after=a"
+    assert "A page of 90 nodes" in text
+    assert 'href="?node=n&amp;nodes_after=n2"' in text
+
+
+def test_what_the_role_may_not_see_is_said(page: Browser, manager: Canned) -> None:
+    denied = (403, {"code": "permission_denied", "message": "no"})
+    manager.on("GET /v1/nodes/n1/exposure", denied)
+    assert "the role admin may not see this" in page.get("/nodes/n1").text
+
+
+@pytest.mark.threat("T-88")
+def test_hostile_text_in_every_field_stays_text(page: Browser, manager: Canned) -> None:
+    """As a manager would send it that was taken over: the names' own rules do not help."""
+    manager.follows_declarations = False  # also in place of numbers
+    rows = [{**row, **dict.fromkeys(("secret", "node", "service"), HOSTILE)} for row in HISTORY]
+    versions = [{**VERSION, **dict.fromkeys(("state", "created_by", "value"), HOSTILE)}]
+    bad = {
+        **SECRET, "name": HOSTILE, "labels": {HOSTILE: HOSTILE}, "must_rotate": HOSTILE,
+        "versions": versions, "used_by": [HOSTILE], "expires_at": HOSTILE,
+        "rotation": {"failing": True, "error": HOSTILE},
+    }  # fmt: skip
+    node = {**NODE, **dict.fromkeys(("name", "state", "availability", "strength"), HOSTILE)}
+    exposure = {
+        "name": HOSTILE, "state": HOSTILE, "evicted_at": HOSTILE, "versions": HOSTILE,
+        "live": HOSTILE, "held": HOSTILE, "same_name": [HOSTILE], "receipts": rows,
+    }  # fmt: skip
+    matrix = {"name": HOSTILE, "must_rotate": HOSTILE, "receipts": rows}
+    manager.on("GET /v1/deliveries", (200, {**MATRIX, "secrets": [matrix], "nodes": [HOSTILE]}))
+    manager.on("GET /v1/secrets/db", (200, bad))
+    manager.on("GET /v1/secrets/db/where", (200, {"receipts": rows, "left_out": 1}))
+    manager.on("GET /v1/nodes", (200, {"nodes": [node]}))
+    manager.on("GET /v1/nodes/n1", (200, node))
+    manager.on("GET /v1/nodes/n1/exposure", (200, exposure))
+    for path in ("/deliveries", "/secrets/db", "/nodes", "/nodes/n1?secret=%3Cimg%3E"):
+        text = page.get(path).text
+        assert re.search(r"&lt;(script|img)", text), path
+        assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", text), path
+        assert not re.search(r"=[^\s\"'>%]*onerror", text), path

@@ -1,0 +1,52 @@
+"""Search, order and pages of the lists, also with managers that have no search."""
+
+import re
+
+import pytest
+
+from strongroom.cluster.features.ui import listing
+from tests.unit.cli.canned import Asked, Canned, Reply
+from tests.unit.features.ui.browser import Browser
+from tests.unit.features.ui.test_deliveries import SECRET, at
+
+
+def secret(name: str, hour: int = 1, **more: object) -> dict[str, object]:
+    return {**SECRET, "name": name, "updated_at": at(hour), **more}
+
+
+def names(page: Browser, path: str) -> list[str]:
+    return re.findall(r'<th scope="row"><a href="/\w+/(.*?)"', page.get(path).text)
+
+
+def test_the_manager_searches_and_links_keep_the_search(page: Browser, manager: Canned) -> None:
+    found = {"found": 120, "attention": {"db": "rotation unfinished"}, "secrets": [secret("db")]}
+    manager.on("GET /v1/search", (200, found))
+    text = page.get("/secrets?name=+d+&label=team=red,env&sort=-changed&from=50").text
+    asked = "contains=d&label=team%3Dred&label=env&sort=changed&reverse=true&skip=50"
+    assert manager.only().path == f"/v1/search?{asked}"
+    assert "120 secrets found" in text
+    assert "rotation unfinished</span>" in text
+    search = "?name=d&amp;label=team%3Dred%2Cenv"
+    assert f'aria-sort="descending"><a class="sort" href="{search}&amp;sort=changed"' in text
+    assert f'href="{search}&amp;sort=-changed&amp;from=51">Next' in text
+    assert page.get("/secrets?sort=size").status == 400
+
+
+def test_all_pages_of_an_older_manager_are_searched(
+    page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def pages(asked: Asked) -> Reply:
+        if "after=" not in asked.path:
+            return 200, {"secrets": [secret("a-Stripe", 2), secret("b", 3)], "next": "b"}
+        stolen = secret("c-stripe", labels={"team": "blue"}, must_rotate="must be rotated")
+        return 200, {"secrets": [stolen], "next": None}
+
+    manager.on("GET /v1/secrets", pages)
+    assert names(page, "/secrets") == ["c-stripe", "a-Stripe", "b"]
+    assert names(page, "/secrets?name=stripe&sort=name") == ["a-Stripe", "c-stripe"]
+    assert names(page, "/secrets?label=team=blue") == names(page, "/secrets?attention=1")
+    assert names(page, "/secrets?label=team=blue") == ["c-stripe"]
+    assert names(page, "/secrets?sort=-changed") == ["b", "a-Stripe", "c-stripe"]
+    assert "were searched" not in page.get("/secrets").text
+    monkeypatch.setattr(listing, "OLD_PAGES", 1)
+    assert "Only the first 2 secrets by name were searched" in page.get("/secrets?name=c").text

@@ -1,0 +1,139 @@
+"""Secrets, services, configs, teams and operators on the pages of `strongroom ui`."""
+
+import re
+from typing import Any
+
+import pytest
+
+from strongroom.cluster.client.context_files import Context, ContextFiles
+from strongroom.cluster.features.ui.views.services import task_state
+from tests.unit.cli.canned import Canned
+from tests.unit.features.ui.browser import Browser
+from tests.unit.features.ui.test_deliveries import SECRET, VERSION, at
+from tests.unit.features.ui.test_pages import HOSTILE, STATUS
+
+FILE = {"source": "db", "target": "db", "version_desired": 2, "version_mounted": 2}
+TASK: dict[str, Any] = {
+    "node": "n1", "node_state": "ready", "desired_state": "running", "spec_number": 1,
+    "error": "", "health": "", "references": [FILE],
+}  # fmt: skip
+SCHEDULE = {"every_s": 60, "next_at": at(9), "generator": "hex", "length": 1, "hook": ""}
+
+
+def suggested(page: Browser, manager: Canned, **secret: object) -> list[str]:
+    manager.on("GET /v1/secrets/db/where", (200, {"receipts": []}))
+    manager.on("GET /v1/secrets/db", (200, {**SECRET, **secret}))
+    return re.findall("<code data-copy>strongroom secret (.*?)<", page.get("/secrets/db").text)
+
+
+def test_a_value_that_was_set_by_hand_is_never_generated(page: Browser, manager: Canned) -> None:
+    """A database would not know the new password."""
+    assert suggested(page, manager) == ["where db", "rotate db FILE", "rollback db --to 1"]
+
+
+@pytest.mark.parametrize(
+    "old",
+    [{"exposed_at": at(2)}, {"value": "destroyed"}, {"taken_back": True}, {"expires_at": at(2)}],
+)
+def test_no_rollback_to_an_unfit_value_is_suggested(page: Browser, manager: Canned, old) -> None:
+    versions = [{**VERSION, **old}, SECRET["versions"][1]]
+    assert suggested(page, manager, versions=versions) == ["where db", "rotate db FILE"]
+
+
+def test_no_rollback_to_what_a_hook_replaced_is_suggested(page: Browser, manager: Canned) -> None:
+    found = suggested(page, manager, schedule={**SCHEDULE, "hook": "postgres"})
+    assert found == ["where db", "rotation db", "rotate db --generate"]
+
+
+@pytest.mark.parametrize(
+    ("level", "changes", "creates"),
+    [
+        ("use", [], []),
+        ("control", ["rotate db FILE", "rollback db --to 1"], ["NAME FILE --label team=red"]),
+    ],
+)
+def test_a_member_gets_only_commands_that_their_teams_allow(
+    page: Browser, manager: Canned, files: ContextFiles, context: Context, level, changes, creates
+) -> None:
+    files.save(context._replace(role="member"))
+    team = {"members": {context.operator: "control"}, "groups": {}, "grants": {"team=red": level}}
+    manager.on("GET /v1/teams", (200, {"teams": [team]}))
+    manager.on("GET /v1/search", (200, {"found": 0, "attention": {}, "secrets": []}))
+    assert suggested(page, manager) == ["where db", *changes]
+    assert re.findall("strongroom secret create (.*?)<", page.get("/secrets").text) == creates
+
+
+def test_a_refused_section_is_not_requested_again(page: Browser, manager: Canned) -> None:
+    """Each refusal is an entry of the audit log, and the page updates itself."""
+    manager.on("GET /v1/secrets/db/access", (403, {"code": "permission_denied", "message": "no"}))
+    assert suggested(page, manager) == suggested(page, manager) != []
+    assert [one.path for one in manager.asked].count("/v1/secrets/db/access") == 1
+
+
+@pytest.mark.parametrize(
+    ("reported", "expected"),
+    [
+        ({}, ("ready", "good")),
+        ({"node_state": "down"}, ("node down", "bad")),
+        ({"error": "no room"}, ("failing", "bad")),
+        ({"health": "unhealthy"}, ("unhealthy", "bad")),
+        ({"spec_number": None, "references": []}, ("waits for files", "warn")),
+        ({"references": [{**FILE, "version_mounted": 1}]}, ("waits for files", "warn")),
+    ],
+)
+def test_a_task_is_ready_only_if_its_node_reported_it(reported, expected) -> None:
+    assert task_state({**TASK, **reported}) == expected
+
+
+@pytest.mark.parametrize(
+    ("role", "missing"),
+    [
+        ("auditor", set()),
+        ("deployer", {"/picture", "/nodes", "/operators", "/audit"}),
+        ("member", {"/picture", "/nodes", "/operators", "/audit"}),
+        ("backup", None),
+    ],
+)
+def test_a_role_has_only_its_tabs(
+    page: Browser, manager: Canned, files: ContextFiles, context: Context, role, missing
+) -> None:
+    def tabs() -> set[str]:
+        return set(re.findall(r'<li\b.*?href="(.*?)"', page.get("/").text.partition("</nav>")[0]))
+
+    manager.on("GET /v1/status", (200, STATUS))
+    everything = tabs()
+    files.save(context._replace(role=role))
+    assert everything - tabs() == (everything if missing is None else missing)
+
+
+@pytest.mark.threat("T-88")
+def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
+    def hostile(*fields: str) -> dict[str, Any]:
+        return dict.fromkeys(fields, HOSTILE)
+
+    pairs = {HOSTILE: HOSTILE}
+    common = hostile("name", "created_at", "updated_at") | {"labels": pairs, "used_by": [HOSTILE]}
+    config = common | hostile("created_by") | {"size": 1, "inserts": [HOSTILE]}
+    spec = {
+        "labels": pairs, "constraints": [HOSTILE], "account": HOSTILE,
+        "references": [hostile("source", "target", "version", "mode")],
+    }  # fmt: skip
+    service = common | {"spec": spec, "tasks_running": 1, "tasks_desired": 1}
+    task = TASK | hostile("node", "node_state", "error", "reason")
+    tasks = {"tasks": [task], "ended": [task], "waiting": HOSTILE.replace("`", "")}
+    team = common | dict.fromkeys(("members", "groups", "grants"), pairs) | {"people": [HOSTILE]}
+    operator = common | hostile("role", "provider", "created_by") | {"name": "x"}
+    found = {"found": 1, "attention": {}, "configs": [config], "services": [service]}
+    responses = {
+        "search": found | {"secrets": [SECRET | common]}, "configs/x": config,
+        "services/x": service, "services/x/tasks": tasks, "teams": {"teams": [team]},
+        "teams/x": team, "operators": {"operators": [operator]},
+    }  # fmt: skip
+    manager.follows_declarations = False
+    for path, response in responses.items():
+        manager.on(f"GET /v1/{path}", (200, response))
+    lists = ["/configs", "/services", "/teams", "/operators"]
+    for path in ("/secrets", *lists, *(f"{one}/x" for one in lists)):
+        seen = page.get(path)
+        assert (seen.status, "&lt;script" in seen.text) == (200, True), path
+        assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", seen.text), path

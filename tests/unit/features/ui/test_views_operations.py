@@ -1,0 +1,187 @@
+"""Rollouts, managers, keys and the audit on the pages of `strongroom ui`."""
+
+import re
+from typing import Any
+
+import pytest
+
+from tests.unit.cli.canned import Canned
+from tests.unit.features.ui.browser import Browser
+from tests.unit.features.ui.test_pages import HOSTILE
+
+TIME = "2026-01-01T00:00:00.000Z"
+ROLLOUT: dict[str, Any] = {
+    "id": "r" * 26,
+    "what": "rotate",
+    "name": "db",
+    "version": 2,
+    "spec_number": None,
+    "state": "paused",
+    "reason": "web on n1 is unhealthy",
+    "started_at": TIME,
+    "finished_at": None,
+    "can_go_back": True,
+    "reached": 1,
+    "total": 3,
+}
+TARGET = {
+    "service": "web",
+    "node": "n1",
+    "state": "failed",
+    "released_at": TIME,
+    "at": TIME,
+    "error": "",
+}
+MANAGER = {
+    "name": "m1",
+    "state": "ready",
+    "leader": True,
+    "api_address": "m1:7443",
+    "join_address": "m1:7444",
+    "joined_at": TIME,
+    "unlocking": {"by": "provider-file"},
+}
+STATUS = {
+    "managers": [MANAGER],
+    "key_epoch": 4,
+    "engine": {"kind": "etcd", "version": "3.5", "size_bytes": 2048, "quota_bytes": 0},
+}
+ENTRY: dict[str, Any] = {
+    "position": 9,
+    "at": TIME,
+    "caller": "spiffe://t/operator/ada",
+    "action": "secret.rotate",
+    "resource": "secret/db",
+    "allowed": False,
+    "count": 3,
+    "detail": "",
+    "request_id": "q" * 26,
+}
+
+
+def test_rollouts_are_listed_with_their_progress(page: Browser, manager: Canned) -> None:
+    others = [{**ROLLOUT, "name": "web", "what": "spec", "spec_number": 7}] * 60
+    manager.on("GET /v1/rollouts", (200, {"rollouts": [ROLLOUT, *others]}))
+    text = page.get("/rollouts").text
+    assert "db, version 2" in text
+    assert "web, spec 7" in text
+    assert '<progress value="1" max="3"' in text
+    assert "1 to 50 of 61" in text
+    assert "51 to 61 of 61" in page.get("/rollouts?from=50").text
+    assert "1 rollout found" in page.get("/rollouts?name=DB").text
+
+
+@pytest.mark.parametrize(
+    ("state", "verbs"), [("paused", {"resume", "rollback"}), ("running", {"pause", "rollback"})]
+)
+def test_rollout_has_the_commands_of_its_state(
+    page: Browser, manager: Canned, state: str, verbs: set[str]
+) -> None:
+    late = {**TARGET, "node": "n2", "error": "disk full"}
+    shown = {**ROLLOUT, "state": state, "targets": [TARGET, late]}
+    manager.on(f"GET /v1/rollouts/{ROLLOUT['id']}", (200, shown))
+    text = page.get(f"/rollouts/{ROLLOUT['id']}").text
+    assert set(re.findall(r"strongroom rollout (\w+)", text)) == {*verbs, "inspect"}
+    assert text.index("disk full") < text.index("/nodes/n1")
+
+
+@pytest.mark.parametrize(
+    ("keys", "shown"),
+    [
+        ((200, {"recovery_keys": []}), "Only the unlock key decrypts backups"),
+        ((200, {"recovery_keys": [{"id": "k" * 26, "created_at": TIME}]}), "k" * 26),
+        ((403, {"code": "permission_denied", "message": "no"}), "may not see it: recovery keys"),
+        ((404, {"code": "not_found", "message": "no"}), "strongroom backup create DIRECTORY"),
+    ],
+    ids=["none", "one", "hidden", "0.1.0"],
+)
+def test_managers_and_keys(page: Browser, manager: Canned, keys: Any, shown: str) -> None:
+    manager.on("GET /v1/status", (200, STATUS))
+    manager.on("GET /v1/recovery-keys", keys)
+    seen = page.get("/cluster")
+    assert seen.status == 200
+    assert shown in seen.text
+    assert "m1:7443" in seen.text
+    assert "provider-file" in seen.text
+
+
+def test_scheduled_backups_are_shown(page: Browser, manager: Canned) -> None:
+    backups = [{"good_at": TIME, "error": ""}, {"good_at": None, "error": "disk full"}, None]
+    managers = [{**MANAGER, "name": f"m{n}", "backup": one} for n, one in enumerate(backups)]
+    manager.on("GET /v1/status", (200, {**STATUS, "managers": managers}))
+    text = page.get("/cluster").text
+    assert "m0 creates scheduled backups. The last successful backup is from <time" in text
+    assert "m1 creates scheduled backups. None has succeeded yet." in text
+    assert "The last one failed: disk full" in text
+    assert "m2 creates them" not in text
+
+
+def test_audit_is_searched_by_the_manager(page: Browser, manager: Canned) -> None:
+    manager.on("GET /v1/audit", (200, {"entries": [ENTRY], "next": 7}))
+    text = page.get(f"/audit?request_id={'q' * 26}&refused=true&cursor=12&limit=9").text
+    asked = f"order=newest&limit=50&request_id={'q' * 26}&refused=true&cursor=12"
+    assert manager.only().path == f"/v1/audit?{asked}"
+    assert "operator/ada" in text
+    assert "refused" in text
+    assert "x3" in text
+    assert "cursor=7" in text
+    assert f"strongroom audit query --request-id {'q' * 26} --refused" in text
+
+
+def test_audit_names_the_node_and_the_secrets_of_a_delivery(page: Browser, manager: Canned) -> None:
+    objects = [
+        {"resource": "secret/db", "id": "a" * 26, "version": 2},
+        {"resource": "", "id": "b" * 26, "version": 1},
+    ]
+    entry = {**ENTRY, "delivery": {"node": "n1", "objects": objects}}
+    manager.on("GET /v1/audit", (200, {"entries": [entry], "next": None}))
+    text = page.get("/audit?resource=secret/db").text
+    assert '<a href="/nodes/n1">node/n1</a>' in text
+    assert f"secret/db version 2, {'b' * 26} version 1" in text
+
+
+def test_rare_entries_are_searched_for_with_a_limit(page: Browser, manager: Canned) -> None:
+    manager.on("GET /v1/audit", (200, {"entries": [], "next": 7}))
+    text = page.get("/audit?caller=ada").text
+    assert len(manager.asked) == 5
+    assert "No entry matches so far." in text
+    assert "Older entries" in text
+
+
+def test_audit_is_not_for_every_role(page: Browser, manager: Canned) -> None:
+    manager.on("GET /v1/audit", (403, {"code": "permission_denied", "message": "no"}))
+    seen = page.get("/audit")
+    assert (seen.status, "may not see it: the audit" in seen.text) == (200, True)
+
+
+def test_the_audit_is_not_read_again_and_again(page: Browser, manager: Canned) -> None:
+    """Each reading is an entry in it."""
+    manager.on("GET /v1/audit", (200, {"entries": [ENTRY], "next": None}))
+    assert "data-still" in page.get("/audit").text
+    assert 'document.querySelector("[data-still]")' in page.get("/static/live.js").text
+
+
+@pytest.mark.threat("T-88")
+def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
+    manager.follows_declarations = False  # also in place of numbers
+
+    def hostile(row: dict[str, Any], *but: str) -> dict[str, Any]:
+        return {
+            key: HOSTILE if value is None or (isinstance(value, str) and key not in but) else value
+            for key, value in row.items()
+        }
+
+    bad = hostile(ROLLOUT, "id")
+    manager.on("GET /v1/rollouts", (200, {"rollouts": [bad]}))
+    manager.on("GET /v1/rollouts/r", (200, {**bad, "targets": [hostile(TARGET)]}))
+    manager.on("GET /v1/audit", (200, {"entries": [hostile(ENTRY)], "next": 7}))
+    engine = {"kind": HOSTILE, "version": HOSTILE, "size_bytes": 1, "quota_bytes": 1}
+    status = {"managers": [hostile(MANAGER)], "key_epoch": HOSTILE, "engine": engine}
+    manager.on("GET /v1/status", (200, status))
+    manager.on(
+        "GET /v1/recovery-keys", (200, {"recovery_keys": [{"id": HOSTILE, "created_at": HOSTILE}]})
+    )
+    for path in ("/rollouts", "/rollouts/r", "/cluster", "/audit?caller=%3Cimg%3E"):
+        text = page.get(path).text
+        assert re.search(r"&lt;(script|img)", text), path
+        assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", text), path
