@@ -3,6 +3,10 @@
 A handler has the signature of its operation, after one first parameter that says who is calling.
 mypy compares the two, so a handler cannot take or return another type than the declared one.
 
+Most handlers are the methods that do the work: `router.bind_write(api.remove_team, teams.remove)`.
+The decorators, such as `@router.write(...)`, are for a handler with work of its own at the edge: a
+long poll, a stream, headers, or a query to parse.
+
 For each request FastAPI validates the path and the query. Then the caller is authenticated, the
 body is decoded, the handler runs, and its result is encoded.
 """
@@ -53,6 +57,8 @@ Returned = TypeVar("Returned")
 
 Register: TypeAlias = Callable[[Callable[Concatenate[Caller, P], Awaitable[Returned]]], None]
 """A decorator for a handler that takes `Caller` and the parameters `P`."""
+Reply: TypeAlias = R | Result[R] | Awaitable[R | Result[R]]
+"""What a bound method returns; it need not be a coroutine."""
 RequestHandler: TypeAlias = Callable[[Request], Coroutine[Any, Any, Response]]
 
 QUERY_FORMS: Final = 16
@@ -161,6 +167,29 @@ class Router(APIRouter):
         super().__init__(prefix=prefix, include_in_schema=in_schema, route_class=Route)
         self._edge = edge
 
+    def bind_read(
+        self, operation: Operation[P, R], method: Callable[Concatenate[Principal, P], Reply[R]]
+    ) -> None:
+        """Serve an operation by a method that gets the authenticated caller."""
+        self._register(operation, self._principal, self._edge)(method)
+
+    def bind_write(
+        self, operation: Operation[P, R], method: Callable[Concatenate[RequestContext, P], Reply[R]]
+    ) -> None:
+        """Serve an operation by a method that gets the caller and the request's id."""
+        self._register(operation, self._context, self._edge)(method)
+
+    def bind_public(self, operation: Operation[P, R], method: Callable[P, Reply[R]]) -> None:
+        """Serve an operation by a method that gets no caller; nobody is authenticated."""
+        self._register(operation, None, None)(method)
+
+    def bind_login(
+        self, operation: Operation[P, R], method: Callable[Concatenate[str, P], Reply[R]]
+    ) -> None:
+        """Serve an operation by a method that gets the client's IP address, and itself checks the
+        credential in the body."""
+        self._register(operation, _pass_address, None)(method)
+
     def read(self, operation: Operation[P, R]) -> Register[Principal, P, R | Result[R]]:
         """Register a handler that gets the authenticated caller."""
         return self._register(operation, self._principal, self._edge)
@@ -215,24 +244,26 @@ class Router(APIRouter):
     def _register(
         self,
         operation: Operation[..., object],
-        identify: Callable[[Request], Awaitable[object]],
+        identify: Callable[[Request], Awaitable[object]] | None,
         edge: Edge | None,
         *,
         head: bool = False,
-    ) -> Callable[[Callable[..., Awaitable[Any]]], None]:
-        def register(handler: Callable[..., Awaitable[Any]]) -> None:
-            _check_parameters(operation, handler)
+    ) -> Callable[[Callable[..., object]], None]:
+        def register(handler: Callable[..., object]) -> None:
+            _check_parameters(operation, handler, has_caller=identify is not None)
             restricts = bool(restrictions_of(operation))
 
             async def endpoint(request: Request, **arguments: object) -> Response:
-                caller = await identify(request)
+                caller = [] if identify is None else [await identify(request)]
                 if restricts:
                     refuse_near_misses(operation, request.query_params)
                 if operation.body is not None:
                     arguments["body"] = await _read_body(
                         request, operation.body, self.body_reference
                     )
-                result = await handler(caller, **arguments)
+                result = handler(*caller, **arguments)
+                if inspect.isawaitable(result):
+                    result = await result
                 if isinstance(result, Response):
                     return result
                 return self._respond(operation, result, edge)
@@ -270,11 +301,21 @@ async def pass_request(request: Request) -> Request:
     return request
 
 
-def _check_parameters(operation: Operation[..., object], handler: Callable[..., object]) -> None:
-    """Raise TypeError for differences that mypy accepts: names in the path, and defaults."""
-    code = handler.__code__
-    path_parameters = code.co_varnames[1 : code.co_argcount]
-    defaults = handler.__kwdefaults__ or {}
+async def _pass_address(request: Request) -> str:
+    return request.client.host if request.client else ""
+
+
+def _check_parameters(
+    operation: Operation[..., object], handler: Callable[..., object], *, has_caller: bool
+) -> None:
+    """Raise TypeError for differences that mypy accepts: names in the path, and defaults.
+
+    A handler may have further optional parameters for other callers; no request can set them.
+    """
+    parameters = inspect.signature(handler).parameters
+    names = tuple(parameters)[1:] if has_caller else tuple(parameters)
+    path_parameters = names[: len(operation.path_parameters)]
+    defaults = {name: parameters[name].default for name in names if name in operation.defaults}
     if (path_parameters, defaults) != (operation.path_parameters, operation.defaults):
         raise TypeError(f"the parameters of {operation.name} differ from its declaration")
 

@@ -6,39 +6,17 @@ refusal is never a request that fails for another reason. A route without a row 
 
 import base64
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Any, cast
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from fastapi import APIRouter
-from starlette.routing import Route, WebSocketRoute
+from starlette.routing import WebSocketRoute
 
-from strongroom.cluster.api import (
-    routes_agent,
-    routes_audit,
-    routes_backup,
-    routes_backup_files,
-    routes_cluster,
-    routes_directory,
-    routes_events,
-    routes_imports,
-    routes_lost,
-    routes_metrics,
-    routes_previews,
-    routes_restrictions,
-    routes_rights,
-    routes_search,
-    routes_secrets,
-    routes_services,
-    routes_sign_on,
-    routes_signing,
-    routes_teams,
-    routes_trust,
-)
 from strongroom.cluster.api.docker import routes as docker
+from strongroom.cluster.api.router import operation_of
 from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.protocol import wire
@@ -50,6 +28,7 @@ from strongroom.cluster.seal.aead import hpke_keypair
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
 from strongroom.cluster.store.records import Kind
 from strongroom.cluster.system import Clock, Entropy
+from tests.support.applications import unconnected_applications
 from tests.support.attacker import (
     Insider,
     RawSession,
@@ -349,43 +328,6 @@ DOCKER_TABLE = (
     Row("GET", "/events", ALL, "/events?until=1"),
 )
 """Docker's API, without a version in the path."""
-ROUTERS: tuple[Callable[..., APIRouter], ...] = (
-    routes_agent.routes,
-    routes_audit.routes,
-    routes_audit.checkpoint_routes,
-    routes_cluster.authority_routes,
-    routes_cluster.routes,
-    routes_secrets.config_routes,
-    routes_events.routes,
-    routes_backup.routes,
-    routes_backup_files.backup_routes,
-    routes_backup_files.export_routes,
-    routes_cluster.exposure_routes,
-    routes_cluster.key_routes,
-    routes_services.log_routes,
-    routes_cluster.manager_routes,
-    routes_imports.routes,
-    routes_lost.routes,
-    routes_metrics.routes,
-    routes_previews.routes,
-    routes_restrictions.routes,
-    routes_rights.routes,
-    routes_search.routes,
-    routes_services.rollout_routes,
-    routes_secrets.rotation_routes,
-    routes_secrets.routes,
-    routes_services.routes,
-    routes_sign_on.routes,
-    routes_directory.routes,
-    routes_signing.key_routes,
-    routes_signing.policy_routes,
-    routes_signing.signature_routes,
-    routes_secrets.version_routes,
-    routes_teams.project_routes,
-    routes_teams.team_routes,
-    routes_trust.routes,
-    routes_cluster.unlock_key_routes,
-)
 MEMBERS = ("red-member", "viewer", "newcomer")
 """Of the team reds, the first two; a grant of `control` lets the second view only."""
 WRONG_CERTIFICATE = {"stranger": "tls", "service": "tls", "expired": "tls"}
@@ -518,13 +460,11 @@ def test_every_route_has_a_row(stage: Stage) -> None:
     served = stage.cluster.call("GET", "/openapi.json").body["paths"]
     over_http = {(method.upper(), path) for path, methods in served.items() for method in methods}
     declared = set()
-    for build in ROUTERS:
-        router = build(*([cast("Any", None)] * build.__code__.co_argcount))
-        for route in router.routes:
-            if isinstance(route, WebSocketRoute):
-                declared.add(("WEBSOCKET", route.path))
-            elif isinstance(route, Route):
-                declared |= {(method, route.path) for method in route.methods or ()}
+    for route in unconnected_applications()["api"].routes:
+        if isinstance(route, WebSocketRoute):
+            declared.add(("WEBSOCKET", route.path))
+        elif route.include_in_schema or (operation_of(route) and route.path.startswith("/v1/")):
+            declared |= {(method, route.path) for method in route.methods}
     rows = {(row.method, row.route) for row in TABLE}
     assert declared == rows
     assert over_http == {row for row in rows if row[0] != "WEBSOCKET"}

@@ -1,19 +1,41 @@
 """A manager's applications without a manager behind them: for looking at their routes."""
 
 from dataclasses import fields
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 from fastapi import FastAPI
 
 from strongroom.cluster.api import routes_audit, routes_metrics
 from strongroom.cluster.api.application import application
+from strongroom.cluster.backup.creating import Backups
+from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.manager import routes_admin
+from strongroom.cluster.manager.admission import MemberRemoval, NoAdmission
 from strongroom.cluster.manager.applications import Applications
+from strongroom.cluster.manager.use_cases import UseCases
+
+
+def _blank(kind: type):
+    """Return an object that has the methods of a class, to which routes bind, and no state."""
+    return object.__new__(kind)
+
+
+def applications_of(cases: UseCases, **given) -> Applications:
+    """Return applications in which only the handlers of `cases` and `given` can run."""
+    parts = {field.name: Mock() for field in fields(Applications)} | {
+        "cases": cases,
+        "membership": NoAdmission(),
+        "member_removal": _blank(MemberRemoval),
+        "backups": _blank(Backups),
+        "export_copies": _blank(ExportCopies),
+    }
+    return Applications(**parts | given)
 
 
 def unconnected_applications() -> dict[str, FastAPI]:
     """Return new applications by their listener; their handlers cannot run."""
-    applications = Applications(**{field.name: Mock() for field in fields(Applications)})
+    cases = UseCases.build(MagicMock(), "test", "m1", Mock(), Mock(), admits_managers=False)
+    applications = applications_of(cases)
     admin_routers = (routes_admin.routes, routes_admin.doctor_routes, routes_audit.archive_routes)
     return {
         "api": applications.create_api(),

@@ -47,41 +47,41 @@ class Restrictions:
         self._requests = requests
 
     def preview_reservation(
-        self, principal: Principal, name: str, change: api.RestrictionChange
+        self, principal: Principal, name: str, body: api.RestrictionChange
     ) -> api.Reservation:
         """Return what `reserve` would do, or raise its error."""
         self._requests.check(principal, Action.NODE_UPDATE, Resource(Kind.NODE.value, name[:64]))
-        return _reserve(self._requests.store.view, principal, name, change).response
+        return _reserve(self._requests.store.view, principal, name, body).response
 
     async def reserve(
-        self, context: RequestContext, name: str, change: api.RestrictionChange
+        self, context: RequestContext, name: str, body: api.RestrictionChange
     ) -> Result[api.Reservation]:
         """Change the labels that a node is reserved for. Raises NodeNotFound and Conflict."""
 
         def decide(view: View) -> Decision[api.Reservation]:
-            decision = _reserve(view, context.principal, name, change)
-            _require_confirmation(decision.response, change)
+            decision = _reserve(view, context.principal, name, body)
+            _require_confirmation(decision.response, body)
             return decision
 
         resource = Resource(Kind.NODE.value, name[:64])
         return await self._requests.run_once(context, Action.NODE_UPDATE, resource, decide)
 
     def preview_confinement(
-        self, principal: Principal, name: str, change: api.RestrictionChange
+        self, principal: Principal, name: str, body: api.RestrictionChange
     ) -> api.Confinement:
         """Return what `confine` would do, or raise its error."""
         view = self._requests.store.view
         self._requests.check(principal, Action.SECRET_UPDATE, SECRETS.resource(view, name))
-        return _confine(view, principal, name, change).response
+        return _confine(view, principal, name, body).response
 
     async def confine(
-        self, context: RequestContext, name: str, change: api.RestrictionChange
+        self, context: RequestContext, name: str, body: api.RestrictionChange
     ) -> Result[api.Confinement]:
         """Change the constraints of a secret. Raises SecretNotFound and Conflict."""
 
         def decide(view: View) -> Decision[api.Confinement]:
-            decision = _confine(view, context.principal, name, change)
-            _require_confirmation(decision.response, change)
+            decision = _confine(view, context.principal, name, body)
+            _require_confirmation(decision.response, body)
             return decision
 
         return await self._requests.run_once(
