@@ -101,6 +101,16 @@ class AgentConfig:
         """The directory that holds each service's mount."""
         return self.given_root or self.run_dir / "secrets"
 
+    @property
+    def volume_root(self) -> Path:
+        """The directory that holds the mount of each Docker volume."""
+        return self.run_dir / "volumes"
+
+    @property
+    def volume_list(self) -> Path:
+        """The file with the names and options of the Docker volumes."""
+        return self.data_dir / "volumes.json"
+
 
 class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     data_dir: str | None = None

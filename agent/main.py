@@ -20,13 +20,12 @@ import structlog
 
 from strongroom.agent.certificates.certificates import SPREAD_S
 from strongroom.agent.config import AgentConfig, MountKind
+from strongroom.agent.counters import AgentState, Counters
+from strongroom.agent.feature_interfaces import AgentParts, Features, Listener, VolumeDriver
 from strongroom.agent.identity import DataDirectory
-from strongroom.agent.metrics.listener import AgentState, Counters, MetricsService
 from strongroom.agent.mounts.certificate_installer import CertificateInstaller
+from strongroom.agent.mounts.mounts import ServiceMount, attached_services
 from strongroom.agent.mounts.table import MountTable
-from strongroom.agent.plugin.deliveries import Deliveries
-from strongroom.agent.plugin.plugin import DockerPlugin
-from strongroom.agent.plugin.signing_policies import SigningPolicies
 from strongroom.agent.programs.health_checks import HealthChecks
 from strongroom.agent.programs.logs import ServiceLogs
 from strongroom.agent.programs.on_change import OnChange
@@ -39,6 +38,7 @@ from strongroom.agent.session.lapsed import LapsedList
 from strongroom.agent.session.lease import LeaseFile
 from strongroom.agent.session.links import HelloFacts
 from strongroom.agent.session.session import Session
+from strongroom.agent.signing_policies import SigningPolicies
 from strongroom.agent.trust import TrustHandover
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.agent.workload.socket import ControlServer, ServiceSockets
@@ -81,13 +81,17 @@ class Agent:
         tell: Callable[[str], None] = lambda _message: None,
         plugin_socket: socket.socket | None = None,
         *,
+        features: Features | None = None,
         find_use: FindUse = unknown_use,
     ) -> None:
         """`checks`: the results of hardening this process, shown in `status`.
 
         `tell` receives, beside the log, what only an operator can mend. `plugin_socket`: held by
         the supervisor for the container engine. `find_use`: whether a given volume is in use.
+        Raises InvalidRequest if a setting needs a feature that is not in `features`.
         """
+        self._features = features or Features()
+        self._features.check_settings(config, has_plugin_socket=plugin_socket is not None)
         self._plugin_socket = plugin_socket
         self._find_use = find_use
         self._kept: frozenset[str] = frozenset()
@@ -174,28 +178,45 @@ class Agent:
                     api = LocalApi(
                         self._config, self._table, self._may_serve, self._policies.is_recorded
                     )
-                    self._sockets = ServiceSockets(self._config, api)
-                    self._deliveries = Deliveries(
-                        self._table,
-                        self._session,
-                        self._may_serve,
-                        lambda: self._links.failure,
-                    )
-                    self._plugin = DockerPlugin(
-                        self._config,
-                        self._table,
-                        api,
-                        self._deliveries,
-                        self._clock,
-                        group,
-                        policies=self._policies,
-                    )
+                    self._sockets = ServiceSockets(self._config, api, self._features.answer_http)
+                    self._volumes = self._build_volume_driver(api, group)
                     self._use = UseReports(
-                        self._config, self._table, self._plugin.find_containers, self._find_use
+                        self._config, self._table, self._volumes.find_containers, self._find_use
                     )
                     await self._serve(stop)
             finally:
                 self._table.close()
+
+    def _build_volume_driver(self, api: LocalApi, group: asyncio.TaskGroup) -> VolumeDriver:
+        if self._features.build_volume_driver is None:
+            self._wipe_abandoned_volumes()
+            return VolumeDriver()
+        parts = AgentParts(
+            config=self._config,
+            clock=self._clock,
+            group=group,
+            table=self._table,
+            session=self._session,
+            policies=self._policies,
+            api=api,
+            answer_http=self._features.answer_http,
+            may_serve=self._may_serve,
+            get_connection_failure=lambda: self._links.failure,
+            plugin_socket=self._plugin_socket,
+        )
+        return self._features.build_volume_driver(parts)
+
+    def _wipe_abandoned_volumes(self) -> None:
+        """Without a driver, no revocation would reach the volumes that an earlier agent left."""
+        if self._config.mounts is MountKind.KERNEL:
+            for name in attached_services(self._config.volume_root):
+                ServiceMount.adopt(self._config.volume_root, name).revoke()
+
+    def _build_metrics_listener(self) -> Listener | None:
+        address, build = self._config.metrics_listen, self._features.build_metrics_listener
+        if address is None or build is None:
+            return None
+        return build(address, self._counters, self._agent_state)
 
     # --- the loop -------------------------------------------------------------------------------
 
@@ -203,12 +224,13 @@ class Agent:
         control = ControlServer(self._config.run_dir, self._sockets.describe, self._status)
         # Before any request is answered: wipe the files whose lease has ended.
         await self._carry_out(self._session.on_tick(self._clock.boottime_s()))
-        metrics = MetricsService(self._config.metrics_listen, self._counters, self._agent_state)
+        metrics = self._build_metrics_listener()
         try:
             await control.start()
-            await metrics.start()
+            if metrics is not None:
+                await metrics.start()
             await self._sockets.adopt(self._table.mounted)
-            await self._plugin.start(self._plugin_socket)
+            await self._volumes.start()
             suites = [key.suite for key in self._envelope_keys.public_keys()]
             log.info(
                 "agent.started",
@@ -223,11 +245,12 @@ class Agent:
         finally:
             for part in (self._on_change, self._health, self._logs):
                 part.cancel()
-            await self._plugin.close()
+            await self._volumes.close()
             await self._links.close_all()
             await self._sockets.close_all()
             await control.close()
-            await metrics.close()
+            if metrics is not None:
+                await metrics.close()
         log.info("agent.stopped")
 
     async def _turn(self) -> None:
@@ -240,7 +263,7 @@ class Agent:
         if event is not None:
             await self._carry_out(self._take_in(event, now_s))
         self._table.sweep(self._clock.monotonic_s())
-        self._plugin.sweep(self._clock.monotonic_s())
+        self._volumes.sweep(self._clock.monotonic_s())
         self._links.end_expired()
         self._follow_trust()
         if self._clock.now() >= self._renew_at and self._session.is_synced:
@@ -274,10 +297,10 @@ class Agent:
 
     async def _report_containers(self, link: int) -> None:
         if self._session.accepts_on_change_results:
-            for use in self._plugin.reports(link, self._kept):
+            for use in self._volumes.reports(link, self._kept):
                 await self._links.send(link, use)
         if self._session.manager_supports(ENGINE_REPORTS):
-            report = self._plugin.report_engine(link)
+            report = self._volumes.report_engine(link)
             if report is not None:
                 await self._links.send(link, report)
         if self._session.manager_supports(USE):
@@ -394,10 +417,10 @@ class Agent:
         took_s = self._clock.monotonic_s() - began_s
         self._counters.applied(took_s, self._clock.boottime_s())
         self._kept = frozenset(one.service_id for one in services if one.spec_number == KEPT)
-        self._deliveries.record_results(outcome.results)
+        self._volumes.record_results(outcome.results)
         self._follow_commands()
         await self._sockets.follow(self._table.mounted)
-        await self._plugin.settle()
+        await self._volumes.settle()
         log.info(
             "assignments.applied",
             revision=work.revision.number,
@@ -432,7 +455,7 @@ class Agent:
             await self._carry_out(self._session.on_node_change(now_s))
         else:
             self._on_change.notify(renewed)
-            self._plugin.follow()
+            self._volumes.follow()
 
     def _follow_commands(self, without: Collection[str] = ()) -> None:
         """Stop commands of services that are no longer in place, and checks of wiped ones; give
@@ -441,7 +464,7 @@ class Agent:
         Called directly after each change of the mounts, before anything else in this process runs.
         """
         self._on_change.follow()
-        self._plugin.follow()
+        self._volumes.follow()
         self._use.follow(self._kept)
         # Mounts of an earlier agent may use the ids of an account: no health check runs before
         # `NodeIds.check`.

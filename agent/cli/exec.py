@@ -16,12 +16,12 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from strongroom.agent import linux
+from strongroom.agent.cli.features import exec_program
 from strongroom.agent.output import TIMED_OUT, USAGE, code_of, fail
 from strongroom.agent.programs.launch import (
     FAILED_BEFORE_EXEC,
     Launch,
     default_environment,
-    exec_service,
     passed_sockets,
 )
 from strongroom.agent.programs.processes import mark_as_job, open_namespace
@@ -95,11 +95,7 @@ def run(arguments: argparse.Namespace) -> int:
     except (OSError, ValueError) as error:
         return fail(f"{error}; is the agent running with --run-dir {arguments.run_dir}?")
     try:
-        if dev_paths.get_dev_directory():
-            from strongroom.agent.dev.launch import exec_in_dev  # on use only: `exec` starts fast
-
-            return exec_in_dev(launch, is_unisolated=answer.get("unisolated") is True)
-        return exec_service(launch)
+        return exec_program(launch, is_unisolated=answer.get("unisolated") is True)
     except (OSError, ValueError, Refused) as error:
         return fail(f"exec: {error}", FAILED_BEFORE_EXEC)
 

@@ -4,6 +4,7 @@ import argparse
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from strongroom.agent.cli.features import load_features
 from strongroom.agent.output import OK, USAGE, fail, log_to_stderr, note
 from strongroom.cluster.protocol.addresses import api_address
 from strongroom.cluster.protocol.ids import check_service_name
@@ -125,7 +126,9 @@ def run(arguments: argparse.Namespace, *, unisolated: bool = False) -> int:
     checks = harden_process()
     try:
         config = replace(load(overrides, arguments.config), unisolated=unisolated)
-        agent = Agent(config, Clock(), Entropy(), checks, note, passed_socket())
+        agent = Agent(
+            config, Clock(), Entropy(), checks, note, passed_socket(), features=load_features()
+        )
     except InvalidRequest as error:
         return fail(error.message, USAGE)
     code = OK

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import Final, NoReturn, Protocol, cast
 
 from strongroom import __version__
+from strongroom.agent.cli import features
 from strongroom.agent.output import FAILED, USAGE, fail
 
 VERBS = {
@@ -23,8 +24,7 @@ VERBS = {
     "ls": "list this service's secrets",
     "export": "list a service's files, or write one to a pipe to store it again after a restore",
     "exec": "run a program as a service, isolated",
-    "spiffe": "serve the SPIFFE Workload API for one service",
-    "doctor": "check how well this node protects its secrets",
+    **features.VERBS,
 }
 _REPEATED: Final = re.compile(r"(invalid (?:choice|\w+ value)): .*?(?= \(choose from|$)", re.DOTALL)
 """The part of argparse's messages that quotes an argument."""
@@ -115,10 +115,11 @@ def load_verb(name: str) -> Verb:
         from strongroom.cluster.protocol.platform import NOT_LINUX
 
         sys.exit(fail(NOT_LINUX))
-    module = f"strongroom.agent.cli.{name}"
+    pattern = features.VERB_MODULE if name in features.VERBS else "strongroom.agent.cli.{}"
+    module = pattern.format(name)
     try:
         return cast("Verb", importlib.import_module(module))
     except ModuleNotFoundError as error:
-        if error.name != module:
+        if error.name not in {module, module.rpartition(".")[0]}:
             raise
         sys.exit(fail("this build has no such command; install the package `strongroom`"))

@@ -16,6 +16,8 @@ import tempfile
 import zipapp
 from pathlib import Path
 
+from strongroom.agent.cli.features import ZIPAPP_MODULES
+
 PYTHON = "/usr/bin/python3"
 """The path on Debian and similar systems. `env` is not used: it would search the caller's PATH."""
 _PACKAGE = Path(__file__).parents[2]
@@ -23,17 +25,14 @@ MODULES = (
     "__init__.py",
     "agent/__init__.py",
     "agent/cli/__init__.py",
-    "agent/cli/doctor.py",
     "agent/cli/exec.py",
+    "agent/cli/features.py",
     "agent/cli/get.py",
     "agent/cli/ls.py",
     "agent/cli/main.py",
     "agent/output.py",
     "agent/cli/verbs.py",
     "agent/cli/workload.py",
-    "agent/dev/__init__.py",
-    "agent/dev/launch.py",
-    "agent/dev/namespaces.py",
     "agent/linux.py",
     "agent/mounts/__init__.py",
     "agent/mounts/proof.py",
@@ -60,6 +59,7 @@ MODULES = (
     "cluster/protocol/system_calls.py",
     "cluster/protocol/parsing.py",
     "cluster/system.py",
+    *ZIPAPP_MODULES,
 )
 
 

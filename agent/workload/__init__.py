@@ -1,1 +1,1 @@
-"""The local interfaces for applications: a socket for each service, and the SPIFFE Workload API."""
+"""The local interfaces: a socket for each service, and one for root."""

@@ -142,3 +142,7 @@ class LocalApi:
         self._require_no_policy(service)
         found = self._table.get_mounted(service)
         return () if found is None else found.files
+
+
+AnswerHttp = Callable[[LocalApi, str, str, str], tuple[int, SecretBytes]]
+"""Takes the files, a service's id, an HTTP method and a target; returns a status and JSON."""

@@ -1,6 +1,6 @@
 """The agent's local sockets: one for each service, and one for root.
 
-    <run dir>/workload/<service>/workload.sock   the service's uid: `ls`, `get`, Vault's API
+    <run dir>/workload/<service>/workload.sock   the service's uid: `ls`, `get`, HTTP
     <run dir>/control.sock                       root and the agent only: `service`, `status`
 
 A service gets the same answer for a secret that does not exist and for one of another service.
@@ -14,13 +14,13 @@ import shutil
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 
 import structlog
 
 from strongroom.agent.config import AgentConfig, MountKind
-from strongroom.agent.workload import vault
-from strongroom.agent.workload.local_api import LocalApi, ServiceDescription
+from strongroom.agent.workload.local_api import AnswerHttp, LocalApi, ServiceDescription
 from strongroom.agent.workload.server import Access, LocalServer
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -45,7 +45,10 @@ _Owner = tuple[str, int, int]
 class WorkloadServer:
     """The sockets of the services on this node, by service id."""
 
-    def __init__(self, run_directory: Path, source: LocalApi) -> None:
+    def __init__(
+        self, run_directory: Path, source: LocalApi, answer_http: AnswerHttp | None = None
+    ) -> None:
+        self._answer_http = answer_http
         self._directory = run_directory / WORKLOAD_DIRECTORY
         self._source = source
         self._servers: dict[str, LocalServer] = {}
@@ -104,7 +107,7 @@ class WorkloadServer:
             path,
             access,
             lambda request: answer_request(self._source, service, request),
-            lambda method, target: vault.answer(self._source, service, method, target),
+            partial(self._answer_http, self._source, service) if self._answer_http else None,
             keep_alive=keep_alive,
         )
         await server.start()
@@ -193,11 +196,13 @@ class ServiceSockets:
     with the same name.
     """
 
-    def __init__(self, config: AgentConfig, api: LocalApi) -> None:
+    def __init__(
+        self, config: AgentConfig, api: LocalApi, answer_http: AnswerHttp | None = None
+    ) -> None:
         self._config = config
         self._api = api
         self._makes_directories = config.mounts is MountKind.KERNEL or config.unisolated
-        self._workloads = WorkloadServer(config.run_dir, api)
+        self._workloads = WorkloadServer(config.run_dir, api, answer_http)
         self._open: dict[str, _Owner] = {}
         """Services with an open socket: name, uid and gid by service id."""
         self._placed: dict[str, str] = {}

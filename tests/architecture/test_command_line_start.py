@@ -59,13 +59,20 @@ def test_help_loads_nothing_heavy(module: str) -> None:
     assert loaded & HEAVY == set()
 
 
-WORKLOAD_VERBS = ("main", "verbs", "get", "ls", "exec", "doctor")
+WORKLOAD_VERBS = (
+    "cli.main",
+    "cli.verbs",
+    "cli.get",
+    "cli.ls",
+    "cli.exec",
+    "features.doctor.command",
+)
 
 
 @pytest.mark.parametrize("verb", WORKLOAD_VERBS)
 def test_workload_verb_needs_only_the_standard_library(root: Path, verb: str) -> None:
     """-I and -S leave no site-packages: what is not in the standard library cannot be imported."""
-    source = f"import sys; sys.path.insert(0, {str(root)!r}); import strongroom.agent.cli.{verb}"
+    source = f"import sys; sys.path.insert(0, {str(root)!r}); import strongroom.agent.{verb}"
     result = subprocess.run(
         [sys.executable, "-I", "-S", "-c", source], capture_output=True, text=True, check=False
     )

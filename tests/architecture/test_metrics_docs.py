@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from prometheus_client.core import Metric
 
-from strongroom.agent.metrics import exposition
-from strongroom.agent.metrics.listener import AgentState, Counters
+from strongroom.agent.counters import AgentState, Counters
+from strongroom.agent.features.metrics import exposition
 from strongroom.cluster import metrics
 from strongroom.cluster.api.refused import Refused
 from strongroom.cluster.doctor.members import AUTHORITY_SOON_S, DAY_S

@@ -8,8 +8,8 @@ Modules = Mapping[str, ast.Module]
 MAY_REVEAL = {
     # path: what it does with the plaintext
     "agent/mounts/generations.py": "writes the tmpfs file",
-    "agent/workload/vault.py": "answers Vault's clients of the service that has the file",
-    "agent/plugin/server.py": "answers the Swarm that gave the service its secret",
+    "agent/features/vault_api/kv.py": "answers Vault's clients of the service that has the file",
+    "agent/features/volume_plugin/server.py": "answers the Swarm that gave the service its secret",
     "agent/mounts/rendering.py": "writes a template's secrets into its text",
     "agent/workload/connection.py": "answers the workload that proved which service it is",
     "cluster/backup/keys.py": "hands keys to the cipher; sends the cluster its half of a new key",

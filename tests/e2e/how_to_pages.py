@@ -25,7 +25,10 @@ ELSEWHERE: Final = {
     ("managers#the-majority-is-lost-for-good", "strongroom"): "tests/e2e/test_lost_quorum.py",
     ("audit", "strongroom audit archives"): "tests/e2e/test_audit_trim.py",
     ("audit", "strongroom audit export old.jsonl"): "tests/e2e/test_audit_trim.py",
-    ("certificates", "strongroom-agent spiffe --files"): "tests/unit/agent/workload/test_spiffe.py",
+    (
+        "certificates",
+        "strongroom-agent spiffe --files",
+    ): "tests/unit/agent/features/spiffe/test_server.py",
     ("node-trust", "strongroom"): "tests/e2e/test_node_return.py",
     ("certificates", "strongroom ca rotate"): "tests/e2e/test_authority_rotation.py",
     (FIRST, "strongroom operator add ada"): "tests/e2e/test_first_admin.py",

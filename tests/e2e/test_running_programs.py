@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from tests.support.running import running_cluster, wait_until
-from tests.unit.agent.plugin.engine import call
+from tests.unit.agent.features.volume_plugin.engine import call
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_root]
 

@@ -14,11 +14,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.agent import joining as node_joining
-from strongroom.agent.metrics.listener import MetricsListener
+from strongroom.agent.features.metrics.listener import MetricsListener
+from strongroom.agent.features.spiffe.server import load_svid
 from strongroom.agent.programs import health_checks, log_keeper, logs
 from strongroom.agent.session.lapsed import LapsedList
 from strongroom.agent.session.lease import LeaseFile
-from strongroom.agent.workload.spiffe import load_svid
 from strongroom.cluster.api import routes_audit
 from strongroom.cluster.api.bodies import decode_body, validated_type
 from strongroom.cluster.api.openapi import declared_operations

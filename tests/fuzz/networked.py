@@ -15,10 +15,11 @@ import msgspec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from joserfc.jwk import KeySet
 
+from strongroom.agent.features.vault_api import kv
+from strongroom.agent.features.volume_plugin import server as plugin_server
 from strongroom.agent.identity import check_leaf
 from strongroom.agent.local_http import read_request, server_side
-from strongroom.agent.plugin import server as plugin_server
-from strongroom.agent.workload import call, requests, vault
+from strongroom.agent.workload import call, requests
 from strongroom.cluster.api.bodies import decode_body
 from strongroom.cluster.api.docker.filters import Filters
 from strongroom.cluster.api.docker.service_specs import changed_spec
@@ -156,12 +157,12 @@ def _local_connection(data: bytes) -> None:
 
 def _vault_path(data: bytes) -> None:
     held = Held({"red": {"db": b"value"}})
-    status, _ = vault.answer(held, "red", "GET", data.decode("ascii", "replace"))
+    status, _ = kv.answer(held, "red", "GET", data.decode("ascii", "replace"))
     assert status in {200, 400, 404}
 
 
 def _vault_value(data: bytes) -> None:
-    assert isinstance(json.loads(vault._as_object(SecretBytes(data))), dict)
+    assert isinstance(json.loads(kv._as_object(SecretBytes(data))), dict)
 
 
 def _answer(data: bytes) -> None:

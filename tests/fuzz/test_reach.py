@@ -27,14 +27,14 @@ MANAGER: Final = "the answer of a manager whose certificate was checked"
 ENGINE: Final = "the response of the container engine, which is root on the node"
 FRAMED: Final = "the own agent's answer, framed by `local-answer`"
 WITHOUT: Final = {
-    "agent/plugin/server.py::_engine": "what the kernel says of a peer",
-    "agent/plugin/engine.py::_decode": ENGINE,
-    "agent/plugin/engine.py::_read_response": ENGINE,
+    "agent/features/volume_plugin/server.py::_engine": "what the kernel says of a peer",
+    "agent/features/volume_plugin/engine.py::_decode": ENGINE,
+    "agent/features/volume_plugin/engine.py::_read_response": ENGINE,
     "agent/workload/peers.py::attested": "what the kernel says of a peer",
     "agent/certificates/certificates.py::_pem": "a chain that `received-leaf` took",
     "agent/cli/exec.py::_asked": FRAMED,
     "agent/cli/ls.py::run": FRAMED,
-    "agent/cli/spiffe.py::_describe": FRAMED,
+    "agent/features/spiffe/command.py::_describe": FRAMED,
     "agent/identity.py::AgentIdentity.validity": "the own leaf, which `own-leaf` took",
     "agent/joining.py::_with_renewed_authorities": "bundles that `TrustBundle.verify` took",
     "cluster/backup/authorities.py::_has_expired": STORE,

@@ -4,7 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
+from strongroom.agent.cli.features import load_features
 from strongroom.agent.config import AgentConfig
+from strongroom.agent.feature_interfaces import Features
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.main import Agent
 from strongroom.cluster.system import Clock, Entropy
@@ -18,11 +20,15 @@ def enrol(config: AgentConfig, manager: ServedManager) -> None:
 
 
 @asynccontextmanager
-async def running(config: AgentConfig, clock: Clock | None = None) -> AsyncIterator[list[str]]:
+async def running(
+    config: AgentConfig, clock: Clock | None = None, features: Features | None = None
+) -> AsyncIterator[list[str]]:
     """Run an agent; yield the list of what it tells its operator beside the log."""
     told: list[str] = []
     stop = asyncio.Event()
-    agent = Agent(config, clock or Clock(), Entropy(), tell=told.append)
+    agent = Agent(
+        config, clock or Clock(), Entropy(), tell=told.append, features=features or load_features()
+    )
     task = asyncio.create_task(agent.run(stop))
     try:
         yield told

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
+from strongroom.agent.features.vault_api import kv
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.agent.workload.local_api import LocalApi, ServiceDescription
 from strongroom.agent.workload.socket import ControlServer, WorkloadServer
@@ -76,7 +77,7 @@ class Node:
         self.logged: set[str] = set()
         """Services that keep a log."""
         self.ids = {"red": "r" * 26, "blue": "b" * 26}
-        self.workload = WorkloadServer(self.run_directory, self.held)
+        self.workload = WorkloadServer(self.run_directory, self.held, kv.answer)
         self.control = ControlServer(self.run_directory, self.describe, lambda: {"ok": True})
 
     async def start(self) -> None:

@@ -77,7 +77,9 @@ class DevCluster:
             manager = ["manager", "run", "--name", MANAGER, "--advertise", HOST]
             manager += ["--api-listen", api, "--join-listen", join, "--peer-listen", peer]
             self._spawn("manager", "strongroom", [*manager, "--log-format", "text"])
-            self._spawn("agent", "strongroom.agent.dev.node", [NODE, join, *self._keep_alive])
+            self._spawn(
+                "agent", "strongroom.agent.features.dev.node", [NODE, join, *self._keep_alive]
+            )
             self._spawn("page", "strongroom.cluster.features.dev.page", [])
             self._create_cluster()
         self._send("page", b"")

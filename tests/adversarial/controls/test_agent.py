@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig
+from strongroom.agent.features.spiffe import server as spiffe
 from strongroom.agent.mounts import mounts
 from strongroom.agent.mounts.generations import Generations
 from strongroom.agent.mounts.mounts import File, ServiceMount
@@ -30,7 +31,6 @@ from strongroom.agent.programs.service_command import (
 from strongroom.agent.session.holdings import AssignmentState, Verdict
 from strongroom.agent.session.lease import Grant, Lease
 from strongroom.agent.session.session import Session
-from strongroom.agent.workload import spiffe
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.agent.workload.socket import ServiceSockets, WorkloadServer
 from strongroom.cluster.hook.directory import HookDirectory
@@ -353,7 +353,7 @@ for _ in range(600):
 
 
 @pytest.mark.needs_root
-@pytest.mark.control("T-40", without="agent/workload/spiffe.py::serve")
+@pytest.mark.control("T-40", without="agent/features/spiffe/server.py::serve")
 async def test_workload_api_is_its_owners(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the mode that it is bound with, any uid that reaches the socket's directory connects.
 

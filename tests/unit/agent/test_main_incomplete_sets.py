@@ -17,7 +17,7 @@ from tests.support.authority import ClusterAuthority
 from tests.support.clock import ManualClock
 from tests.support.mounts import mount_filesystem, mounts_taken_away, reachable_directory
 from tests.support.node import finished, start_agent_command
-from tests.unit.agent.plugin.engine import call
+from tests.unit.agent.features.volume_plugin.engine import call
 
 pytestmark = pytest.mark.needs_root
 

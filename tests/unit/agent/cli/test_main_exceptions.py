@@ -13,7 +13,7 @@ import structlog
 import strongroom.agent.main
 from strongroom.agent.cli.main import main
 class Failing:
-    def __init__(self, *_):
+    def __init__(self, *_, **__):
         held = "".join(["canary", "-77b0"])
         try:
             raise ValueError("it broke")

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import strongroom.agent.workload.call
+from strongroom.agent.features.vault_api import kv
 from strongroom.agent.workload.call import Refused, call, short_address
 from strongroom.agent.workload.peers import attested
 from strongroom.agent.workload.socket import ControlServer, WorkloadServer
@@ -27,7 +28,7 @@ UID, GID = os.geteuid(), os.getegid()
 @pytest.fixture
 async def workload(tmp_path: Path) -> AsyncIterator[WorkloadServer]:
     held = Held({"red": {"db": b"red\x00\xff\n", "big": b"x" * 511_999}, "blue": {"db": b"blue"}})
-    server = WorkloadServer(tmp_path / "run", held)
+    server = WorkloadServer(tmp_path / "run", held, kv.answer)
     await server.open("red", "red", UID, GID)
     yield server
     await server.close_all()
@@ -100,6 +101,7 @@ async def test_another_uid_is_refused_even_if_it_reaches_the_socket(tmp_path: Pa
 UNPRIVILEGED_AGENT = """
 import asyncio, concurrent.futures.thread, os, sys  # before the interpreter's home closes
 from pathlib import Path
+from strongroom.agent.features.vault_api import kv
 from strongroom.agent.workload.socket import WorkloadServer
 from tests.support.node import Held
 async def main():

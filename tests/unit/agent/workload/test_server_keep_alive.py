@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.agent.workload import connection, server, vault
+from strongroom.agent.features.vault_api import kv
+from strongroom.agent.workload import connection, server
 from strongroom.agent.workload.call import call, short_address
 from strongroom.agent.workload.socket import WorkloadServer
 from tests.support.node import PYTHON, Held
@@ -71,9 +72,13 @@ class Sockets:
             "red": {"db": b"red", "other": b"other", "big": BIG},
             "blue": {"db": b"blue"},
         }
-        self.server = WorkloadServer(directory, Held(self.values))
+        self.server = WorkloadServer(directory, Held(self.values), self._answer_counted)
         self.clients = []
         self.answered = []
+
+    def _answer_counted(self, source, service, method, target):
+        self.answered.append((service, target.rpartition("/")[2]))
+        return kv.answer(source, service, method, target)
 
     async def open(self, service):
         return await self.server.open(
@@ -92,13 +97,7 @@ def keep_alive():
 
 @pytest.fixture
 async def sockets(tmp_path_factory, monkeypatch, keep_alive):
-    made, answer = Sockets(tmp_path_factory.mktemp("s"), keep_alive), vault.answer
-
-    def counted(source, service, method, target):
-        made.answered.append((service, target.rpartition("/")[2]))
-        return answer(source, service, method, target)
-
-    monkeypatch.setattr(vault, "answer", counted)
+    made = Sockets(tmp_path_factory.mktemp("s"), keep_alive)
     monkeypatch.setattr(connection, "REQUEST_TIMEOUT_S", 60.0)
     await made.open("red")
     await made.open("blue")

@@ -103,7 +103,8 @@ def test_commands_on_the_path_of_dev_stay_inside_without_its_variables(tmp_path)
 def test_no_default_socket_or_directory_is_the_machines():
     source = """
 from strongroom.agent import config as agent
-from strongroom.agent.cli import exec, join, spiffe, workload
+from strongroom.agent.cli import exec, join, workload
+from strongroom.agent.features.spiffe import command as spiffe
 from strongroom.cluster import config as manager
 from strongroom.cluster.cli import arguments
 for module in (agent, exec, join, spiffe, workload, manager, arguments):

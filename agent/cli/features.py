@@ -1,0 +1,49 @@
+"""The fixed list of the agent's features: the only module of its core that names one.
+
+To delete a feature, remove its folder and every line here that has its name. Imports are inside
+functions, because the zipapp has only the standard library.
+"""
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from strongroom.agent.feature_interfaces import Features
+    from strongroom.agent.programs.launch import Launch
+
+VERB_MODULE: Final = "strongroom.agent.features.{}.command"
+VERBS: Final[dict[str, str]] = {
+    "spiffe": "serve the SPIFFE Workload API for one service",
+    "doctor": "check how well this node protects its secrets",
+}
+ZIPAPP_MODULES: Final[tuple[str, ...]] = (
+    "agent/features/__init__.py",
+    "agent/features/dev/__init__.py",
+    "agent/features/dev/launch.py",
+    "agent/features/dev/namespaces.py",
+    "agent/features/doctor/__init__.py",
+    "agent/features/doctor/command.py",
+)
+
+
+def load_features() -> "Features":
+    """Return what the features add to a running agent."""
+    from strongroom.agent.feature_interfaces import Features
+    from strongroom.agent.features import metrics
+    from strongroom.agent.features import vault_api
+    from strongroom.agent.features import volume_plugin
+
+    return Features(
+        answer_http=vault_api.answer,
+        build_metrics_listener=metrics.build_listener,
+        build_volume_driver=volume_plugin.build_driver,
+    )
+
+
+def exec_program(launch: "Launch", *, is_unisolated: bool) -> int:
+    """Run the program of `exec`, and return its exit code."""
+    from strongroom.agent.features import dev
+    from strongroom.agent.programs.launch import exec_service
+
+    if dev.is_active():
+        return dev.exec_program(launch, is_unisolated=is_unisolated)
+    return exec_service(launch)

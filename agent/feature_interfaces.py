@@ -1,0 +1,101 @@
+"""What features may add to a running agent, and what they get from it. Source: ADR 0031."""
+
+import asyncio
+import socket
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
+from typing import Protocol
+
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.counters import AgentState, Counters
+from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.session.session import Session
+from strongroom.agent.signing_policies import SigningPolicies
+from strongroom.agent.workload.local_api import AnswerHttp, LocalApi, MayServe
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.wire import EngineReport, ServiceResult, VolumeReport
+from strongroom.cluster.system import Clock
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AgentParts:
+    """The parts of a running agent that a volume driver uses."""
+
+    config: AgentConfig
+    clock: Clock
+    group: asyncio.TaskGroup
+    table: MountTable
+    session: Session
+    policies: SigningPolicies
+    api: LocalApi
+    answer_http: AnswerHttp | None
+    may_serve: MayServe
+    get_connection_failure: Callable[[], str]
+    plugin_socket: socket.socket | None
+    """Held by the supervisor for the container engine."""
+
+
+class VolumeDriver:
+    """Copies the files of services into containers' volumes. This base class has no volumes."""
+
+    async def start(self) -> None:
+        """Take over an earlier agent's volumes, and serve."""
+
+    async def close(self) -> None:
+        """Stop; the volumes stay for their containers."""
+
+    def record_results(self, results: Iterable[ServiceResult]) -> None:
+        """Remember why services failed when the assignments were last applied."""
+
+    def follow(self) -> None:
+        """Give the volumes what their services have now."""
+
+    async def settle(self) -> None:
+        """Wait briefly until changed signing policies have reached the volumes."""
+
+    def sweep(self, now_s: float) -> None:
+        """Do the work that is due. `now_s`: seconds of a monotonic clock."""
+
+    def reports(self, _link: int, _kept: Collection[str], /) -> tuple[VolumeReport, ...]:
+        """Return the volumes and containers that were not reported over a link yet."""
+        return ()
+
+    def report_engine(self, _link: int, /) -> EngineReport | None:
+        """Return the held containers, unless that was reported over a link already."""
+        return None
+
+    def find_containers(self, _is_wanted: Callable[[str], bool], /) -> Iterable[tuple[str, str]]:
+        """Return service name and id of the running containers with volumes of wanted services."""
+        return ()
+
+
+class Listener(Protocol):
+    """A server that runs as long as the agent does."""
+
+    async def start(self) -> None:
+        """Listen. Raises Unavailable if the address is in use."""
+
+    async def close(self) -> None:
+        """Stop listening, also after a failed start."""
+
+
+BuildMetricsListener = Callable[[str, Counters, Callable[[], AgentState]], Listener]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Features:
+    """What the features add to an agent. None: this build lacks that feature."""
+
+    answer_http: AnswerHttp | None = None
+    build_metrics_listener: BuildMetricsListener | None = None
+    build_volume_driver: Callable[[AgentParts], VolumeDriver] | None = None
+
+    def check_settings(self, config: AgentConfig, *, has_plugin_socket: bool) -> None:
+        """Raise InvalidRequest if a setting needs a missing feature.
+
+        The settings decide what an agent announces, such as that it checks images.
+        """
+        if self.build_volume_driver is None and (has_plugin_socket or config.docker_plugin):
+            raise InvalidRequest("this build has no Docker plugin; remove its setting or socket")
+        if self.build_metrics_listener is None and config.metrics_listen is not None:
+            raise InvalidRequest("this build serves no metrics; remove metrics_listen")

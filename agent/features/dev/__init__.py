@@ -1,0 +1,19 @@
+"""The node of `strongroom dev`, and what it does where it has no right to mount.
+
+Needs no other feature.
+"""
+
+from strongroom.agent.programs.launch import Launch
+from strongroom.cluster.protocol import dev_paths
+
+
+def is_active() -> bool:
+    """Return whether this process runs inside `strongroom dev`."""
+    return bool(dev_paths.get_dev_directory())
+
+
+def exec_program(launch: Launch, *, is_unisolated: bool) -> int:
+    """Run a program as a service of the temporary cluster, and return its exit code."""
+    from strongroom.agent.features.dev.launch import exec_in_dev
+
+    return exec_in_dev(launch, is_unisolated=is_unisolated)

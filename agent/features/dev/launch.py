@@ -1,0 +1,54 @@
+"""`exec` inside `strongroom dev`: it leaves no mount points in /run, and also works without root.
+
+On a node that may not mount, the program runs as the calling user. Where user namespaces are
+available, it finds its files in /run/secrets as on any node. That is a convenience and no
+protection: it can also read the files of other services. Standard library only.
+"""
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+from strongroom.agent.features.dev.namespaces import (
+    bind,
+    can_enter_user_namespace,
+    enter_user_namespace,
+    make_run_private,
+)
+from strongroom.agent.output import note
+from strongroom.agent.programs.launch import (
+    RUNTIME_DIRECTORY,
+    SECRETS_DIRECTORY,
+    Launch,
+    exec_service,
+    replace_process,
+)
+from strongroom.cluster.protocol import dev_paths
+
+
+def exec_in_dev(launch: Launch, *, is_unisolated: bool) -> int:
+    """Run the program and return its exit code. It finds `strongroom-agent` on its PATH."""
+    environment = dict(launch.environment or {})
+    installed = Path(dev_paths.get_dev_directory(), dev_paths.PROGRAMS, "strongroom-agent")
+    environment["PATH"] += f":{installed.resolve().parent}"
+    launch = replace(launch, environment=environment, prepare_run=make_run_private)
+    return _exec_unisolated(launch) if is_unisolated else exec_service(launch)
+
+
+def _exec_unisolated(launch: Launch) -> int:
+    """Replace this process with the program; return an exit code only if that fails."""
+    environment = dict(launch.environment or {})
+    if can_enter_user_namespace():
+        enter_user_namespace()
+        bind(launch.mount_path, Path(SECRETS_DIRECTORY))
+        bind(launch.workload_socket.parent, Path(RUNTIME_DIRECTORY))
+    else:
+        note(
+            f"exec: this machine allows no user namespace, so the files are not in "
+            f"{SECRETS_DIRECTORY} but in {launch.mount_path}"
+        )
+        environment[dev_paths.VARIABLE] = dev_paths.get_dev_directory()
+        environment[dev_paths.SERVICE_VARIABLE] = launch.mount_path.name
+    if launch.sockets:
+        environment |= {"LISTEN_FDS": str(launch.sockets), "LISTEN_PID": str(os.getpid())}
+    return replace_process(launch.argv, environment)

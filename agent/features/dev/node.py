@@ -1,0 +1,78 @@
+"""The agent of `strongroom dev`:  python -m strongroom.agent.features.dev.node NAME JOIN_ADDRESS
+
+Prints which isolation this machine allows, reads a join token from standard input, joins and
+runs. One process does all of it, so that its modules load while the manager starts. Only this
+program and the lab can turn on `AgentConfig.unisolated`.
+"""
+
+import asyncio
+import os
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+from strongroom.agent import linux
+from strongroom.agent.cli.features import load_features
+from strongroom.agent.config import AgentConfig, MountKind
+from strongroom.agent.features.dev.namespaces import can_enter_user_namespace, succeeds_in_child
+from strongroom.agent.hardening import harden_process
+from strongroom.agent.identity import DataDirectory
+from strongroom.agent.joining import join
+from strongroom.agent.main import Agent
+from strongroom.agent.mounts.mounts import ServiceMount
+from strongroom.agent.output import USAGE, fail, log_to_stderr, note, print_result
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol import dev_paths
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.service_ids import IdRange
+from strongroom.cluster.system import Clock, Entropy
+
+
+def find_isolation(secrets: Path) -> str:
+    """Return what this process can do for services. It tries: root in a container may not mount."""
+    if os.geteuid() == 0 and succeeds_in_child(lambda: _try_isolating(secrets)):
+        return dev_paths.FULL_ISOLATION
+    return dev_paths.PATHS_ONLY if can_enter_user_namespace() else dev_paths.NO_ISOLATION
+
+
+def _try_isolating(secrets: Path) -> None:
+    """Take the privileged steps of a kernel mount and of `exec`, in new namespaces."""
+    linux.unshare(linux.CLONE_NEWNS | linux.CLONE_NEWIPC | linux.CLONE_NEWPID)
+    linux.mount("none", "/", "", linux.MS_REC | linux.MS_PRIVATE)
+    if not succeeds_in_child(lambda: linux.mount("proc", "/proc", "proc", 0)):
+        raise PermissionError
+    linux.unmount("/proc", linux.MNT_DETACH)
+    ids = IdRange()
+    mount = ServiceMount.create_kernel(secrets, "probe", ids.first, ids.first, 65_536, 16)
+    mount.publish(())
+    mount.revoke()
+    os.setgroups(())
+    os.setresuid(ids.last, ids.last, ids.last)
+
+
+def main(name: str, join_address: str, *keep_alive: str) -> int:
+    """Run the node until it is killed. Further arguments are the setting `keep_alive`."""
+    if not dev_paths.get_dev_directory():
+        return fail("only `strongroom dev` starts this program", USAGE)
+    log_to_stderr()
+    secrets = Path(dev_paths.get_dev_directory(), dev_paths.SECRETS)
+    secrets.mkdir(mode=0o711)
+    isolation = find_isolation(secrets)
+    checks = harden_process()
+    print_result(f"{isolation}\n")
+    config = AgentConfig(given_root=secrets, keep_alive=keep_alive)
+    if isolation != dev_paths.FULL_ISOLATION:
+        config = replace(config, mounts=MountKind.GIVEN, unisolated=True)
+    try:
+        token = JoinToken.read(SecretBytes(sys.stdin.buffer.read()))
+        join([join_address], token, name, DataDirectory(config.data_dir))
+    except ClusterError as error:
+        return fail(error.message)
+    agent = Agent(config, Clock(), Entropy(), checks, note, features=load_features())
+    asyncio.run(agent.run(asyncio.Event()))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

@@ -1,0 +1,1 @@
+"""Checks of how well a node protects secrets: `strongroom-agent doctor`. Needs no other feature."""

@@ -1,0 +1,187 @@
+"""`strongroom-agent spiffe`: the SPIFFE Workload API for one service, until SIGTERM or SIGINT."""
+
+import argparse
+import json
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from strongroom.agent import linux
+from strongroom.agent.output import OK, USAGE, code_of, fail, log_to_stderr
+from strongroom.agent.workload.call import Refused, call
+from strongroom.agent.workload.demands import add_label_argument, check_description
+from strongroom.cluster.protocol import memory
+from strongroom.cluster.protocol.dev_paths import get_default_path
+from strongroom.cluster.protocol.parsing import path_flag
+
+if TYPE_CHECKING:
+    import asyncio
+
+DEFAULT_RUN_DIRECTORY = Path(get_default_path("/run/strongroom-agent"))
+SOCKET = "spiffe.sock"
+LOOK_PERIOD_S = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class _Place:
+    """The service's files, the socket's path and its owner; None: the user of this process."""
+
+    files: Path
+    socket: Path
+    owner: tuple[int, int] | None
+    mounted_at: Path | None = None
+    """The path where the agent mounts the service; None with `--files`."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Declare the flags of `spiffe`."""
+    source = parser.add_mutually_exclusive_group(required=True)
+    source.add_argument(
+        "--service",
+        metavar="NAME",
+        help="the service on this node to serve the API for; needs root",
+    )
+    source.add_argument(
+        "--files",
+        type=path_flag,
+        metavar="DIR",
+        help="directory with the service's files, if this command runs inside the service; needs "
+        "--socket",
+    )
+    add_label_argument(parser)
+    parser.add_argument(
+        "--run-dir",
+        type=path_flag,
+        default=DEFAULT_RUN_DIRECTORY,
+        metavar="DIR",
+        help="the agent's --run-dir (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--socket",
+        type=path_flag,
+        metavar="PATH",
+        help="where to listen (default: spiffe.sock beside the service's workload socket)",
+    )
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Serve until a signal arrives; return 0 after a clean stop."""
+    if arguments.label and arguments.files is not None:
+        return fail("--label goes with --service", USAGE)
+    try:
+        place = _place(arguments)
+    except Refused as refusal:
+        return fail(str(refusal), code_of(refusal.code))
+    except (OSError, ValueError) as error:
+        return fail(f"{error}; is the agent running with --run-dir {arguments.run_dir}?")
+    if place is None:
+        return fail("--files needs --socket", USAGE)
+    return _serve(place)
+
+
+def _place(arguments: argparse.Namespace) -> _Place | None:
+    if arguments.files is not None:
+        if arguments.socket is None:
+            return None
+        return _Place(arguments.files, arguments.socket, None)
+    answer = _describe(arguments)
+    match answer:
+        case {
+            "uid": int(uid),
+            "gid": int(gid),
+            "mount_path": str(mount_path),
+            "workload_socket": str(workload_socket),
+        }:
+            beside = Path(workload_socket).parent / SOCKET
+            mounted_at = Path(mount_path)
+            # A descriptor, not a path: another service may get the path before this process ends.
+            held = os.open(mounted_at, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+            if arguments.label and _describe(arguments)["service_id"] != answer["service_id"]:
+                raise Refused("service_not_found", "the service was replaced; start this again")
+            files = Path(f"/proc/self/fd/{held}")
+            return _Place(files, arguments.socket or beside, (uid, gid), mounted_at)
+        case _:
+            raise ValueError("the agent's answer is not understood")
+
+
+def _describe(arguments: argparse.Namespace) -> dict[str, object]:
+    answer = json.loads(call(arguments.run_dir / "control.sock", "service", arguments.service))
+    if not isinstance(answer, dict):
+        raise ValueError("the agent's answer is not understood")  # noqa: TRY004
+    check_description(arguments.service, answer, arguments.label)
+    return answer
+
+
+def _serve(place: _Place) -> int:
+    import asyncio
+
+    # What reports an error is read now: the service's user may not read where it is installed.
+    import strongroom.cluster.protocol.printable  # noqa: F401
+    from strongroom.agent.hardening import harden_process
+    from strongroom.cluster.protocol.errors import ClusterError
+
+    log_to_stderr()
+    harden_process()
+    try:
+        replaced = asyncio.run(_until_signalled(place))
+    except ClusterError as error:
+        return fail(error.message)
+    except OSError as error:
+        return fail(f"{error.filename or place.socket}: {error.strerror}")
+    if replaced:
+        return fail(
+            f"{place.mounted_at} was mounted again, maybe for another service; restart this command"
+        )
+    return OK
+
+
+async def _until_signalled(place: _Place) -> bool:
+    """Serve until a signal arrives or the mount is replaced; return whether it was replaced."""
+    import asyncio
+
+    import structlog
+
+    from strongroom.agent.features.spiffe.server import serve
+    from strongroom.cluster.protocol.daemon import handle_signals
+
+    stop = handle_signals(structlog.get_logger(__name__).warning)
+    looking = asyncio.create_task(_until_replaced(place, stop))
+    try:
+        await serve(place.files, place.socket, stop, lambda: _hand_over(place))
+    finally:
+        looking.cancel()
+    return looking.done()
+
+
+async def _until_replaced(place: _Place, stop: "asyncio.Event") -> None:
+    import asyncio
+
+    while not _is_replaced(place):  # noqa: ASYNC110  # nothing signals it
+        await asyncio.sleep(LOOK_PERIOD_S)
+    stop.set()
+
+
+def _is_replaced(place: _Place) -> bool:
+    if place.mounted_at is None:
+        return False
+    try:
+        found, around = place.mounted_at.stat().st_dev, place.mounted_at.parent.stat().st_dev
+    except OSError:
+        return False
+    return found not in {around, place.files.stat().st_dev}
+
+
+def _hand_over(place: _Place) -> None:
+    """Give the socket to the service, and continue with the service's uid and gid only."""
+    if place.owner is None or place.owner[0] == os.geteuid():
+        return
+    uid, gid = place.owner
+    memory.keep_without_root()
+    os.chown(place.socket, uid, gid)
+    os.setgroups([])
+    os.setresgid(gid, gid, gid)
+    os.setresuid(uid, uid, uid)
+    linux.prctl(linux.PR_SET_NO_NEW_PRIVS, 1)
+    # After a change of uid the kernel resets this to its default, which may allow dumps.
+    linux.prctl(linux.PR_SET_DUMPABLE, 0)

@@ -1,0 +1,5 @@
+"""Vault's API on the sockets of services and volumes. Needs no other feature."""
+
+from strongroom.agent.features.vault_api.kv import answer
+
+__all__ = ["answer"]

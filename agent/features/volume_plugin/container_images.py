@@ -1,0 +1,66 @@
+"""Finds the images of the containers that name a volume, for checks and for reports."""
+
+import asyncio
+from collections.abc import Callable, Collection
+from contextlib import suppress
+
+from strongroom.agent.features.volume_plugin.engine import SHORT_ID, Engine
+from strongroom.agent.features.volume_plugin.image_rules import Image, VolumeUser
+from strongroom.cluster.protocol.errors import ClusterError, NotFound
+from strongroom.cluster.protocol.image_digests import digest_of
+from strongroom.cluster.protocol.wire import ContainerImage
+
+
+async def fetch_users(engine: Engine, volume: str) -> list[VolumeUser]:
+    """Return the containers that name a volume, stopped ones too. Raises as `Engine` does."""
+    containers = await engine.list_containers((volume,))
+    images = {i: await _fetch_image(engine, i) for i in {one.image_id for one in containers}}
+    return [VolumeUser(one.id, one.name, images[one.image_id]) for one in containers]
+
+
+async def _fetch_image(engine: Engine, image_id: str) -> Image:
+    try:
+        references = (await engine.inspect_image(image_id)).repo_digests or ()
+    except NotFound:
+        references = ()  # a container outlasts `docker rmi --force`
+    return Image(image_id, tuple(sorted(set(filter(None, map(digest_of, references))))))
+
+
+class ReportedImages:
+    """The images of running containers, from which managers preview a withdrawal."""
+
+    def __init__(
+        self, engine: Engine | None, group: asyncio.TaskGroup, on_found: Callable[[], None]
+    ) -> None:
+        """`on_found`: called when `get` knows more than it returned before."""
+        self._engine = engine
+        self._group = group
+        self._on_found = on_found
+        self._known: dict[str, dict[str, Image]] = {}
+        """By volume name and short container id."""
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+
+    def get(self, volume: str, containers: Collection[str]) -> tuple[ContainerImage, ...]:
+        """Return the known images of a volume's running containers, and request the others."""
+        known = self._known.pop(volume, {})
+        if containers:
+            self._known[volume] = known
+        if self._engine is not None and volume not in self._tasks and containers - known.keys():
+            self._tasks[volume] = self._group.create_task(self._fetch(self._engine, volume))
+        return tuple(ContainerImage(one, known[one].digests) for one in containers if one in known)
+
+    def cancel(self) -> None:
+        """Cancel all requests."""
+        for task in self._tasks.values():
+            task.cancel()
+
+    async def _fetch(self, engine: Engine, volume: str) -> None:
+        try:
+            with suppress(ClusterError):  # the next `get` requests them again
+                users = await fetch_users(engine, volume)
+                found = {user.container_id[:SHORT_ID]: user.image for user in users}
+                if found != self._known.get(volume):
+                    self._known[volume] = found
+                    self._on_found()
+        finally:
+            del self._tasks[volume]

@@ -1,0 +1,248 @@
+"""The containers that see a volume: notifies them of new files, and reports them to the managers.
+
+A signal goes to the container's first process, found through /proc; no right on the engine is
+needed. A restart needs the engine's socket, which the node's administrator must allow, because it
+is as good as root. Never ask the engine about a container while it mounts a volume: it answers only
+when that has ended.
+"""
+
+import asyncio
+import signal
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from strongroom.agent.features.volume_plugin.container_images import ReportedImages
+from strongroom.agent.features.volume_plugin.engine import SHORT_ID, Engine
+from strongroom.agent.features.volume_plugin.stale_files import (
+    Cause,
+    UnreadFile,
+    describe_unread_files,
+    find_unread_files,
+)
+from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.system_calls import send_pidfd_signal
+from strongroom.cluster.protocol.wire import VolumeReport, VolumeUse
+
+log = structlog.get_logger(__name__)
+
+AGAIN_S: Final = 5.0
+"""A program may read its files first and install its handler later."""
+POLL_S: Final = 1.0
+"""How often it looks while the engine starts or ends a container."""
+START_S: Final = 15.0
+"""How long it looks that often after a mount; a busy engine takes some seconds."""
+LOOK_EVERY_S: Final = 30.0
+"""Containers also end without a call of the engine, for example while the agent is away."""
+_NO_ENGINE_SOCKET: Final = "the agent may not restart containers; start it with --engine-socket"
+_Run = tuple[str, Path]
+"""A container's id, and the root of its first process, which is another one after each start."""
+
+
+class Containers:
+    """The containers of this agent's volumes."""
+
+    def __init__(
+        self,
+        volumes: Volumes,
+        engine: Engine | None,
+        group: asyncio.TaskGroup,
+        now_s: Callable[[], float],
+        find_held: Callable[[], None],
+    ) -> None:
+        """`engine`: None if the agent may not restart containers.
+
+        `find_held`: called after a restart that failed, which may have left its container held.
+        """
+        self._find_held = find_held
+        self._volumes = volumes
+        self._engine = engine
+        self._group = group
+        self._now_s = now_s
+        self._images = ReportedImages(engine, group, self.look_now)
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        """Notifications that are under way, by volume name."""
+        self._again: set[str] = set()
+        self._errors: dict[str, str] = {}
+        self._restarted: dict[str, set[str]] = {}
+        """By volume name: the containers restarted for being stale since its last change."""
+        self._not_restarted: dict[str, set[_Run]] = {}
+        """By volume name: what ran at its last change, if the agent may not restart containers."""
+        self._retry_at_s: dict[str, float] = {}
+        self._look_at_s = 0.0
+        self._changes_until_s = 0.0
+        self._found: dict[str, VolumeReport] = {}
+        self._reported: dict[str, tuple[int, VolumeReport]] = {}
+
+    @property
+    def may_restart(self) -> bool:
+        """Whether the agent has the engine's socket."""
+        return self._engine is not None
+
+    def notify(self, volumes: Iterable[Volume]) -> None:
+        """Notify the containers of these volumes that their files changed, in separate tasks."""
+        for volume in volumes:
+            self._look_at_s = 0.0  # a file that is mounted by itself may be stale now
+            self._restarted.pop(volume.name, None)
+            if not (volume.signal or volume.restart):
+                continue
+            if volume.name in self._tasks:
+                self._again.add(volume.name)
+            else:
+                task = self._group.create_task(self._notify(volume))
+                self._tasks[volume.name] = task
+
+    def look_soon(self) -> None:
+        """Look for the containers again when the engine has started or ended one."""
+        self._changes_until_s = self._now_s() + START_S
+        self._look_at_s = min(self._look_at_s, self._now_s() + POLL_S)
+
+    def look_now(self) -> None:
+        """Look for the containers again before the next report."""
+        self._look_at_s = 0.0
+
+    def reports(self, link: int, kept: Collection[str] = ()) -> tuple[VolumeReport, ...]:
+        """Return what was not reported over `link` yet, and mark it as reported.
+
+        `kept`: services without a task here. Managers would drop their reports, so these wait.
+        """
+        now_s = self._now_s()
+        if now_s >= self._look_at_s:
+            self._look_at_s = now_s + (POLL_S if now_s < self._changes_until_s else LOOK_EVERY_S)
+            self._found = self._look()
+        for service_id in kept:
+            self._reported.pop(service_id, None)
+        placed = {i: one for i, one in self._found.items() if i not in kept}
+        news = [one for i, one in placed.items() if self._reported.get(i) != (link, one)]
+        gone = [
+            VolumeReport(service_id, ())
+            for service_id, (_, one) in self._reported.items()
+            if service_id not in self._found and one.volumes
+        ]
+        self._reported.update((one.service_id, (link, one)) for one in (*news, *gone))
+        return (*news, *gone)
+
+    def cancel(self) -> None:
+        """Cancel all notifications."""
+        self._images.cancel()
+        for task in self._tasks.values():
+            task.cancel()
+
+    def _look(self) -> dict[str, VolumeReport]:
+        uses: dict[str, list[VolumeUse]] = {}
+        for volume, service in self._volumes.in_use():
+            uses.setdefault(service.service_id, []).append(self._describe_use(volume))
+        return {i: VolumeReport(i, tuple(found)) for i, found in uses.items()}
+
+    def _describe_use(self, volume: Volume) -> VolumeUse:
+        """Return a volume's report. Managers list its containers under the present versions, so
+        one that reads something else is named in the error instead.
+        """
+        name = volume.name
+        path, targets = self._volumes.path(name), self._volumes.held(name)
+        readers: list[str] = []
+        unread: list[UnreadFile] = []
+        for container in self._volumes.containers(name):
+            found = list(find_unread_files(container, path, targets)) if path else []
+            unread += found
+            if not found:
+                readers.append(container.container_id[:SHORT_ID])
+        self._restart_stale(
+            volume, {one.container_id for one in unread if one.cause is Cause.STALE}
+        )
+        problem = describe_unread_files(
+            unread, is_restarting=volume.restart and name in self._tasks
+        )
+        missed = self._not_restarted.get(name)
+        refusal = _NO_ENGINE_SOCKET if missed and missed & self._find_runs(name) else ""
+        errors = (self._volumes.faults.get(name), problem, self._errors.get(name), refusal)
+        running = sorted({*readers, *(one.container_id[:SHORT_ID] for one in unread)})
+        images = self._images.get(name, running)
+        return VolumeUse(name, tuple(sorted(readers)), "; ".join(filter(None, errors)), images)
+
+    def _restart_stale(self, volume: Volume, stale: set[str]) -> None:
+        """Restart stale containers that the restart after a change has missed: they were starting
+        then, or the agent or the engine was away. Each is restarted once for a set of files.
+        """
+        due = stale - self._restarted.get(volume.name, set())
+        if not (due and volume.restart and self.may_restart) or volume.name in self._tasks:
+            return
+        if self._now_s() >= self._retry_at_s.get(volume.name, 0.0):
+            self._retry_at_s[volume.name] = self._now_s() + LOOK_EVERY_S
+            self._tasks[volume.name] = self._group.create_task(self._notify(volume, due))
+
+    async def _notify(self, volume: Volume, stale: set[str] | None = None) -> None:
+        """Notify a volume's containers until no change is left; at first only `stale`, if given."""
+        try:
+            while True:
+                self._again.discard(volume.name)
+                if volume.restart:
+                    error, stale = await self._restart(volume, stale), None
+                else:
+                    error = await self._signal(volume)
+                self._errors[volume.name] = error
+                if error:
+                    log.warning("volume.not_notified", volume=volume.name, reason=error)
+                self._look_at_s = 0.0
+                if volume.name not in self._again:
+                    return
+        finally:
+            del self._tasks[volume.name]
+
+    async def _signal(self, volume: Volume) -> str:
+        """Signal the containers' first processes; return what went wrong, or ""."""
+        number = signal.Signals[f"SIG{volume.signal}"]
+        signalled: set[str] = set()
+        waiting = self._send(volume, number, signalled)
+        if waiting:
+            await asyncio.sleep(AGAIN_S)
+            waiting = self._send(volume, number, signalled)
+        log.info("volume.signalled", volume=volume.name, signal=volume.signal, count=len(signalled))
+        if waiting:
+            return f"container {', '.join(sorted(waiting))} does not handle {number.name}"
+        return ""
+
+    def _send(self, volume: Volume, number: signal.Signals, signalled: set[str]) -> set[str]:
+        """Signal the containers that were not signalled yet; return those that do not handle it."""
+        waiting = set()
+        for container in self._volumes.containers(volume.name):
+            short = container.container_id[:SHORT_ID]
+            if short in signalled:
+                continue
+            if not container.handles(number):
+                waiting.add(short)
+                continue
+            with suppress(ProcessLookupError):
+                send_pidfd_signal(container.pidfd, number)
+                signalled.add(short)
+        return waiting
+
+    async def _restart(self, volume: Volume, stale: set[str] | None) -> str:
+        """Restart the containers, or only `stale` ones; return what went wrong, or ""."""
+        runs = self._find_runs(volume.name)
+        if self._engine is None:
+            self._not_restarted[volume.name] = runs
+            if runs:
+                log.warning("volume.not_notified", volume=volume.name, reason=_NO_ENGINE_SOCKET)
+            return ""
+        for container_id, root in dict(runs).items():
+            if stale is not None and container_id not in stale:
+                continue
+            if (container_id, root) not in self._find_runs(volume.name):
+                continue  # stopped during an earlier restart; the engine would start it again
+            try:
+                await self._engine.restart_container(container_id)
+            except ClusterError as error:
+                self._find_held()
+                return f"container {container_id[:SHORT_ID]} was not restarted: {error.message}"
+            if stale is not None:
+                self._restarted.setdefault(volume.name, set()).add(container_id)
+            log.info("volume.container_restarted", volume=volume.name, container=container_id)
+        return ""
+
+    def _find_runs(self, volume_name: str) -> set[_Run]:
+        return {(one.container_id, one.root) for one in self._volumes.containers(volume_name)}

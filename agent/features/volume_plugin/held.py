@@ -1,0 +1,289 @@
+"""Finds the containers whose start was refused, and starts them when their volumes are ready.
+
+The engine is the only record: it retains why a container's last start failed (`State.Error`) until
+one succeeds. So an agent finds held containers after its own restart too, and those that failed
+before it ran. A container that a person stopped had started, and one that was only created was
+never refused: neither has such an error. Stopping a container that does not run leaves no trace in
+the engine, so that does not end a hold; removing it does.
+
+All requests to the engine are sent by one task, never by the agent's loop. It sends none while
+nothing is held, because a request starts an engine that has a socket unit.
+"""
+
+import asyncio
+import re
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+
+from strongroom.agent.features.volume_plugin.admission import Admission
+from strongroom.agent.features.volume_plugin.engine import (
+    Engine,
+    InspectedContainer,
+    ListedContainer,
+)
+from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
+from strongroom.cluster.protocol.errors import ClusterError, NotFound
+from strongroom.cluster.protocol.wire import MAX_HELD_CONTAINERS, EngineReport, HeldContainer
+
+log = structlog.get_logger(__name__)
+
+POLL_S: Final = 5.0
+"""How often held containers are checked without an event: a person may start or remove them."""
+SETTLE_S: Final = 10.0
+SETTLE_POLL_S: Final = 1.0
+"""For `SETTLE_S` after a refusal, which the engine records later."""
+UNREACHABLE_S: Final = 30.0
+"""An engine that does not respond is reported after this long; one that starts does not either."""
+LONGEST_RETRY_S: Final = 300.0
+NO_ENGINE_SOCKET: Final = "its agent has no --engine-socket"
+_NOT_RUNNING: Final = frozenset({"created", "exited"})
+_ONE_OFF_LABEL: Final = "com.docker.compose.oneoff"
+_SHARED_NETWORK: Final = "container:"
+_NETWORK_ERROR: Final = "cannot join network"
+
+
+@dataclass(slots=True)
+class _Hold:
+    """What the agent knows about one held container."""
+
+    causes: tuple[HeldContainer, ...] = ()
+    """One for each volume that it waits for."""
+    retry_at_s: float = 0.0
+    retry_pause_s: float = POLL_S
+    has_failed: bool = False
+    """Whether a start by the agent has failed."""
+
+
+class HeldContainers:
+    """The containers that wait for this agent's volumes."""
+
+    def __init__(
+        self,
+        volumes: Volumes,
+        admission: Admission,
+        engine: Engine | None,
+        now_s: Callable[[], float],
+    ) -> None:
+        """`engine`: None if the agent may not start containers; it then only reports refusals."""
+        self._volumes = volumes
+        self._admission = admission
+        self._engine = engine
+        self._now_s = now_s
+        self._holds: dict[str, _Hold] = {}
+        """By container id."""
+        self._refused: set[str] = set()
+        """The volumes with a refusal that the engine was not asked about, and no Mount since."""
+        self._wake = asyncio.Event()
+        self._settles_at_s = 0.0
+        self._engine_error = ""
+        self._failing_since_s: float | None = None
+
+    def note_refusal(self, volume_name: str) -> None:
+        """Look for the container whose Mount of a volume is being refused."""
+        self._refused = {*self._refused, volume_name} & self._volumes.known.keys()
+        self._settles_at_s = self._now_s() + SETTLE_S
+        self._wake.set()
+
+    def note_mount(self, volume_name: str) -> None:
+        """Record that a container starts with a volume."""
+        self._refused.discard(volume_name)
+        self.note_change()
+
+    def note_change(self) -> None:
+        """Check the held containers now, because files have changed."""
+        if self._holds:
+            self._wake.set()
+
+    def note_engine(self) -> None:
+        """Look for held containers now: the engine has found the plugin, or created a volume."""
+        self._wake.set()
+
+    def report(self) -> EngineReport:
+        """Return what is held, for the managers."""
+        cannot_start = NO_ENGINE_SOCKET if self._engine is None else self._engine_error
+        held: Iterable[HeldContainer]
+        if cannot_start:
+            refused = sorted(self._refused & self._volumes.known.keys())
+            held = (self._describe_refused(self._volumes.find(name)) for name in refused)
+        else:
+            held = (cause for hold in self._holds.values() for cause in hold.causes)
+        return EngineReport(tuple(held)[:MAX_HELD_CONTAINERS], cannot_start)
+
+    async def run(self) -> None:
+        """Start held containers as their volumes become ready, until cancelled."""
+        if self._engine is None:
+            return
+        while True:
+            self._wake.clear()
+            try:
+                await self._check_all(self._engine)
+            except ClusterError as error:
+                self._record_failure(error)
+            else:
+                self._engine_error, self._failing_since_s = "", None
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._get_pause_s()):
+                    await self._wake.wait()
+
+    def _get_pause_s(self) -> float | None:
+        if self._engine_error:
+            return POLL_S
+        if self._failing_since_s is not None or self._now_s() < self._settles_at_s:
+            return SETTLE_POLL_S
+        return POLL_S if self._holds else None
+
+    def _record_failure(self, error: ClusterError) -> None:
+        if self._failing_since_s is None:
+            self._failing_since_s = self._now_s()
+        elif self._now_s() - self._failing_since_s >= UNREACHABLE_S:
+            if not self._engine_error:
+                log.warning("plugin.engine_unreachable", reason=error.message)
+            self._engine_error = error.message
+            self._refused.update(c.volume for hold in self._holds.values() for c in hold.causes)
+
+    def _describe_refused(self, volume: Volume) -> HeldContainer:
+        reason = self._admission.explain_missing(volume)
+        then = "run `docker compose up -d` on the node"
+        reason = f"{reason}; afterwards {then}" if reason else f"a start was refused; {then}"
+        return HeldContainer("", volume.name, volume.service, reason)
+
+    async def _check_all(self, engine: Engine) -> None:
+        """Check each container that may be held, oldest first: compose creates a container after
+        those that it depends on. Raises ClusterError if the engine does not list them.
+        """
+        listed = await engine.list_containers() if self._volumes.known else ()
+        self._refused.clear()
+        stopped = [one for one in reversed(listed) if one.state in _NOT_RUNNING]
+        self._holds = {one.id: self._holds[one.id] for one in stopped if one.id in self._holds}
+        for container in stopped:
+            try:
+                await self._check(engine, container, _find_network_owner(container, listed))
+            except NotFound:
+                self._holds.pop(container.id, None)
+            except ClusterError:
+                # The engine is starting it, and waits for a Mount.
+                self._settles_at_s = self._now_s() + SETTLE_S
+
+    async def _check(
+        self, engine: Engine, container: ListedContainer, owner: ListedContainer | None
+    ) -> None:
+        """Start a container if it is held and can start, or else record what it waits for.
+
+        `owner`: the container whose network it uses.
+        """
+        volumes = self._find_volumes(container)
+        owner_hold = self._holds.get(owner.id) if owner is not None else None
+        is_known = container.id in self._holds
+        if not (volumes or owner_hold or is_known):
+            return
+        found = await engine.inspect_container(container.id)
+        error = found.state.error
+        if found.state.status not in _NOT_RUNNING or not error or _is_one_off(found):
+            self._holds.pop(container.id, None)
+            return
+        waits_for_owner = _NETWORK_ERROR in error and (is_known or owner_hold is not None)
+        subpaths = self._find_failed_subpaths(error, volumes)
+        if not (waits_for_owner or subpaths or _is_about_volumes(error, container, volumes)):
+            if is_known and not self._holds[container.id].has_failed:
+                del self._holds[container.id]  # a person's start has failed, and told them why
+            return
+        hold = self._holds.setdefault(container.id, _Hold())
+        causes = [
+            HeldContainer(container.name, volume.name, volume.service, reason)
+            for volume in volumes
+            if (
+                reason := await self._admission.find_refusal(volume)
+                or self._explain_missing_file(volume, subpaths.get(volume.name))
+            )
+        ]
+        if owner is not None and owner_hold is not None:
+            reason = f"it uses the network of container {owner.name}, which is held"
+            causes += _restate(owner_hold.causes, container, reason)
+        if causes:
+            hold.causes = tuple(causes)
+        elif self._now_s() >= hold.retry_at_s:
+            await self._start(engine, container, hold, volumes)
+
+    async def _start(
+        self, engine: Engine, container: ListedContainer, hold: _Hold, volumes: Iterable[Volume]
+    ) -> None:
+        try:
+            await engine.start_container(container.id)
+        except NotFound:
+            raise
+        except ClusterError as error:
+            # Not the engine's message, which may quote the container's command or environment.
+            log.warning("container.not_started", container=container.name, code=error.code)
+            reason = f"its start failed; `docker start {container.name}` on the node says why"
+            own = tuple(HeldContainer(container.name, v.name, v.service, reason) for v in volumes)
+            hold.causes = own or _restate(hold.causes, container, reason)
+            hold.has_failed, hold.retry_at_s = True, self._now_s() + hold.retry_pause_s
+            hold.retry_pause_s = min(2 * hold.retry_pause_s, LONGEST_RETRY_S)
+            return
+        log.info("container.started", container=container.name)
+        hold.causes = ()  # the next check removes it; those that use its network follow before
+
+    def _find_failed_subpaths(self, error: str, volumes: Iterable[Volume]) -> dict[str, str]:
+        """Return, by volume name, the file that the engine did not find after a Mount."""
+        files = {}
+        for volume in volumes:
+            if (path := self._volumes.path(volume.name)) is None:
+                continue
+            pattern = rf"cannot access path \S*/{path.name}/([\w.-]+): .*no such file"
+            if found := re.search(pattern, error, re.ASCII):
+                files[volume.name] = found[1]
+        return files
+
+    def _explain_missing_file(self, volume: Volume, subpath: str | None) -> str:
+        if subpath is None or subpath in self._volumes.held(volume.name):
+            return ""
+        return self._admission.explain_missing(volume) or (
+            f"service {volume.service} has no file {subpath}; add it, or correct the subpath"
+        )
+
+    def _find_volumes(self, container: ListedContainer) -> list[Volume]:
+        known: Mapping[str, Volume] = self._volumes.known
+        names = {one.name for one in container.mounts or () if one.driver != "local"}
+        return [known[name] for name in sorted(names & known.keys())]
+
+
+def _restate(
+    causes: Iterable[HeldContainer], container: ListedContainer, reason: str
+) -> tuple[HeldContainer, ...]:
+    return tuple(HeldContainer(container.name, one.volume, one.service, reason) for one in causes)
+
+
+def _is_about_volumes(error: str, container: ListedContainer, volumes: Iterable[Volume]) -> bool:
+    """Return whether a start failed because the agent refused a volume, or did not run."""
+    names = {volume.name for volume in volumes}
+    drivers = {one.driver for one in container.mounts or () if one.name in names}
+    patterns = (
+        "(^|: )strongroom: ",
+        *(f"get {re.escape(name)}: " for name in names),
+        *(f'plugin "?{re.escape(driver)}\\b' for driver in drivers),
+        # The engine repeats a request to a plugin that has ended, then names its socket.
+        *(f"{re.escape(driver)}\\.sock" for driver in drivers),
+    )
+    return bool(names) and any(re.search(pattern, error) for pattern in patterns)
+
+
+def _is_one_off(container: InspectedContainer) -> bool:
+    """Return whether a container ran for one command, whose user has seen the refusal."""
+    labels = container.config.labels or {}
+    return container.config.stdin_once or labels.get(_ONE_OFF_LABEL, "").lower() == "true"
+
+
+def _find_network_owner(
+    container: ListedContainer, listed: Iterable[ListedContainer]
+) -> ListedContainer | None:
+    mode = container.host_config.network_mode
+    if not mode.startswith(_SHARED_NETWORK):
+        return None
+    wanted = mode.removeprefix(_SHARED_NETWORK)
+    by_name = (one for one in listed if one.name == wanted)
+    by_id = (one for one in listed if one.id.startswith(wanted))
+    return next(by_name, None) or next(by_id, None)

@@ -1,0 +1,158 @@
+"""Connects the plugin's parts to the agent."""
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import TYPE_CHECKING
+
+import structlog
+
+from strongroom.agent.config import MountKind
+from strongroom.agent.feature_interfaces import AgentParts, VolumeDriver
+from strongroom.agent.features.volume_plugin.admission import Admission
+from strongroom.agent.features.volume_plugin.containers import Containers
+from strongroom.agent.features.volume_plugin.deliveries import Deliveries
+from strongroom.agent.features.volume_plugin.engine import SHORT_ID, Engine
+from strongroom.agent.features.volume_plugin.held import HeldContainers
+from strongroom.agent.features.volume_plugin.server import PluginServer, listen
+from strongroom.agent.features.volume_plugin.signed_images import ImageGate
+from strongroom.agent.features.volume_plugin.volume_sockets import VolumeApi, VolumeSockets
+from strongroom.agent.features.volume_plugin.volumes import Volumes
+from strongroom.agent.workload.demands import explain_unmet
+from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, ServiceNotFound
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.wire import EngineReport, ServiceResult, VolumeReport
+
+if TYPE_CHECKING:
+    import asyncio
+
+log = structlog.get_logger(__name__)
+
+
+class DockerPlugin(VolumeDriver):
+    """The volumes of one agent. Without a socket nobody can use them, but wiping goes on."""
+
+    def __init__(self, parts: AgentParts) -> None:
+        config, table, clock, group = parts.config, parts.table, parts.clock, parts.group
+        self._config = config
+        self._table = table
+        self._local = parts.api
+        self._passed_socket = parts.plugin_socket
+        self._deliveries = Deliveries(
+            table, parts.session, parts.may_serve, parts.get_connection_failure
+        )
+        engine = None if config.engine_socket is None else Engine(config.engine_socket)
+        self._gate = ImageGate(
+            config.run_dir, parts.policies, engine, group, clock.monotonic_s, self.follow
+        )
+        self._volumes = Volumes(config, table, parts.may_serve, self._gate)
+        self._sockets = VolumeSockets(
+            self._volumes,
+            VolumeApi(config, table, parts.may_serve),
+            config.keep_alive,
+            parts.answer_http,
+        )
+        admission = Admission(self._volumes, self._deliveries, engine, self._gate)
+        self._held = HeldContainers(self._volumes, admission, engine, clock.monotonic_s)
+        self._containers = Containers(
+            self._volumes, engine, group, clock.monotonic_s, self._held.note_engine
+        )
+        self._server = PluginServer(
+            self._volumes,
+            self._containers,
+            admission,
+            self._held,
+            self._secret,
+            config.run_dir,
+            clock.now,
+            sockets=self._sockets,
+        )
+        self._group = group
+        self._starting: asyncio.Task[None] | None = None
+        """Starts held containers while the plugin is served."""
+        self._engine_reported: tuple[int, EngineReport] | None = None
+
+    async def start(self) -> None:
+        """Take over an earlier agent's volumes, and serve.
+
+        Raises InvalidRequest without kernel mounts.
+        """
+        passed = self._passed_socket
+        if self._config.mounts is not MountKind.KERNEL:
+            if passed is not None:
+                raise InvalidRequest("volumes for containers need --mounts kernel")
+            return
+        self._volumes.load()
+        self.follow()
+        await self._sockets.start()
+        if passed is None and self._config.docker_plugin is not None:
+            passed = listen(self._config.docker_plugin)
+        if passed is not None:
+            await self._server.start(passed)
+            self._starting = self._group.create_task(self._held.run())
+            log.info("plugin.started", volumes=len(self._volumes.known))
+
+    async def close(self) -> None:
+        """Answer what waits, and stop; the volumes stay for their containers."""
+        if self._starting is not None:
+            self._starting.cancel()
+        await self._server.close()
+        await self._sockets.close_all()
+        self._gate.cancel()
+        self._containers.cancel()
+        self._volumes.close()
+
+    def record_results(self, results: Iterable[ServiceResult]) -> None:
+        """Remember why services failed, to tell the containers that wait for them."""
+        self._deliveries.record_results(results)
+
+    def follow(self) -> None:
+        """Give the volumes what their services have now, and notify their containers.
+
+        Call it after each change of the services' mounts, before anything else runs.
+        """
+        faults = dict(self._volumes.faults)
+        self._containers.notify(self._volumes.follow())
+        if faults != self._volumes.faults:
+            self._containers.look_now()
+        self._server.files_changed()
+        self._held.note_change()
+
+    async def settle(self) -> None:
+        """Wait briefly until changed signing policies have reached the volumes."""
+        await self._gate.settle()
+
+    def sweep(self, now_s: float) -> None:
+        """Drop files superseded a minute ago, and check the images of restricted volumes again.
+
+        `now_s`: seconds of a monotonic clock.
+        """
+        self._volumes.sweep(now_s)
+        self._gate.start_due_checks()
+
+    def reports(self, link: int, kept: Collection[str] = ()) -> tuple[VolumeReport, ...]:
+        """Return the volumes and containers that were not reported over `link` yet."""
+        return self._containers.reports(link, kept)
+
+    def find_containers(self, is_wanted: Callable[[str], bool]) -> Iterator[tuple[str, str]]:
+        """Yield service name and id of the running containers with volumes of wanted services."""
+        for name, volume in self._volumes.known.items():
+            if is_wanted(volume.service):
+                for container in self._volumes.containers(name):
+                    yield volume.service, container.container_id[:SHORT_ID]
+
+    def report_engine(self, link: int) -> EngineReport | None:
+        """Return the held containers, unless that was reported over `link` already."""
+        if self._starting is None:
+            return None
+        report = self._held.report()
+        if self._engine_reported == (link, report):
+            return None
+        self._engine_reported = link, report
+        return report
+
+    def _secret(self, service: str, name: str, demanded: tuple[str, ...]) -> SecretBytes:
+        for service_id, found in self._table.mounted.items():
+            if found.name == service:
+                if unmet := explain_unmet(service, found.labels, demanded):
+                    raise PermissionDenied(unmet)
+                return self._local.get(service_id, name)
+        raise ServiceNotFound(f"service {service!r} is not placed on this node")

@@ -1,0 +1,362 @@
+"""Serves the Docker plugin's socket: the volume driver, and the secret driver of a Swarm.
+
+Every call but Mount is answered at once, without a manager: an engine that starts asks for each
+volume before it runs any container. Mount may wait for the service's files, and is refused without
+them (`admission.py`). An engine never repeats a refused start, so the agent does. Source:
+Docker's volume plugin protocol; RFC 9112, implemented by h11.
+"""
+
+import asyncio
+import json
+import os
+import re
+import socket
+import struct
+from base64 import b64encode
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+import h11
+import structlog
+
+from strongroom.agent import linux
+from strongroom.agent.features.volume_plugin.admission import Admission
+from strongroom.agent.features.volume_plugin.containers import Containers
+from strongroom.agent.features.volume_plugin.held import HeldContainers
+from strongroom.agent.features.volume_plugin.volume_sockets import VolumeSockets
+from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes, demanded_labels, parse
+from strongroom.agent.local_http import (
+    REQUEST_LIMIT,
+    encoded_response,
+    read_request,
+    server_side,
+)
+from strongroom.cluster.protocol.addresses import short_address
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    InvalidRequest,
+    MountRefused,
+    Unavailable,
+)
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+log = structlog.get_logger(__name__)
+
+REQUEST_TIMEOUT_S: Final = 10.0
+"""For reading a request and for sending its answer."""
+BACKLOG: Final = 128
+_RECHECK_S: Final = 0.25
+"""How often a waiting Mount checks whether a manager can still deliver."""
+_CONTENT_TYPE: Final = "application/vnd.docker.plugins.v1.2+json"
+_CREDENTIALS: Final = struct.Struct("3i")
+_REMAPPED: Final = re.compile(r"/([0-9]{5,10})\.([0-9]{5,10})/volumes/metadata\.db$")
+"""The engine's open list of volumes, below its data directory."""
+_SERVICE_LABEL: Final = "strongroom.service"
+_DEMAND_LABEL: Final = "strongroom.label"
+
+_Request = Mapping[str, object]
+_Answer = Mapping[str, object]
+ReadSecret = Callable[[str, str, tuple[str, ...]], SecretBytes]
+"""Returns a value by the names of a service of this node and of its secret, if the service has the
+labels."""
+
+
+class PluginServer:
+    """Answers the container engine until closed. The caller owns it and closes it."""
+
+    def __init__(
+        self,
+        volumes: Volumes,
+        containers: Containers,
+        admission: Admission,
+        held: HeldContainers,
+        read_secret: ReadSecret,
+        run_dir: Path,
+        now: Callable[[], datetime],
+        *,
+        sockets: VolumeSockets,
+    ) -> None:
+        self._sockets = sockets
+        self._volumes = volumes
+        self._containers = containers
+        self._admission = admission
+        self._held = held
+        self._read_secret = read_secret
+        self._run_dir = run_dir
+        self._now = now
+        self._calls: Mapping[str, Callable[[_Request], _Answer]] = {
+            "Plugin.Activate": self._activate,
+            "VolumeDriver.Capabilities": lambda _: {"Capabilities": {"Scope": "local"}},
+            "VolumeDriver.Create": self._create,
+            "VolumeDriver.Get": self._get,
+            "VolumeDriver.List": self._list,
+            "VolumeDriver.Path": self._path,
+            "VolumeDriver.Unmount": self._unmount,
+            "VolumeDriver.Remove": self._remove,
+            "SecretProvider.GetSecret": self._secret,
+        }
+        self._server: asyncio.Server | None = None
+        self._open: set[asyncio.Task[None]] = set()
+        self._closing = False
+        self._changed = asyncio.Event()
+
+    async def start(self, listening: socket.socket) -> None:
+        """Serve on a socket that is bound and listens."""
+        self._server = await asyncio.start_unix_server(
+            self._on_connection, sock=listening, limit=REQUEST_LIMIT
+        )
+
+    def files_changed(self) -> None:
+        """Let waiting mounts look again."""
+        self._changed.set()
+
+    async def close(self) -> None:
+        """Refuse the mounts that wait for files, then stop.
+
+        An engine repeats an unanswered Mount with an empty body, which no plugin can answer.
+        """
+        if self._server is None:
+            return
+        self._closing = True
+        self._changed.set()
+        self._server.close()
+        if self._open:
+            await asyncio.wait(self._open, timeout=REQUEST_TIMEOUT_S)
+        self._server = None
+
+    # --- HTTP -----------------------------------------------------------------------------------
+
+    async def _on_connection(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        task = asyncio.current_task()
+        if task is not None:
+            self._open.add(task)
+            task.add_done_callback(self._open.discard)
+        http = server_side()
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                request = await read_request(reader, http)
+            call = request.target.removeprefix("/")
+            answer = await self._answer(call, request.body, writer)
+            writer.write(_encoded(http, answer))
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                await writer.drain()
+        except (TimeoutError, OSError, h11.ProtocolError):
+            log.info("plugin.connection_dropped")
+        finally:
+            writer.close()
+
+    async def _answer(self, call: str, body: bytes, writer: asyncio.StreamWriter) -> _Answer:
+        try:
+            return await self._carry_out(call, _decoded(body), writer)
+        except ClusterError as error:
+            if call != "VolumeDriver.Get":  # the engine asks so whether it must create a volume
+                log.warning("plugin.refused", call=call, reason=error.message)
+            return {"Err": f"strongroom: {error.message}"}
+        except OSError as error:
+            reason = (error.strerror or "").lower()
+            log.warning("plugin.failed", call=call, reason=reason)
+            return {"Err": f"strongroom: {reason}; see the agent's log"}
+
+    # --- calls ----------------------------------------------------------------------------------
+
+    async def _carry_out(
+        self, call: str, request: _Request, writer: asyncio.StreamWriter
+    ) -> _Answer:
+        if call == "VolumeDriver.Mount":
+            name = _name(request)
+            try:
+                answer = await self._mount(name, writer)
+            except (ClusterError, OSError):
+                self._held.note_refusal(name)
+                raise
+            self._held.note_mount(name)
+            return answer
+        if call == "VolumeDriver.Remove":
+            await self._sockets.close(_name(request))
+        if call not in self._calls:
+            raise InvalidRequest(f"there is no call {call!r}")
+        return {"Err": "", **self._calls[call](request)}
+
+    def _activate(self, _request: _Request) -> _Answer:
+        self._held.note_engine()
+        return {"Implements": ["VolumeDriver", "secretprovider"]}
+
+    def _create(self, request: _Request) -> _Answer:
+        options = request.get("Opts") or {}
+        if not isinstance(options, dict) or not all(isinstance(v, str) for v in options.values()):
+            raise InvalidRequest("options are names with texts")
+        volume = parse(_name(request), options)
+        if volume.restart and not self._containers.may_restart:
+            raise InvalidRequest(
+                "on-change-restart needs an agent that may restart containers; start it with"
+                " --engine-socket /run/docker.sock"
+            )
+        self._volumes.create(volume, self._now())
+        self._held.note_engine()
+        return {}
+
+    def _get(self, request: _Request) -> _Answer:
+        return {"Volume": self._shown(_name(request))}
+
+    def _list(self, _request: _Request) -> _Answer:
+        return {"Volumes": [self._shown(name) for name in self._volumes.known]}
+
+    def _path(self, request: _Request) -> _Answer:
+        return {"Mountpoint": self._shown(_name(request))["Mountpoint"]}
+
+    def _unmount(self, request: _Request) -> _Answer:
+        # The tmpfs stays: another container may use it, and the engine loses count of its mounts.
+        self._volumes.find(_name(request))
+        self._containers.look_soon()
+        return {}
+
+    def _remove(self, request: _Request) -> _Answer:
+        self._volumes.remove(_name(request))
+        return {}
+
+    def _secret(self, request: _Request) -> _Answer:
+        sent = request.get("SecretLabels")
+        labels = sent if isinstance(sent, dict) else {}
+        label = labels.get(_SERVICE_LABEL)
+        service, secret = label or request.get("ServiceName"), request.get("SecretName")
+        if not isinstance(service, str) or not isinstance(secret, str):
+            raise InvalidRequest(f"name the service in the label {_SERVICE_LABEL}")
+        demanded = demanded_labels(_DEMAND_LABEL, labels.get(_DEMAND_LABEL))
+        return {"Value": b64encode(self._read_secret(service, secret, demanded).reveal()).decode()}
+
+    async def _mount(self, name: str, writer: asyncio.StreamWriter) -> _Answer:
+        """Return the volume's path. Raises Unavailable if no container may start with it now."""
+        _require_visible(self._run_dir, writer)
+        volume, path = self._volumes.find(name), self._volumes.mount(name, _first_ids(writer))
+        await self._sockets.open(name)
+        await self._wait_for_files(volume)
+        reason = await self._admission.find_refusal(volume)
+        if not path.is_mount():
+            raise Unavailable(f"volume {name} was removed meanwhile; start the container again")
+        if reason:
+            raise Unavailable(self._admission.describe_refusal(volume, reason))
+        if self._admission.explain_missing(volume):
+            log.warning("volume.empty", volume=name, service=volume.service)
+        self._containers.look_soon()
+        return {"Mountpoint": str(path), "Err": ""}
+
+    async def _wait_for_files(self, volume: Volume) -> None:
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        while self._admission.awaits_files(volume) and not self._closing:
+            left_s = began_s + self._admission.get_wait_s(volume) - loop.time()
+            if left_s <= 0:
+                return
+            self._changed.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(left_s, _RECHECK_S)):
+                    await self._changed.wait()
+
+    def _shown(self, name: str) -> dict[str, object]:
+        volume, path = self._volumes.find(name), self._volumes.path(name)
+        status = {"service": volume.service, "files": self._volumes.held(name)}
+        fault = self._volumes.faults.get(name, "")
+        if path is not None:
+            fault = fault or self._admission.explain_missing(volume)
+        if fault:
+            status["fault"] = fault
+        return {
+            "Name": name,
+            "Mountpoint": str(path or ""),
+            "CreatedAt": volume.created_at,
+            "Status": status,
+        }
+
+
+def listen(path: Path) -> socket.socket:
+    """Return a socket at `path` that only root can reach, in place of an earlier agent's."""
+    path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+    path.unlink(missing_ok=True)
+    listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        with short_address(path) as address:
+            listening.bind(address)
+        path.chmod(0o600)  # nobody can connect before `listen`
+        listening.listen(BACKLOG)
+    except BaseException:
+        listening.close()
+        raise
+    return listening
+
+
+def _encoded(http: h11.Connection, answer: Mapping[str, object]) -> bytes:
+    return encoded_response(http, 200, _CONTENT_TYPE, json.dumps(answer).encode())
+
+
+def _decoded(body: bytes) -> Mapping[str, object]:
+    try:
+        request = json.loads(body or b"{}")
+    except (ValueError, RecursionError):
+        request = None
+    if not isinstance(request, dict):
+        raise InvalidRequest("the engine's request cannot be read")
+    return request
+
+
+def _name(request: Mapping[str, object]) -> str:
+    name = request.get("Name")
+    if not isinstance(name, str) or not name:
+        # The engine repeats a call without its body if the agent ended while it waited.
+        raise InvalidRequest("the engine did not name the volume; start the container again")
+    return name
+
+
+def _require_visible(run_dir: Path, writer: asyncio.StreamWriter) -> None:
+    """Raise MountRefused if the engine would not see what is mounted here.
+
+    A container would then start with an empty directory that it can write to.
+    """
+    if _shares_mounts(writer) or _propagates(run_dir):
+        return
+    raise MountRefused(
+        f"what the agent mounts below {run_dir} does not reach the engine; give the agent's"
+        f" container that directory with propagation: {run_dir}:{run_dir}:rshared"
+    )
+
+
+def _shares_mounts(writer: asyncio.StreamWriter) -> bool:
+    """Return whether the engine is in this process's mount namespace."""
+    with suppress(OSError):
+        own = Path("/proc/self/ns/mnt").stat().st_ino
+        return (_engine(writer) / "ns/mnt").stat().st_ino == own
+    return False
+
+
+def _first_ids(writer: asyncio.StreamWriter) -> tuple[int, int]:
+    """Return the uid and gid that root of the engine's containers has on this machine.
+
+    With `userns-remap`, an engine keeps its data in a directory named after them.
+    """
+    with suppress(OSError):
+        for descriptor in (_engine(writer) / "fd").iterdir():
+            with suppress(OSError):  # closed in the meantime
+                found = _REMAPPED.search(str(descriptor.readlink()))
+                if found is not None:
+                    return int(found[1]), int(found[2])
+    return 0, 0
+
+
+def _engine(writer: asyncio.StreamWriter) -> Path:
+    """Return the directory in /proc of the process that called. Only root can connect."""
+    connection: socket.socket = writer.get_extra_info("socket")
+    raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+    return Path("/proc") / str(_CREDENTIALS.unpack(raw)[0])
+
+
+def _propagates(directory: Path) -> bool:
+    descriptor = os.open(directory, os.O_PATH | os.O_CLOEXEC)
+    try:
+        mount = linux.mount_of(descriptor)
+    finally:
+        os.close(descriptor)
+    return mount is not None and mount.shared

@@ -1,0 +1,103 @@
+"""Finds the files of a volume that a running container does not read, by its mount table.
+
+*Stale*: the engine has mounted one file or generation by itself (`subpath`). It followed the
+symlinks at the container's start, so the container keeps that one; a restart cures it. *Covered*:
+another mount lies over a file, as compose's own `secrets:` puts one; a restart puts it there again.
+Source: proc_pid_mountinfo(5).
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import Enum, auto
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+from strongroom.agent import linux
+from strongroom.agent.features.volume_plugin.engine import SHORT_ID
+from strongroom.agent.programs.processes import Container
+
+_DELETED: Final = "//deleted"
+"""The kernel appends it to a mount's root that has lost its name."""
+_ALL_FILES: Final = "files"
+_MOST_NAMED: Final = 3
+_NAME_LENGTH: Final = 40
+"""Managers store 200 characters of a volume's error, and the next step must be among them."""
+
+
+class Cause(Enum):
+    """Why a container does not read a volume's file."""
+
+    COVERED = auto()
+    STALE = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class UnreadFile:
+    """A file of a volume in place of which a container reads something else."""
+
+    container_id: str
+    cause: Cause
+    target: str
+
+
+def find_unread_files(
+    container: Container, volume: Path, targets: Sequence[str]
+) -> Iterator[UnreadFile]:
+    """Yield the files that a container does not read of the volume mounted at `volume`."""
+    try:
+        device, current = volume.stat().st_dev, (volume / "..data").readlink().name
+    except FileNotFoundError:
+        return  # it was cleared after a failure, which is reported instead
+    for own in (one for one in container.mounts if one.device == device):
+        over = [
+            one
+            for one in container.mounts
+            if one.parent_id == own.mount_id and one.device != device
+        ]
+        root = PurePosixPath(own.root.removesuffix(_DELETED))
+        if own.root != "/" and not _is_current(container, own, volume, current):
+            target = _ALL_FILES if root.name.startswith("..") else root.name
+            yield UnreadFile(container.container_id, Cause.STALE, target)
+        hidden = {
+            root / PurePosixPath(one.mount_point).relative_to(own.mount_point)
+            for one in over
+            if PurePosixPath(one.mount_point).is_relative_to(own.mount_point)
+        }
+        for target in targets:
+            file = PurePosixPath("/", current, target)
+            if not hidden.isdisjoint((file, *file.parents, PurePosixPath("/", target))):
+                yield UnreadFile(container.container_id, Cause.COVERED, target)
+
+
+def _is_current(container: Container, own: linux.MountEntry, volume: Path, current: str) -> bool:
+    """Return whether a part of the volume that is mounted by itself is in the published set."""
+    root = PurePosixPath(own.root.removesuffix(_DELETED))
+    if root.parts[1:2] == (current,) and not own.root.endswith(_DELETED):
+        return True
+    # An unchanged file is the same file in the next generation.
+    with suppress(OSError):
+        mounted = container.root / own.mount_point.lstrip("/")
+        return mounted.samefile(volume / current / root.name)
+    return False
+
+
+def describe_unread_files(found: Iterable[UnreadFile], *, is_restarting: bool) -> str:
+    """Return the first problem with its containers and the next step; "" if there is none."""
+    ordered = sorted(set(found), key=lambda one: (one.cause.value, one.target, one.container_id))
+    if not ordered:
+        return ""
+    first = ordered[0]
+    alike = [one for one in ordered if (one.cause, one.target) == (first.cause, first.target)]
+    ids = " ".join(one.container_id[:SHORT_ID] for one in alike[:_MOST_NAMED])
+    target = first.target[:_NAME_LENGTH]
+    left = len(ordered) - len(alike[:_MOST_NAMED])
+    more = f" ({left} more)" if left else ""
+    if first.cause is Cause.COVERED:
+        return (
+            f"another mount covers {target} in container {ids}{more}; remove it, as by"
+            " `secrets: !reset []`, then run `docker compose up -d`"
+        )
+    if is_restarting:
+        return f"stale {target} (subpath) in container {ids}{more}; the agent is restarting it"
+    return f"stale {target} (subpath) in container {ids}{more}; run `docker restart {ids}`"

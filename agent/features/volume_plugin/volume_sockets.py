@@ -1,0 +1,132 @@
+"""The workload socket in each volume that has the option `socket`.
+
+It lies in the volume's own tmpfs, so exactly the containers that mount the volume reach it, and a
+running container sees the socket of a restarted agent. It gives no more than the volume's files: it
+has their owner, is open to those who may read them, and answers only while the volume holds its
+service's present files. So whatever restricts a volume, such as a signing policy, restricts it too.
+"""
+
+import asyncio
+import os
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import structlog
+
+from strongroom.agent.features.volume_plugin.volumes import Volumes
+from strongroom.agent.mounts.generations import SOCKET
+from strongroom.agent.workload.local_api import AnswerHttp, LocalApi
+from strongroom.agent.workload.server import Access, LocalServer
+from strongroom.agent.workload.socket import answer_request
+from strongroom.cluster.protocol.errors import ClusterError, Unavailable
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+log = structlog.get_logger(__name__)
+
+
+class VolumeApi(LocalApi):
+    """The files of services, for callers that a volume has admitted."""
+
+    def explain_refusal(self, service: str) -> str:
+        """Return "": under a signing policy, only containers of signed images have the volume."""
+        del service
+        return ""
+
+
+class _Listening(NamedTuple):
+    server: LocalServer
+    directory: int
+    """A descriptor of its own, because the socket's path goes through it."""
+    access: Access
+    keep_alive: bool
+
+
+class VolumeSockets:
+    """The sockets of this agent's volumes, by volume name."""
+
+    def __init__(
+        self,
+        volumes: Volumes,
+        api: VolumeApi,
+        keep_alive: Collection[str],
+        answer_http: AnswerHttp | None,
+    ) -> None:
+        """`keep_alive`: the names of the services whose connections stay open."""
+        self._keep_alive = keep_alive
+        self._volumes = volumes
+        self._api = api
+        self._answer_http = answer_http
+        self._open: dict[str, _Listening] = {}
+        self._changing = asyncio.Lock()
+
+    async def start(self) -> None:
+        """Listen in the volumes that an earlier agent mounted."""
+        for name in list(self._volumes.known):
+            try:
+                await self.open(name)
+            except (ClusterError, OSError) as error:
+                log.warning("volume.no_socket", volume=name, reason=str(error))
+
+    async def open(self, name: str) -> None:
+        """Listen in a volume, if it is mounted and has the option. Raises OSError."""
+        async with self._changing:
+            volume = self._volumes.find(name)
+            if not volume.socket:
+                return
+            readable = volume.mode & 0o444
+            access = Access(*volume.owner, readable | readable >> 1, None)  # connecting is writing
+            keep_alive = volume.service in self._keep_alive
+            listening = self._open.get(name)
+            if listening and (listening.access, listening.keep_alive) == (access, keep_alive):
+                return
+            await self._close(name)
+            if (directory := self._volumes.open_directory(name)) is not None:
+                await self._listen(name, directory, access, keep_alive=keep_alive)
+
+    async def close(self, name: str) -> None:
+        """Stop listening in a volume."""
+        async with self._changing:
+            await self._close(name)
+
+    async def close_all(self) -> None:
+        """Stop listening in every volume."""
+        for name in list(self._open):
+            await self.close(name)
+
+    async def _listen(self, name: str, directory: int, access: Access, *, keep_alive: bool) -> None:
+        def answer(request: Mapping[str, object]) -> SecretBytes:
+            return answer_request(self._api, self._find_service(name), request)
+
+        def answer_with(respond: AnswerHttp, method: str, target: str) -> tuple[int, SecretBytes]:
+            return respond(self._api, self._find_service(name), method, target)
+
+        http = partial(answer_with, self._answer_http) if self._answer_http else None
+        path = Path(f"/proc/self/fd/{directory}/{SOCKET}")
+        server = LocalServer(path, access, answer, http, keep_alive=keep_alive)
+        try:
+            with suppress(FileNotFoundError):
+                os.unlink(SOCKET, dir_fd=directory)  # of a killed agent
+            await server.start()
+        except BaseException:
+            os.close(directory)
+            raise
+        self._open[name] = _Listening(server, directory, access, keep_alive)
+
+    async def _close(self, name: str) -> None:
+        if (listening := self._open.pop(name, None)) is not None:
+            try:
+                await listening.server.close()
+            finally:
+                os.close(listening.directory)
+
+    def _find_service(self, name: str) -> str:
+        """Return the id of the service whose files a volume holds. Raises Unavailable."""
+        service_id = self._volumes.find_copied_service(name)
+        if service_id is None:
+            raise Unavailable(
+                f"the volume lacks its service's present files; see `docker volume inspect {name}`"
+            )
+        return service_id

@@ -1,0 +1,516 @@
+"""The volumes of this machine: their names on disk, and a tmpfs for each that is in use.
+
+A volume holds a copy of the files that its service has on this node. `follow` compares the two
+after every change of the services' mounts, so whatever wipes a service's files wipes the copy as
+well. The copy has its own tmpfs because the service's is replaced with the service, and a running
+container would keep the old one.
+
+A mounted volume always holds a published set, even an empty one: an engine fills a bare tmpfs with
+files of the image. Volumes lie below a directory that only root can enter.
+"""
+
+import hashlib
+import os
+import re
+import signal
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from datetime import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+import structlog
+
+from strongroom.agent import linux
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.features.volume_plugin.image_rules import Access
+from strongroom.agent.mounts.mounts import File, ServiceMount, attached_services
+from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.programs.processes import Container, containers_with
+from strongroom.agent.workload.demands import explain_unmet, split_labels
+from strongroom.cluster import durable
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    ClusterError,
+    IntegrityError,
+    InvalidName,
+    InvalidRequest,
+    NotFound,
+    StorageFull,
+)
+from strongroom.cluster.protocol.ids import check_service_name
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.undecodable import UNDECODABLE
+from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment
+
+if TYPE_CHECKING:
+    from strongroom.agent.features.volume_plugin.signed_images import ImageGate
+
+# A volume as the machine's compose file describes it. Owner and mode come from that file and never
+# from the cluster: whoever may use the container engine is root on this machine anyway, and stock
+# images expect ids of their own. Messages reach the person at `docker compose up`. Source:
+# docs/how-to/compose.md.
+
+OPTIONS: Final = (
+    "service",
+    "label",
+    "uid",
+    "gid",
+    "mode",
+    "wait",
+    "allow-empty",
+    "signal",
+    "on-change-restart",
+    "socket",
+)
+DEFAULT_WAIT_S: Final = 20.0
+LONGEST_WAIT_S: Final = 60.0
+"""The engine cancels a Mount after 120 s."""
+_HIGHEST_ID: Final = 2**32 - 2
+_MODE: Final = re.compile(r"0[0-7]{3}")
+_NUMBER: Final = re.compile(r"[0-9]{1,10}")
+_ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
+_BOOLEANS: Final = {"true": True, "false": False}
+_DEMANDS: Final = "?"
+"""Follows the service's name on disk if the volume demands labels. An earlier release ignores the
+labels, but then finds no such service."""
+
+
+class Volume(msgspec.Struct, frozen=True, kw_only=True):
+    """A volume that the engine knows."""
+
+    name: str
+    service: str
+    uid: int = 0
+    gid: int = 0
+    mode: int = 0o444
+    """Stock images read as users of their own, and as root without the right to read all files."""
+    wait_s: float = DEFAULT_WAIT_S
+    signal: str = ""
+    """Sent to the container's first process after a change, such as "HUP"; "": none."""
+    restart: bool = False
+    """Whether the container is restarted after a change."""
+    created_at: str = ""
+    first_ids: tuple[int, int] = (0, 0)
+    """The uid and gid that root of the engine's containers has on this machine: `userns-remap`."""
+    allow_empty: bool = False
+    """Whether a container may start without the files."""
+    is_wait_given: bool = False
+    """Whether `wait` was among the options. Earlier releases did not record it."""
+    labels: tuple[str, ...] = ()
+    """What the service must have, each as `KEY=VALUE`."""
+    socket: bool = False
+    """Whether it also holds the service's workload socket."""
+
+    @property
+    def owner(self) -> tuple[int, int]:
+        """The uid and gid of the files on this machine."""
+        first_uid, first_gid = self.first_ids
+        return first_uid + self.uid, first_gid + self.gid
+
+    @property
+    def has_own_wait(self) -> bool:
+        """Whether the user chose how long a start waits."""
+        return self.is_wait_given or self.wait_s != DEFAULT_WAIT_S
+
+
+def parse(name: str, options: Mapping[str, str]) -> Volume:
+    """Return the volume that `driver_opts` describe, or raise InvalidRequest."""
+    unknown = sorted(set(options) - set(OPTIONS))
+    if unknown:
+        raise InvalidRequest(f"unknown option {unknown[0]!r}; there are {', '.join(OPTIONS)}")
+    return Volume(
+        name=name,
+        service=_service(name, options.get("service", "")),
+        uid=_id("uid", options),
+        gid=_id("gid", options),
+        mode=_mode(options.get("mode", "0444")),
+        wait_s=_wait(options),
+        signal=_signal(options.get("signal", "")),
+        restart=_boolean("on-change-restart", options),
+        allow_empty=_boolean("allow-empty", options),
+        is_wait_given="wait" in options,
+        socket=_boolean("socket", options),
+        labels=demanded_labels("label", options.get("label")),
+    )
+
+
+def demanded_labels(option: str, text: object) -> tuple[str, ...]:
+    """Return the labels that an option demands; None: it is not given. Raises InvalidRequest."""
+    try:
+        return () if text is None else split_labels(str(text))
+    except ValueError as error:
+        raise InvalidRequest(f"{option} {error}") from None
+
+
+def _service(name: str, service: str) -> str:
+    try:
+        return check_service_name(service or name)
+    except InvalidName:
+        pass
+    if service:
+        raise InvalidRequest(f"{service!r} is not a service's name; see `strongroom service ls`")
+    if _ANONYMOUS.fullmatch(name):
+        raise InvalidRequest(
+            "a volume without a name has no service; name the volume and give it driver_opts with"
+            " service"
+        )
+    raise InvalidRequest("name the service whose secrets it holds: driver_opts: {service: NAME}")
+
+
+def _id(option: str, options: Mapping[str, str]) -> int:
+    text = options.get(option, "0")
+    if _NUMBER.fullmatch(text) is None or int(text) > _HIGHEST_ID:
+        raise InvalidRequest(f"{option} takes a number, as `id` in the image prints it")
+    return int(text)
+
+
+def _mode(text: str) -> int:
+    # Compose reads 0400 without quotes as a number and sends "256".
+    if _MODE.fullmatch(text) is None:
+        raise InvalidRequest(
+            f'mode takes four octal digits in quotes, like mode: "0440"; it arrived as {text!r}'
+        )
+    return int(text, 8)
+
+
+def _wait(options: Mapping[str, str]) -> float:
+    text = options.get("wait", f"{DEFAULT_WAIT_S:g}").removesuffix("s")
+    if _NUMBER.fullmatch(text) is None or int(text) > LONGEST_WAIT_S:
+        raise InvalidRequest(f"wait takes seconds, at most {LONGEST_WAIT_S:g}")
+    return float(text)
+
+
+def _signal(text: str) -> str:
+    name = text.upper().removeprefix("SIG")
+    if name and f"SIG{name}" not in signal.Signals.__members__:
+        raise InvalidRequest(f"{text!r} is not a signal; HUP is what most programs reload at")
+    return name
+
+
+def _boolean(option: str, options: Mapping[str, str]) -> bool:
+    text = options.get(option, "false").lower()
+    if text not in _BOOLEANS:
+        raise InvalidRequest(f'{option} takes "true" or "false"')
+    return _BOOLEANS[text]
+
+
+log = structlog.get_logger(__name__)
+
+_DIRECTORY_MODE: Final = 0o755
+"""Users inside a container may differ from the files' owner."""
+_Files = dict[str, SecretBytes]
+
+
+class Volumes:
+    """The volumes of one agent. Used on its event loop only."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        table: MountTable,
+        may_serve: Callable[[FileSpec], bool],
+        gate: "ImageGate",
+    ) -> None:
+        """`may_serve`: whether a service may get a file now, according to its lease."""
+        self._gate = gate
+        self._config = config
+        self._table = table
+        self._may_serve = may_serve
+        self._root = config.volume_root
+        self._file = config.volume_list
+        self._known: dict[str, Volume] = {}
+        self._mounts: dict[str, ServiceMount] = {}
+        self._copied: dict[str, tuple[str, ServiceMount | None, str]] = {}
+        """By volume name: the service's id and mount, and its published set in the volume."""
+        self.faults: dict[str, str] = {}
+        """By volume name: why it has not what its service has."""
+
+    def load(self) -> None:
+        """Read the names, and take over the mounts of an earlier agent.
+
+        Raises IntegrityError if the file of names is damaged.
+        """
+        content = durable.read(self._file)
+        if content is not None:
+            self._known = {volume.name: volume for volume in _decoded(content, self._file)}
+        self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._root.chmod(0o700)
+        names = {_directory(name): name for name in self._known}
+        for directory in attached_services(self._root):
+            try:
+                mount = ServiceMount.adopt(self._root, directory)
+            except (ClusterError, OSError) as error:
+                log.warning("volume.not_adopted", reason=_reason(error))
+                linux.unmount(str(self._root / directory), linux.MNT_DETACH)
+                continue
+            if directory in names:
+                self._mounts[names[directory]] = mount
+            else:
+                mount.revoke()
+
+    def close(self) -> None:
+        """Close the descriptors; the mounts stay for the containers."""
+        for mount in self._mounts.values():
+            mount.close()
+        self._mounts.clear()
+
+    # --- what the engine asks for ---------------------------------------------------------------
+
+    @property
+    def known(self) -> Mapping[str, Volume]:
+        """All volumes by name."""
+        return self._known
+
+    def find(self, name: str) -> Volume:
+        """Return a volume, or raise NotFound."""
+        if name not in self._known:
+            raise NotFound(f"there is no volume {name!r}; create it with driver strongroom")
+        return self._known[name]
+
+    def create(self, volume: Volume, now: datetime) -> None:
+        """Remember a volume; it is on disk on return.
+
+        Raises AlreadyExists for a known name with other options, which would otherwise be dropped.
+        """
+        volume = msgspec.structs.replace(volume, created_at=now.isoformat(timespec="seconds"))
+        old = self._known.get(volume.name)
+        if old is None:
+            self._save({**self._known, volume.name: volume})
+        elif _options_of(old) != _options_of(volume):
+            raise AlreadyExists(
+                f"volume {volume.name} exists with other options; remove it first: docker volume"
+                f" rm {volume.name}"
+            )
+
+    def remove(self, name: str) -> None:
+        """Wipe and forget a volume."""
+        self.find(name)
+        self._copied.pop(name, None)
+        self.faults.pop(name, None)
+        self._gate.forget(name)
+        mount = self._mounts.pop(name, None)
+        if mount is not None:
+            mount.revoke()
+        self._save({key: volume for key, volume in self._known.items() if key != name})
+
+    def path(self, name: str) -> Path | None:
+        """Return where a volume is mounted, or None."""
+        return self._mounts[name].path if name in self._mounts else None
+
+    def mount(self, name: str, first_ids: tuple[int, int] = (0, 0)) -> Path:
+        """Mount a volume if it is not, with what its service has now; return the path.
+
+        `first_ids`: as in Volume. Raises MountRefused if this machine cannot mount it.
+        """
+        volume = self.find(name)
+        if volume.first_ids != first_ids:
+            volume = msgspec.structs.replace(volume, first_ids=first_ids)
+            self._save({**self._known, name: volume})
+            if name in self._mounts:
+                with _read(self._mounts[name]) as files:
+                    _publish(self._mounts[name], volume, files)
+        if name not in self._mounts:
+            mount = ServiceMount.create_kernel(
+                self._root,
+                _directory(name),
+                *volume.owner,
+                self._config.size_bytes,
+                self._config.inodes,
+            )
+            try:
+                mount.publish([], directory_mode=_DIRECTORY_MODE)
+            except BaseException:
+                mount.close()
+                raise
+            self._mounts[name] = mount
+            self.follow()
+        return self._mounts[name].path
+
+    def held(self, name: str) -> list[str]:
+        """Return the names of a volume's files."""
+        return list(self._mounts[name].held()) if name in self._mounts else []
+
+    def open_directory(self, name: str) -> int | None:
+        """Return a new descriptor by which the agent can write to a volume, if it is mounted."""
+        if name not in self._mounts:
+            return None
+        return os.open(self._mounts[name].files, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+
+    def find_copied_service(self, name: str) -> str | None:
+        """Return the id of the service whose present files a volume holds, or None."""
+        if name not in self._copied or name in self.faults:
+            return None
+        service_id, copied, published = self._copied[name]
+        if self._table.get_mounted(service_id) is None:
+            return None
+        source = self._table.mount_of(service_id)
+        return service_id if source is copied and source.published == published else None
+
+    def explain_foreign(self, volume: Volume) -> str:
+        """Return why the service that has a volume's name here is not the demanded one, or ""."""
+        named = (one for one in self._table.mounted.values() if one.name == volume.service)
+        service = next(named, None) if volume.labels else None
+        return explain_unmet(service.name, service.labels, volume.labels) if service else ""
+
+    def lacks_copies(self, name: str) -> bool:
+        """Return whether a mounted volume lacks files that its service has on this node."""
+        if name not in self._mounts:
+            return False
+        service = self._known[name].service
+        return any(
+            not set(self._table.mount_of(service_id).held()) <= set(self.held(name))
+            for service_id, one in self._table.mounted.items()
+            if one.name == service
+        )
+
+    # --- what the services' mounts change -------------------------------------------------------
+
+    def follow(self) -> tuple[Volume, ...]:
+        """Give each mounted volume what its service has now; return those whose files changed.
+
+        Call it after each change of the services' mounts, before anything else runs.
+        """
+        services = {service.name: service for service in self._table.mounted.values()}
+        changed = []
+        for name, mount in self._mounts.items():
+            volume = self._known[name]
+            if self._follow_one(volume, mount, _service_of(volume, services)):
+                changed.append(volume)
+        return tuple(changed)
+
+    def sweep(self, now_s: float) -> None:
+        """Drop files superseded a minute ago. `now_s`: seconds of a monotonic clock."""
+        for mount in self._mounts.values():
+            mount.sweep(now_s)
+
+    def containers(self, name: str) -> Iterator[Container]:
+        """Yield the running containers that see a volume."""
+        if name in self._mounts:
+            yield from containers_with(self._mounts[name].device, self._mounts[name].path)
+
+    def in_use(self) -> Iterator[tuple[Volume, ServiceAssignment]]:
+        """Yield each mounted volume whose service is on this node."""
+        services = {service.name: service for service in self._table.mounted.values()}
+        for name in self._mounts:
+            volume = self._known[name]
+            if (service := _service_of(volume, services)) is not None:
+                yield volume, service
+
+    def _follow_one(
+        self, volume: Volume, mount: ServiceMount, service: ServiceAssignment | None
+    ) -> bool:
+        source = self._table.mount_of(service.service_id) if service is not None else None
+        if (access := self._gate.decide_access(volume)) is not Access.OPEN:
+            retained = source.held() if source is not None and access is Access.FROZEN else ()
+            return self._reduce(volume, mount, set(retained))
+        service_id = service.service_id if service is not None else ""
+        published = service_id, source, source.published if source is not None else ""
+        if self._copied.get(volume.name) == published:
+            return False
+        if service is not None and not all(map(self._may_serve, service.files)):
+            return False  # the next tick wipes the service's files, and then these
+        keeps = False
+        try:
+            with _read(source) as new, _read(mount) as old:
+                keeps, changed = old.keys() <= new.keys(), new != old
+                if changed:
+                    _publish(mount, volume, new)
+                if source is None or not source.has_superseded:
+                    mount.drop_superseded()
+        except (ClusterError, OSError) as error:
+            self.faults[volume.name] = reason = _reason(error)
+            log.warning("volume.failed", volume=volume.name, reason=reason)
+            if not keeps:
+                mount.clear()  # what was taken from the service must go in any case
+            return not keeps  # else it has the older files, as its service does in such a case
+        self.faults.pop(volume.name, None)
+        self._copied[volume.name] = published
+        return changed
+
+    def _reduce(self, volume: Volume, mount: ServiceMount, retained: set[str]) -> bool:
+        """Wipe all other files of a volume that gets no new ones; return whether there were any."""
+        self._copied.pop(volume.name, None)
+        self.faults[volume.name] = self._gate.explain_restriction(volume.name)
+        changed = not retained.issuperset(mount.held())
+        try:
+            if changed:
+                with _read(mount) as old:
+                    _publish(mount, volume, {key: old[key] for key in old.keys() & retained})
+            mount.drop_superseded()
+        except (ClusterError, OSError) as error:
+            log.warning("volume.failed", volume=volume.name, reason=_reason(error))
+            mount.clear()
+        return changed
+
+    def _save(self, known: dict[str, Volume]) -> None:
+        stored = [
+            msgspec.structs.replace(one, service=one.service + _DEMANDS) if one.labels else one
+            for one in known.values()
+        ]
+        durable.replace(self._file, msgspec.json.encode(stored))
+        self._known = known
+
+
+def _service_of(
+    volume: Volume, services: Mapping[str, ServiceAssignment]
+) -> ServiceAssignment | None:
+    """Return the service whose files a volume gets. `services`: the mounted ones, by name."""
+    service = services.get(volume.service)
+    return service if service is not None and set(volume.labels) <= set(service.labels) else None
+
+
+def _options_of(volume: Volume) -> Volume:
+    return msgspec.structs.replace(volume, created_at="", first_ids=(0, 0), is_wait_given=False)
+
+
+def _decoded(content: bytes, file: Path) -> list[Volume]:
+    try:
+        stored = msgspec.json.decode(content, type=list[Volume])
+    except UNDECODABLE:
+        raise IntegrityError(
+            f"{file} is damaged; remove it, restart the agent and create the volumes again with"
+            " `docker volume create`"
+        ) from None
+    return [
+        msgspec.structs.replace(one, service=one.service.removesuffix(_DEMANDS))
+        if one.labels
+        else one
+        for one in stored
+    ]
+
+
+def _directory(name: str) -> str:
+    """Return the name of a volume's directory; a volume's own name may be long."""
+    return hashlib.sha256(name.encode()).hexdigest()[:32]
+
+
+@contextmanager
+def _read(mount: ServiceMount | None) -> Iterator[_Files]:
+    """Yield the published files by target; they are wiped at the end of the block."""
+    files: _Files = {}
+    try:
+        if mount is not None:
+            for target in mount.held():
+                files[target] = SecretBytes((mount.files / target).read_bytes())
+        yield files
+    finally:
+        for value in files.values():
+            value.wipe()
+
+
+def _publish(mount: ServiceMount, volume: Volume, values: _Files) -> None:
+    uid, gid = volume.owner
+    files = [File(target, value, uid, gid, volume.mode) for target, value in values.items()]
+    try:
+        mount.publish(files, directory_mode=_DIRECTORY_MODE, link_unchanged=True)
+    except StorageFull:
+        mount.drop_superseded()
+        mount.publish(files, directory_mode=_DIRECTORY_MODE, link_unchanged=True)
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, ClusterError):
+        return error.message
+    return (getattr(error, "strerror", None) or type(error).__name__).lower()

@@ -1,0 +1,106 @@
+"""Volumes and commands that demand a label of the service which has their name."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.agent.features.volume_plugin import volumes
+from strongroom.cluster.protocol.errors import InvalidRequest
+from tests.simulation.naive_manager import service
+from tests.simulation.running_agent import running, until
+from tests.support.node import finished, start_agent_command
+from tests.unit.agent.features.volume_plugin.engine import call
+from tests.unit.agent.features.volume_plugin.test_volumes import (
+    A_1,
+    A_2,
+    config,
+    history,
+    manager,
+    mounted,
+)
+
+__all__ = ["config", "history", "manager"]
+pytestmark = pytest.mark.needs_root
+
+BLUES = replace(service("db", ("a", 1), uid=61001), labels=("env=prod", "team=blue"))
+REDS = replace(service("db", ("a", 2), uid=61002), service_id="id-2", labels=("team=red",))
+DEMAND = {"service": "db", "label": "team=blue, env=prod", "wait": "0"}
+
+
+async def assign(manager, history, one):
+    before = len(manager.core.acks)
+    history.commit({one.service_id: one})
+    await manager.push()
+    await until(lambda: len(manager.core.acks) > before)
+
+
+@pytest.mark.threat("T-146")
+async def test_a_volume_gets_no_files_of_a_namesake(config, manager, history) -> None:
+    async with running(config):
+        await until(lambda: manager.core.acks)
+        await assign(manager, history, BLUES)
+        path = await mounted(config, **DEMAND)
+        assert (path / "a").read_bytes() == A_1
+    # An earlier release reads this file too, and ignores the labels.
+    assert json.loads((config.data_dir / "volumes.json").read_text())[0]["service"] != "db"
+    async with running(config):
+        await until(lambda: len(manager.core.acks) == 3)
+        await assign(manager, history, REDS)
+        assert not (path / "a").exists()
+        refused = await call(config.docker_plugin, "VolumeDriver.Mount", Name="shop_red", ID="4f")
+        assert "lacks the demanded label env=prod, team=blue" in refused["Err"]
+        await assign(manager, history, replace(BLUES, service_id="id-3"))
+        assert (path / "a").read_bytes() == A_1
+
+
+@pytest.mark.control("T-146", without="agent/features/volume_plugin/volumes.py::_service_of")
+async def test_by_name_alone_it_does(config, manager, history, monkeypatch) -> None:
+    async with running(config):
+        await until(lambda: manager.core.acks)
+        await assign(manager, history, BLUES)
+        path = await mounted(config, **DEMAND)
+        await assign(manager, history, REDS)
+        assert not (path / "a").exists()
+        monkeypatch.setattr(volumes, "_service_of", lambda one, named: named.get(one.service))
+        await assign(manager, history, replace(REDS, spec_number=2))
+        assert (path / "a").read_bytes() == A_2
+
+
+async def test_an_older_manager_proves_no_labels_but_takes_none(config, manager, history) -> None:
+    async with running(config):
+        await until(lambda: manager.core.acks)
+        await assign(manager, history, BLUES)
+        path = await mounted(config, **DEMAND)
+        await assign(manager, history, replace(BLUES, labels=(), files=REDS.files))
+        assert (path / "a").read_bytes() == A_2
+        await assign(manager, history, replace(BLUES, labels=(), spec_number=2))
+        assert not (path / "a").exists()
+
+
+@pytest.mark.threat("T-146")
+async def test_commands_refuse_a_namesake(config, manager, history) -> None:
+    async def run(verb, *words):
+        command = await start_agent_command(verb, "--run-dir", str(config.run_dir), *words)
+        return await finished(command)
+
+    async with running(config):
+        await until(lambda: manager.core.acks)
+        await assign(manager, history, REDS)
+        program = ("--service=db", "--", "cat", "/run/secrets/a")
+        for verb, *words in (("exec", *program), ("spiffe", "--service=db"), ("export", "db", "a")):
+            done = await run(verb, "--label=team=blue", *words)
+            assert done.code == 3, done.stderr
+            assert "lacks the demanded label team=blue" in done.stderr
+        assert (await run("exec", "--label=team=red", *program)).stdout == A_2.decode()
+        for label, is_given in (("team=blue", False), ("team=red", True)):
+            labels = {"strongroom.service": "db", "strongroom.label": label}
+            asked = {"SecretName": "a", "SecretLabels": labels}
+            answer = await call(config.docker_plugin, "SecretProvider.GetSecret", **asked)
+            assert bool(answer.get("Value")) is is_given
+
+
+@pytest.mark.parametrize("text", ["", "team", "=blue", "team=blue,", "team=blue env=prod"])
+def test_a_mistyped_demand_is_refused(text) -> None:
+    with pytest.raises(InvalidRequest, match="label takes KEY=VALUE"):
+        volumes.parse("db", {"label": text})
