@@ -339,7 +339,7 @@ def _outcome_of_secret(
     return _Outcome(
         MUST_ROTATE,
         "run `strongroom secret rotate` with a new value, or with this one from `strongroom-agent "
-        "export`",
+        "export` if its lease has not ended",
     )
 
 

@@ -40,8 +40,10 @@ from strongroom.cluster.control.rules.remaining_reach import record_former_label
 from strongroom.cluster.control.rules.right_changes import describe_changes
 from strongroom.cluster.protocol.errors import (
     ClusterError,
+    Conflict,
     InvalidRequest,
     InvariantViolation,
+    NotFound,
     PermissionDenied,
     QuotaReached,
     RequestIdReused,
@@ -422,11 +424,25 @@ class Requests:
         resources = resource if callable(resource) else _always(resource)
         attempt = _Attempt(self, context, action, resources, decide)
         try:
-            revision = await self.store.update(attempt.write)
+            revision = await self._commit(attempt.write)
         except PermissionDenied:
             self.note_refusal(context.principal, action, resources(self.store.view)[0])
             raise
         return cast("Result[Response_co]", attempt.result(revision))
+
+    async def _commit(self, write: Callable[[View], Write | None]) -> int:
+        """Commit a write, or refuse it by records that the majority confirms as current.
+
+        The engine checks a write against newer records, but a refusal never reaches the engine. A
+        manager that is cut off raises NoQuorum here, so the client goes on to another one.
+        """
+        try:
+            return await self.store.update(write)
+        except (NotFound, Conflict):
+            refused_at = self.store.view.revision
+            if await self.store.barrier() <= refused_at:
+                raise
+        return await self.store.update(write)
 
     async def admit(
         self,

@@ -59,3 +59,17 @@ def test_an_operator_whom_a_cut_off_manager_does_not_know_loses_no_command(files
             assert len((await command(files, secrets.list_secrets()))["secrets"]) == 1
 
     simulate(story, 1)
+
+
+def test_a_manager_that_was_just_cut_off_refuses_no_write_by_its_old_records(files):
+    async def story(cluster):
+        bob = await enrol_bob(cluster)
+        addresses = tuple(manager.config.api_address for manager in cluster.managers.values())
+        files.save(bob._replace(endpoints=addresses))
+        await asyncio.sleep(1)
+        with cluster.cut_off("m1"):
+            await cluster.send(secrets.create_secret(body=SecretBytes(b"v"), name="db"), "m2")
+            rotated = await command(files, secrets.rotate_secret("db", body=SecretBytes(b"w")))
+            assert rotated["version"] == 2
+
+    simulate(story, 1)
