@@ -6,16 +6,16 @@ library only.
 Sources: mount_setattr(2), fsopen(2), open_tree(2), move_mount(2), prctl(2), proc_pid_mountinfo(5).
 """
 
+import _socket  # `socket` takes long to import, and each health command imports this module
 import ctypes
 import errno
 import os
 import re
-import socket
 import struct
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 TMPFS_MAGIC = 0x01021994
 
@@ -235,13 +235,13 @@ def clock_is_synchronised() -> bool:
     return _checked(_libc.adjtimex(buffer), "adjtimex") != _TIME_ERROR
 
 
-def peer_pidfd(connection: socket.socket) -> int | None:
+def peer_pidfd(connection: _socket.socket) -> int | None:
     """Return a pidfd of the process that connected to a unix socket; None before Linux 6.5.
 
     Raises ProcessLookupError if that process has ended and was reaped.
     """
     try:
-        return connection.getsockopt(socket.SOL_SOCKET, _SO_PEERPIDFD)
+        return connection.getsockopt(_socket.SOL_SOCKET, _SO_PEERPIDFD)
     except OSError as error:
         if error.errno == errno.ENOPROTOOPT:
             return None
@@ -251,8 +251,7 @@ def peer_pidfd(connection: socket.socket) -> int | None:
         raise ProcessLookupError(error.errno, "the peer has ended") from None
 
 
-@dataclass(frozen=True, slots=True)
-class MountEntry:
+class MountEntry(NamedTuple):
     """One line of mountinfo."""
 
     mount_id: int

@@ -3,10 +3,9 @@
 Gets the service's data from the agent, waits until all its files are mounted, and calls
 `agent.programs.launch`. Needs root, except in `strongroom dev`. Operators name a service. The
 agent, which uses this for health checks and commands, also passes the service's id and does not
-wait.
+wait. It starts this module for every check, so the imports decide what a node costs at rest.
 """
 
-import argparse
 import json
 import os
 import re
@@ -14,6 +13,7 @@ import select
 import signal
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
 
 from strongroom.agent import linux
 from strongroom.agent.cli.features import exec_program
@@ -23,21 +23,43 @@ from strongroom.agent.programs.launch import (
     Launch,
     default_environment,
     passed_sockets,
+    restriction,
 )
 from strongroom.agent.programs.processes import mark_as_job, open_namespace
 from strongroom.agent.programs.standard_streams import open_closed
 from strongroom.agent.workload.call import Refused, call
 from strongroom.agent.workload.demands import add_label_argument, check_description
 from strongroom.cluster.protocol import dev_paths
-from strongroom.cluster.protocol.parsing import duration_s, flag, path_flag
+
+if TYPE_CHECKING:
+    from argparse import ArgumentParser, Namespace
 
 DEFAULT_RUN_DIRECTORY = Path(dev_paths.get_default_path("/run/strongroom-agent"))
+_DEFAULT_TIMEOUT_S = 30.0
 _POLL_PERIOD_S = 0.1
 _ID = re.compile(r"[a-z2-7]{26}")
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+class Arguments(NamedTuple):
+    """The values of the flags that `add_arguments` describes."""
+
+    service: str
+    command: Sequence[str]
+    run_dir: Path
+    ends_with: int
+    service_id: str
+    label: Sequence[str] = ()
+    timeout: float = _DEFAULT_TIMEOUT_S
+    env: Sequence[str] = ()
+    job: bool = False
+
+
+def add_arguments(parser: "ArgumentParser") -> None:
     """Declare the flags of `exec`."""
+    from argparse import SUPPRESS
+
+    from strongroom.cluster.protocol.parsing import duration_s, flag, path_flag
+
     parser.add_argument("--service", required=True, metavar="NAME", help="the service to run as")
     add_label_argument(parser)
     parser.add_argument(
@@ -51,7 +73,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--timeout",
         type=flag(duration_s),
-        default=30.0,
+        default=_DEFAULT_TIMEOUT_S,
         metavar="TIME",
         help="how long to wait for the service's secrets",
     )
@@ -69,14 +91,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="runs beside the service, like a backup: on-change and health checks ignore it",
     )
     # For the agent's own commands, which must end with the agent.
-    parser.add_argument("--ends-with", type=int, default=0, help=argparse.SUPPRESS)
-    parser.add_argument("--service-id", default="", help=argparse.SUPPRESS)
+    parser.add_argument("--ends-with", type=int, default=0, help=SUPPRESS)
+    parser.add_argument("--service-id", default="", help=SUPPRESS)
     parser.add_argument(
         "command", nargs="+", metavar="COMMAND", help="the program and its arguments, after --"
     )
 
 
-def run(arguments: argparse.Namespace) -> int:
+def run(arguments: "Namespace") -> int:
+    """Run the command with its parsed flags."""
+    return execute(Arguments(*(getattr(arguments, name) for name in Arguments._fields)))
+
+
+def execute(arguments: Arguments) -> int:
     """Wait for the service, run the program under supervision, and return its exit code."""
     open_closed()
     if os.geteuid() != 0 and not dev_paths.get_dev_directory():
@@ -106,7 +133,7 @@ def _end_with(parent: int) -> bool:
     return os.getppid() == parent
 
 
-def _found(arguments: argparse.Namespace) -> dict[str, object]:
+def _found(arguments: Arguments) -> dict[str, object]:
     """Return the agent's data about the service, once its secrets are mounted."""
     if not arguments.service_id:
         return _awaited(arguments)
@@ -116,7 +143,7 @@ def _found(arguments: argparse.Namespace) -> dict[str, object]:
     return answer
 
 
-def _awaited(arguments: argparse.Namespace) -> dict[str, object]:
+def _awaited(arguments: Arguments) -> dict[str, object]:
     problem = (
         f"no agent responds in {arguments.run_dir}; start the agent, or name its directory with "
         "--run-dir"
@@ -143,7 +170,7 @@ def _awaited(arguments: argparse.Namespace) -> dict[str, object]:
     raise TimeoutError(f"{problem}; see `strongroom service ps` (waited {arguments.timeout:g} s)")
 
 
-def _asked(arguments: argparse.Namespace) -> dict[str, object]:
+def _asked(arguments: Arguments) -> dict[str, object]:
     """Return the agent's answer; retry while it is busy."""
     control = arguments.run_dir / "control.sock"
     for _ in _polls(arguments.timeout):
@@ -162,7 +189,7 @@ def _asked(arguments: argparse.Namespace) -> dict[str, object]:
     raise TimeoutError(f"the agent is busy; try again (waited {arguments.timeout:g} s)")
 
 
-def _confirm(answer: dict[str, object], arguments: argparse.Namespace) -> None:
+def _confirm(answer: dict[str, object], arguments: Arguments) -> None:
     """Raise ValueError if another service has the name now.
 
     The paths contain the service's name, not its id. If the id is the same before and after they
@@ -180,7 +207,7 @@ def _polls(timeout_s: float) -> Iterator[None]:
         yield
 
 
-def _launch(answer: dict[str, object], arguments: argparse.Namespace) -> Launch:
+def _launch(answer: dict[str, object], arguments: Arguments) -> Launch:
     match answer:
         case {
             "uid": int(uid),
@@ -209,9 +236,7 @@ def _launch(answer: dict[str, object], arguments: argparse.Namespace) -> Launch:
             raise ValueError("the agent's answer is malformed; are both of one version?")
 
 
-def _account(
-    uid: int, gid: int, arguments: argparse.Namespace
-) -> tuple[dict[str, str], tuple[int, ...]]:
+def _account(uid: int, gid: int, arguments: Arguments) -> tuple[dict[str, str], tuple[int, ...]]:
     """Return HOME, USER and LOGNAME, and the supplementary groups, of the uid's account.
 
     The agent's own commands get neither: operators choose them, and a group such as `docker` would
@@ -231,7 +256,7 @@ def _account(
     return {name: value for name, value in known.items() if name not in chosen}, groups
 
 
-def _running_program(mount_path: Path, uid: int, arguments: argparse.Namespace) -> int | None:
+def _running_program(mount_path: Path, uid: int, arguments: Arguments) -> int | None:
     """Return a pidfd of the service's program for the agent's own commands, which can signal it.
 
     `_confirm` checks afterwards that the mount still belongs to this service.
@@ -255,18 +280,16 @@ def _environment(words: Sequence[str]) -> dict[str, str]:
     return default_environment(os.environ, words) | given
 
 
-def _restriction(uid: int, arguments: argparse.Namespace) -> Callable[[], None]:
+def _restriction(uid: int, arguments: Arguments) -> Callable[[], None]:
     """Return a function that sets the limits for the agent's own commands. Applications have those
     of their unit.
     """
     if not arguments.ends_with:
         return lambda: None
-    from strongroom.agent.programs.launch import restriction  # on use only: `exec` starts fast
-
     return restriction(uid)
 
 
-def _log_socket(answer: dict[str, object], arguments: argparse.Namespace) -> Path | None:
+def _log_socket(answer: dict[str, object], arguments: Arguments) -> Path | None:
     """Return the path of the log socket, or None if the output is not kept.
 
     The output of the agent's own commands never belongs to the service's log.

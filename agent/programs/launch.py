@@ -27,9 +27,8 @@ import signal
 import stat
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 from strongroom.agent import linux
 from strongroom.agent.programs import seccomp
@@ -92,11 +91,11 @@ def _limit(what: int, most: int, soft: int | None = None) -> None:
 def _count_of(uid: int) -> int:
     """Return the number of processes and threads of a uid."""
     count = 0
-    for process in Path("/proc").iterdir():
+    for process in os.scandir("/proc"):
         if process.name.isdigit():
             with suppress(OSError):  # it ended meanwhile
                 if process.stat().st_uid == uid:
-                    count += len(list((process / "task").iterdir()))
+                    count += len(list(Path(process, "task").iterdir()))
     return count
 
 
@@ -124,8 +123,7 @@ _SENT_BY_KERNEL = 0x80
 _PATH_FLAGS = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
-@dataclass(frozen=True, slots=True)
-class Launch:
+class Launch(NamedTuple):
     """The program to run, and what it can access."""
 
     mount_path: Path
@@ -259,8 +257,9 @@ def _private_copy(path: Path) -> int:
 
 def _take_mounts_away(directories: Sequence[Path]) -> None:
     """Unmount all services' mounts in this namespace, so that mountinfo does not show them."""
+    prefixes = tuple(f"{directory}/" for directory in directories)
     for entry in reversed(linux.mount_table()):
-        if any(Path(entry.mount_point).is_relative_to(directory) for directory in directories):
+        if f"{entry.mount_point}/".startswith(prefixes):
             linux.unmount(entry.mount_point, linux.MNT_DETACH)
 
 

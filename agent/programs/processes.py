@@ -6,14 +6,14 @@ beside the service (`exec --job`, and the agent's own commands) are left out. St
 because `exec` uses it. Source: docs/how-to/services.md, proc_pid_status(5).
 """
 
+import io
 import os
 import re
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from strongroom.agent import linux
 from strongroom.cluster.protocol.system_calls import open_pidfd
@@ -30,8 +30,7 @@ _START_TIME: Final = 19
 """The start time's place in /proc/PID/stat, after the name."""
 
 
-@dataclass(frozen=True, slots=True)
-class Program:
+class Program(NamedTuple):
     """A running program. `pidfd` is open until the next one is requested."""
 
     pidfd: int
@@ -63,17 +62,26 @@ def programs_of(device: int, uid: int) -> Iterator[Program]:
     `device`: the mount's device number, because its path may belong to another service by now. Each
     pidfd is opened before the checks, so a reused pid is never taken for a program.
     """
-    for entry in Path("/proc").iterdir():
-        if not entry.name.isdigit():
-            continue
+    for entry in _list_processes(uid):
         with suppress(OSError, LookupError), _opened(int(entry.name)) as pidfd:
             found = _program(entry, pidfd, device, uid)
             if found is not None:
                 yield found
 
 
-@dataclass(frozen=True, slots=True)
-class Container:
+def _list_processes(uid: int) -> list[Path]:
+    """Return the processes with a real uid. Each health check calls this, so it parses nothing."""
+    line = f"\nUid:\t{uid}\t".encode()
+    found = []
+    for entry in os.scandir("/proc"):
+        if entry.name.isdigit():
+            with suppress(OSError), io.FileIO(f"{entry.path}/status") as status:
+                if line in status.read(io.DEFAULT_BUFFER_SIZE):
+                    found.append(Path(entry))
+    return found
+
+
+class Container(NamedTuple):
     """A running container. `pidfd`, of its first process, is open until the next one is asked."""
 
     pidfd: int

@@ -5,10 +5,13 @@ those who have the rights, so it says whose service has the name. Unknown labels
 Standard library only, for `exec`.
 """
 
-import argparse
 from collections.abc import Collection, Iterable, Mapping
+from typing import TYPE_CHECKING
 
 from strongroom.agent.workload.call import Refused
+
+if TYPE_CHECKING:
+    from argparse import ArgumentParser
 
 
 def is_label(text: str) -> bool:
@@ -25,7 +28,7 @@ def split_labels(text: str) -> tuple[str, ...]:
     return tuple(sorted(labels))
 
 
-def add_label_argument(parser: argparse.ArgumentParser) -> None:
+def add_label_argument(parser: "ArgumentParser") -> None:
     """Declare --label."""
     parser.add_argument(
         "--label",
@@ -39,10 +42,12 @@ def add_label_argument(parser: argparse.ArgumentParser) -> None:
 
 
 def _label_flag(text: str) -> tuple[str, ...]:
+    from argparse import ArgumentTypeError  # noqa: PLC0415  # health commands parse no flags
+
     try:
         return split_labels(text)
     except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
+        raise ArgumentTypeError(str(error)) from None
 
 
 def explain_unmet(service: str, labels: Collection[str], demanded: Iterable[str]) -> str:

@@ -6,7 +6,6 @@ protection: it can also read the files of other services. Standard library only.
 """
 
 import os
-from dataclasses import replace
 from pathlib import Path
 
 from strongroom.agent.features.dev.namespaces import (
@@ -31,7 +30,7 @@ def exec_in_dev(launch: Launch, *, is_unisolated: bool) -> int:
     environment = dict(launch.environment or {})
     installed = Path(dev_paths.get_dev_directory(), dev_paths.PROGRAMS, "strongroom-agent")
     environment["PATH"] += f":{installed.resolve().parent}"
-    launch = replace(launch, environment=environment, prepare_run=make_run_private)
+    launch = launch._replace(environment=environment, prepare_run=make_run_private)
     return _exec_unisolated(launch) if is_unisolated else exec_service(launch)
 
 

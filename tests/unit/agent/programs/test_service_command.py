@@ -1,6 +1,7 @@
 """Commands that run as a service are gone once `run` is over, however it ends."""
 
 import asyncio
+import subprocess
 
 import pytest
 
@@ -29,3 +30,13 @@ async def test_a_command_is_ended_though_its_caller_is_cancelled_again(monkeypat
         with pytest.raises(asyncio.CancelledError):
             await task
     assert ended == [-9]
+
+
+def test_a_command_starts_without_the_modules_that_load_slowly(tmp_path):
+    """A health check pays for each import every second."""
+    python, *words = ServiceCommands(tmp_path)._program("id", "web")
+    argv = [python, "-X", "importtime", *words, "true"]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    loaded = {line.rpartition(" ")[2] for line in done.stderr.splitlines()}
+    assert "strongroom.agent.programs.launch" in loaded
+    assert not loaded & {"argparse", "dataclasses", "socket"}
