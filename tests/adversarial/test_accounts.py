@@ -10,8 +10,8 @@ import pytest
 
 from strongroom.agent.config import AgentConfig
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.simulation.naive_manager import service
-from tests.simulation.running_agent import until
+from tests.support.running_agent import until
+from tests.support.scripted_peer import service
 from tests.unit.agent.programs.test_health_checks import (
     change,
     config,
@@ -81,7 +81,7 @@ async def test_a_service_is_refused_where_somebody_has_its_ids(
     took = shared / "took"
     taken = thief(victim.pw_uid, victim.pw_gid, key, took)
     async with placed(config, msgspec.structs.replace(taken, own_ids=True)) as manager:
-        (result,) = manager.core.acks[-1].services
+        (result,) = manager.acks[-1].services
         assert result.error.startswith(f"uid {victim.pw_uid} is ")
         assert not (config.run_dir / "secrets/red").exists()
     assert not took.exists()
@@ -100,4 +100,4 @@ async def test_a_service_with_an_account_runs_as_it(
         assert took.read_text().startswith(key.read_text())
         for name, why in (("root", "is root on this node"), ("no-such-account", "has no account")):
             await change(manager, msgspec.structs.replace(admitted, account=name))
-            assert why in manager.core.acks[-1].services[0].error
+            assert why in manager.acks[-1].services[0].error

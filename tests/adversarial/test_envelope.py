@@ -4,7 +4,6 @@ Every refusal stands beside the same exchange unchanged, which the node does ope
 """
 
 from collections.abc import AsyncIterator, Callable, Iterator
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import msgspec
@@ -16,13 +15,12 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import EnvelopeKey, ServiceAssignment, VersionKey
 from strongroom.cluster.system import Entropy
-from tests.simulation.naive_manager import NODE_ID, History, NaiveManager, service, value_of
-from tests.simulation.running_agent import enrol, running, until
-from tests.simulation.served_manager import ServedManager, served
 from tests.support.attacker import RawSession, hello
-from tests.support.authority import ClusterAuthority
 from tests.support.mounts import mounts_taken_away, reachable_directory
 from tests.support.running import Credential, RunningCluster, running_cluster
+from tests.support.running_agent import enrol, running, until
+from tests.support.scripted_peer import NODE_ID, service, value_of
+from tests.support.tls_peer import TlsPeer, served
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-32")]
 
@@ -77,17 +75,13 @@ def test_session_without_an_envelope_key_is_refused(
 Bend = Callable[["Replaying", int, wire.Values], wire.Values]
 
 
-@dataclass
-class Replaying(NaiveManager):
+class Replaying(TlsPeer):
     """A manager whose Values somebody exchanges on their way."""
 
-    name: str
-    history: History
-    bend: Bend
-    offered: dict[int, tuple[EnvelopeKey, ...]] = field(default_factory=dict)
-
-    def __post_init__(self) -> None:
-        super().__init__(self.name, self.history)
+    def __init__(self, bend: Bend) -> None:
+        super().__init__(service("red", ("a", 1), ("b", 1), uid=61_001))
+        self.bend = bend
+        self.offered: dict[int, tuple[EnvelopeKey, ...]] = {}
 
     def receive(self, link: int, message: wire.FromAgent) -> list[wire.FromManager]:
         if isinstance(message, wire.Hello):
@@ -143,12 +137,8 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 
 @pytest.fixture
-async def manager() -> AsyncIterator[ServedManager]:
-    history = History()
-    history.commit({"id-red": service("red", ("a", 1), ("b", 1), uid=61_001)})
-    made = ServedManager("m1", history, ClusterAuthority())
-    made.core = Replaying("m1", history, sealed_anew)
-    async with served(made) as running:
+async def manager(bend: Bend) -> AsyncIterator[TlsPeer]:
+    async with served(Replaying(bend)) as running:
         yield running
 
 
@@ -156,14 +146,12 @@ async def manager() -> AsyncIterator[ServedManager]:
     "bend", [exchanged_slots, renamed, of_another_node, of_another_session, sealed_anew]
 )
 async def test_value_that_was_recorded_elsewhere_is_mounted_nowhere(
-    config: AgentConfig, manager: ServedManager, bend: Bend
+    config: AgentConfig, manager: TlsPeer, bend: Bend
 ) -> None:
-    assert isinstance(manager.core, Replaying)
-    manager.core.bend = bend
     enrol(config, manager)
     async with running(config):
-        await until(lambda: bool(manager.core.acks))
-        (result,) = manager.core.acks[0].services
+        await until(lambda: bool(manager.acks))
+        (result,) = manager.acks[0].services
         path = config.mount_root / "red"
         if bend is sealed_anew:
             assert (result.error, len(result.mounted)) == ("", 2)

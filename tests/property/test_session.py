@@ -3,9 +3,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.simulation.naive_manager import History, NaiveManager, service
-from tests.simulation.world import World, expected, heal
+from strongroom.cluster.protocol.wire import RevisionPair, ServiceAssignment
+from tests.support.scripted_peer import ScriptedPeer, service
+from tests.support.session_driver import SessionDriver, expected
 
 SECRETS = ["a", "b", "c"]
 
@@ -28,121 +28,127 @@ def scripts(size: int, *, leased: bool = True) -> st.SearchStrategy[list[Step]]:
     return st.lists(steps, max_size=size)
 
 
-def assignments(state: State) -> dict[str, ServiceAssignment]:
+def assignments(state: State) -> list[ServiceAssignment]:
     """Without leases a service's files are kept; else they are wiped, some by leases of theirs."""
-    made = [
+    return [
         service(name, *files.items(), wipe=leases is not None, leases=leases)
         for name, (files, leases) in state.items()
     ]
-    return {s.service_id: s for s in made}
 
 
-def play(world: World, history: History, script: list[Step]) -> None:
+def catch_up(peer: ScriptedPeer, first: ScriptedPeer) -> None:
+    peer.revision, peer.services = first.revision, first.services
+
+
+def peer_of(counter: int, unique: str, *services: ServiceAssignment) -> ScriptedPeer:
+    """Return a peer that names this life of the store."""
+    peer = ScriptedPeer(*services)
+    peer.revision = RevisionPair(counter, unique, 1)
+    return peer
+
+
+def heal(driver: SessionDriver) -> None:
+    """Have every peer send one last change, by which a message lost before shows as a gap."""
+    first = driver.managers[0]
+    first.assign(*first.services.values(), service("last", ("last", 1), uid=2000))
+    for peer in driver.managers:
+        catch_up(peer, first)
+    driver.settle(200)
+
+
+def play(driver: SessionDriver, script: list[Step]) -> None:
     for verb, argument in script:
-        links = [link for link, queue in world.wires.items() if queue]
+        links = [link for link, queue in driver.wires.items() if queue]
         match verb, argument:
             case "commit", dict():
-                history.commit(assignments(argument))
-                world.managers[0].view = history.newest
-                world.publish()
+                driver.managers[0].assign(*assignments(argument))
+                driver.publish()
             case "follow", int(n):
-                world.managers[n % len(world.managers)].view = history.newest
-                world.publish()
+                catch_up(driver.managers[n % len(driver.managers)], driver.managers[0])
+                driver.publish()
             case (("deliver" | "repeat" | "drop"), int(n)) if links:
                 link = links[n % len(links)]
-                index = n % len(world.wires[link])
+                index = n % len(driver.wires[link])
                 if verb == "drop":
-                    world.drop(link, index)
+                    driver.drop(link, index)
                 else:
-                    world.deliver(link, index, keep=verb == "repeat")
-            case "cut", int(n) if world.wires:
-                world.cut(sorted(world.wires)[n % len(world.wires)])
+                    driver.deliver(link, index, keep=verb == "repeat")
+            case "cut", int(n) if driver.wires:
+                driver.cut(sorted(driver.wires)[n % len(driver.wires)])
             case "restart", _:
-                world.restart()
+                driver.restart()
             case "renew", _:
-                world.run(world.session.on_renewal_due(b"request", world.now_s))
+                driver.run(driver.session.on_renewal_due(b"request", driver.now_s))
             case "tick", float(seconds):
-                world.tick(seconds)
-                assert not world.overdue()
+                driver.tick(seconds)
+                assert not driver.overdue()
             case _:
                 pass  # nothing is under way to do it to
 
 
 @given(scripts(40))
 def test_session_converges_and_never_goes_back(script: list[Step]) -> None:
-    history = History()
-    world = World([NaiveManager("m1", history), NaiveManager("m2", history)])
-    world.start()
-    play(world, history, script)
+    driver = SessionDriver(ScriptedPeer(), ScriptedPeer())
+    driver.start()
+    play(driver, script)
 
-    heal(world, history)
+    heal(driver)
 
-    assert world.mounts == expected(history)
-    numbers = [revision.number for revision in world.applied]
+    assert driver.mounts == expected(driver.managers[0])
+    numbers = [revision.number for revision in driver.applied]
     assert numbers == sorted(numbers)
-    assert world.session.is_synced
+    assert driver.session.is_synced
 
 
 @given(scripts(30))
 def test_files_under_a_lease_never_outlive_it(script: list[Step]) -> None:
-    history = History()
-    manager = NaiveManager("m1", history)
-    world = World([manager])
-    world.start()
-    play(world, history, script)
+    manager = ScriptedPeer()
+    driver = SessionDriver(manager)
+    driver.start()
+    play(driver, script)
 
-    manager.view = history.newest
-    world.settle(seconds=3.0)
+    driver.settle(seconds=3.0)
     manager.grants_leases = False
     for seconds in (35.0, 35.0, 35.0, 600.0):
-        world.tick(seconds)
-        assert not world.overdue()
-        world.settle(seconds=2.0)
+        driver.tick(seconds)
+        assert not driver.overdue()
+        driver.settle(seconds=2.0)
 
     leased = {
-        (i, f.target)
-        for i, s in history.entries[-1].items()
-        for f in s.files
-        if f.wipe_on_lease_loss
+        (i, f.target) for i, s in manager.services.items() for f in s.files if f.wipe_on_lease_loss
     }
-    kept = {(i, target) for i, files in world.mounts.items() for target in files}
+    kept = {(i, target) for i, files in driver.mounts.items() for target in files}
     assert not leased & kept
 
 
 @given(scripts(30, leased=False))
 def test_another_life_of_the_store_is_refused(script: list[Step]) -> None:
-    history = History(counter=5)
-    world = World([NaiveManager("m1", history)])
-    world.start()
-    play(world, history, script)
-    heal(world, history)
-    held = {i: dict(files) for i, files in world.mounts.items()}
+    driver = SessionDriver(peer_of(5, "first"))
+    driver.start()
+    play(driver, script)
+    heal(driver)
+    held = {i: dict(files) for i, files in driver.mounts.items()}
 
     for counter, unique in ((4, "first"), (5, "second")):
-        stranger = History(counter=counter, unique=unique)
-        stranger.commit(assignments({"red": ({"c": 9}, None)}))
-        world.managers[0] = NaiveManager("evil", stranger)
-        for link in list(world.wires):
-            world.cut(link)
-        world.settle(seconds=30.0)
-        assert world.mounts == held
-        assert "store_rolled_back" in world.reports
-        world.reports.clear()
+        driver.managers[0] = peer_of(counter, unique, service("red", ("c", 9)))
+        for link in list(driver.wires):
+            driver.cut(link)
+        driver.settle(seconds=30.0)
+        assert driver.mounts == held
+        assert "store_rolled_back" in driver.reports
+        driver.reports.clear()
 
 
 @given(scripts(20))
 def test_a_later_life_of_the_store_is_accepted(script: list[Step]) -> None:
-    history = History()
-    world = World([NaiveManager("m1", history)])
-    world.start()
-    play(world, history, script)
-    world.settle()
+    driver = SessionDriver(ScriptedPeer())
+    driver.start()
+    play(driver, script)
+    driver.settle()
 
-    restored = History(counter=2, unique="restored")
-    restored.commit(assignments({"red": ({"a": 1}, None)}))
-    world.managers[0] = NaiveManager("m1", restored)
-    for link in list(world.wires):
-        world.cut(link)
-    world.settle()
+    restored = driver.managers[0] = peer_of(2, "restored", service("red", ("a", 1)))
+    for link in list(driver.wires):
+        driver.cut(link)
+    driver.settle()
 
-    assert world.mounts == expected(restored)
+    assert driver.mounts == expected(restored)

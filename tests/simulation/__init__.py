@@ -1,1 +1,1 @@
-"""The session core against a naive manager, over a network that a seed or Hypothesis decides."""
+"""Real managers and agents in one process, on simulated time."""

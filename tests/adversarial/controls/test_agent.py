@@ -43,8 +43,6 @@ from strongroom.cluster.protocol.errors import HookFailed, InvalidName, MountRef
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import HealthCheck, RevisionPair, VersionKey
 from strongroom.cluster.system import Entropy
-from tests.simulation.naive_manager import service
-from tests.simulation.world import FACTS
 from tests.support.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
@@ -52,6 +50,8 @@ from tests.support.mounts import (
     reachable_directory,
 )
 from tests.support.node import running_node
+from tests.support.scripted_peer import service
+from tests.support.session_driver import FACTS
 from tests.unit.agent.programs.test_health_checks import found_by
 from tests.unit.agent.programs.test_service_command_limits import TAKES_TOO_MUCH
 from tests.unit.agent.programs.test_service_command_scheduler import sleeping

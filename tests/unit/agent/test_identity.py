@@ -20,10 +20,9 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.wire import RevisionPair
-from tests.simulation.naive_manager import History
-from tests.simulation.served_manager import ServedManager, served
 from tests.support.authority import ClusterAuthority
 from tests.support.entropy import SeededEntropy
+from tests.support.tls_peer import TlsPeer, served
 
 
 @pytest.fixture
@@ -32,17 +31,17 @@ def data(tmp_path: Path) -> DataDirectory:
 
 
 @pytest.fixture
-async def manager() -> AsyncIterator[ServedManager]:
-    async with served(ServedManager("m1", History(), ClusterAuthority())) as running:
+async def manager() -> AsyncIterator[TlsPeer]:
+    async with served(TlsPeer()) as running:
         yield running
 
 
-def token_of(manager: ServedManager, entropy: SeededEntropy) -> JoinToken:
+def token_of(manager: TlsPeer, entropy: SeededEntropy) -> JoinToken:
     return JoinToken.new(manager.authority.bundle().root_digest(), entropy)
 
 
 async def test_join_gives_the_node_an_identity(
-    manager: ServedManager, data: DataDirectory, entropy: SeededEntropy
+    manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
     token = token_of(manager, entropy)
     identity = await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)
@@ -54,7 +53,7 @@ async def test_join_gives_the_node_an_identity(
 
 
 async def test_joining_again_changes_nothing(
-    manager: ServedManager, data: DataDirectory, entropy: SeededEntropy
+    manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
     token = token_of(manager, entropy)
     first = await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)
@@ -64,7 +63,7 @@ async def test_joining_again_changes_nothing(
 
 
 async def test_lost_answer_is_asked_for_with_the_same_request(
-    manager: ServedManager, data: DataDirectory, entropy: SeededEntropy
+    manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
     data.prepare()
     before = data.pending_request()
@@ -76,7 +75,7 @@ async def test_lost_answer_is_asked_for_with_the_same_request(
 
 
 async def test_token_of_another_cluster_is_not_sent(
-    manager: ServedManager, data: DataDirectory, entropy: SeededEntropy
+    manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
     """The pinned digest is looked at before the token's secret leaves."""
     token = JoinToken.new("00" * 32, entropy)
@@ -88,7 +87,7 @@ async def test_token_of_another_cluster_is_not_sent(
 async def test_node_posing_as_a_manager_is_not_sent_the_token(
     data: DataDirectory, entropy: SeededEntropy
 ) -> None:
-    manager = ServedManager("m1", History(), ClusterAuthority())
+    manager = TlsPeer()
     impostor = manager.authority.forge(["spiffe://lab.test/node/n2"])
     async with served(manager, impostor):
         token = token_of(manager, entropy)
@@ -98,9 +97,9 @@ async def test_node_posing_as_a_manager_is_not_sent_the_token(
 
 
 async def test_node_of_another_cluster_is_not_taken_over(
-    manager: ServedManager, data: DataDirectory, entropy: SeededEntropy
+    manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
-    other = ServedManager("m1", History(), ClusterAuthority("other.test"))
+    other = TlsPeer(authority=ClusterAuthority("other.test"))
     data.prepare()
     data.save_identity(other.identity())
     token = token_of(manager, entropy)
@@ -108,9 +107,7 @@ async def test_node_of_another_cluster_is_not_taken_over(
         await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)
 
 
-async def test_return_is_asked_for_by_the_old_key(
-    manager: ServedManager, data: DataDirectory
-) -> None:
+async def test_return_is_asked_for_by_the_old_key(manager: TlsPeer, data: DataDirectory) -> None:
     data.prepare()
     old = manager.identity()
     renewed = await asyncio.to_thread(renew_expired, old, data)
@@ -126,10 +123,10 @@ async def test_no_manager_at_all_is_said_so(data: DataDirectory, entropy: Seeded
 
 
 async def test_certificate_for_another_key_or_node_or_cluster_is_refused(
-    manager: ServedManager, data: DataDirectory
+    manager: TlsPeer, data: DataDirectory
 ) -> None:
     identity, other = manager.identity(), manager.identity()
-    foreign = ServedManager("m1", History(), ClusterAuthority())
+    foreign = TlsPeer()
     posing = manager.authority.issue(Kind.NODE, "another")
     data.prepare()
     request = data.pending_request()
@@ -177,7 +174,7 @@ def test_damaged_state_is_never_guessed_at(data: DataDirectory) -> None:
         data.load_highest()
 
 
-async def test_key_shows_in_no_repr(manager: ServedManager) -> None:
+async def test_key_shows_in_no_repr(manager: TlsPeer) -> None:
     identity = manager.identity()
     secret = str(identity.key.private_numbers().private_value)
     assert secret not in repr(identity)

@@ -10,31 +10,24 @@ import pytest
 from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.output import TIMED_OUT
 from strongroom.cluster.system import Clock
-from tests.simulation.naive_manager import History, service
-from tests.simulation.running_agent import enrol, running, until
-from tests.simulation.served_manager import ServedManager, served
-from tests.support.authority import ClusterAuthority
 from tests.support.clock import ManualClock
 from tests.support.mounts import mount_filesystem, mounts_taken_away, reachable_directory
 from tests.support.node import finished, start_agent_command
+from tests.support.running_agent import enrol, running, until
+from tests.support.scripted_peer import service
+from tests.support.tls_peer import TlsPeer, served
 from tests.unit.agent.features.volume_plugin.engine import call
 
 pytestmark = pytest.mark.needs_root
 
 WHEN_READY = Path(__file__).parents[3] / "lab/compose/when_ready.sh"
+ASSIGNED = service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
 
 
 @pytest.fixture
 def run_dir() -> Iterator[Path]:
     with reachable_directory() as directory, mounts_taken_away(directory):
         yield directory
-
-
-@pytest.fixture
-def history() -> History:
-    made = History()
-    made.commit({"id-red": service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})})
-    return made
 
 
 async def try_exec(run_dir: Path, name: str = "red") -> str:
@@ -52,33 +45,33 @@ async def swarm_error(config: AgentConfig, secret: str) -> str:
     return response["Err"]
 
 
-async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, history, tmp_path):
+async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, tmp_path):
     config = AgentConfig(
         data_dir=tmp_path / "data", run_dir=run_dir, docker_plugin=tmp_path / "plugin.sock"
     )
     clock, leased = ManualClock(Clock().now()), config.mount_root / "red" / "a"
-    async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
+    async with served(TlsPeer(ASSIGNED)) as manager:
         enrol(config, manager)
         async with running(config, clock):
             await until(leased.exists)
             assert await try_exec(run_dir) == "a\nb\n"
             assert "see `strongroom service ps`" in await try_exec(run_dir, "rde")
-            manager.core.grants_leases = False
+            manager.grants_leases = False
             clock.advance(120.0)
             await until(lambda: not leased.exists())
             assert "lease has ended" in await try_exec(run_dir)
             assert await swarm_error(config, "a")
         # The next agent finds a mount with `b` alone, and a manager that still grants no lease.
-        acknowledged = len(manager.core.acks)
+        acknowledged = len(manager.acks)
         async with running(config, clock):
-            await until(lambda: len(manager.core.acks) > acknowledged)
+            await until(lambda: len(manager.acks) > acknowledged)
             assert "lease has ended" in await try_exec(run_dir)
-            manager.core.grants_leases = True
+            manager.grants_leases = True
             clock.advance(25.0)
             await until(leased.exists)
             assert await try_exec(run_dir) == "a\nb\n"
             assert not await swarm_error(config, "a")
-            manager.core.grants_leases = False
+            manager.grants_leases = False
             clock.advance(120.0)
             await until(lambda: not leased.exists())
     async with running(config, clock):  # without any manager
@@ -91,15 +84,13 @@ async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, his
         assert await swarm_error(config, "b")
 
 
-async def test_service_that_fails_on_the_node_leaves_nothing_to_start_with(
-    run_dir, history, tmp_path
-):
+async def test_service_that_fails_on_the_node_leaves_nothing_to_start_with(run_dir, tmp_path):
     """A unit that binds the service's directory would start if an empty one were there."""
     config = AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir, inodes=4)
-    async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
+    async with served(TlsPeer(ASSIGNED)) as manager:
         enrol(config, manager)
         async with running(config):
-            await until(lambda: any(ack.services[0].error for ack in manager.core.acks))
+            await until(lambda: any(ack.services[0].error for ack in manager.acks))
             assert not (config.mount_root / "red").exists()
             assert "see `strongroom service ps`" in await try_exec(run_dir)
 
@@ -114,7 +105,7 @@ async def start_waiting(file: Path, volume: Path) -> asyncio.subprocess.Process:
     return process
 
 
-async def test_program_on_a_given_volume_waits_for_the_whole_set(run_dir, history, tmp_path):
+async def test_program_on_a_given_volume_waits_for_the_whole_set(run_dir, tmp_path):
     root = run_dir / "given"
     volume = root / "red"
     mount_filesystem(volume, "tmpfs", "size=1m,nr_inodes=64,mode=2750,nosuid,nodev,noexec,noswap")
@@ -126,16 +117,16 @@ async def test_program_on_a_given_volume_waits_for_the_whole_set(run_dir, histor
     waiting = [await start_waiting(volume / "b", volume), await start_waiting(volume, volume)]
     try:
         (volume / "b").unlink()
-        async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
+        async with served(TlsPeer(ASSIGNED)) as manager:
             enrol(config, manager)
             async with running(config, clock):
                 for process in waiting:
                     assert (await finished(process)).stdout == "a\nb\n"
-                manager.core.grants_leases = False
+                manager.grants_leases = False
                 clock.advance(120.0)
                 await until(lambda: not (volume / "a").exists())
                 waiting.append(await start_waiting(volume / "b", volume))
-                manager.core.grants_leases = True
+                manager.grants_leases = True
                 clock.advance(25.0)
                 assert (await finished(waiting[-1])).stdout == "a\nb\n"
     finally:

@@ -17,15 +17,15 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.wire import RevisionPair
 from strongroom.cluster.system import Entropy
-from tests.simulation.naive_manager import History, service
-from tests.simulation.running_agent import enrol, running, until
-from tests.simulation.served_manager import ServedManager, served
 from tests.support.authority import ClusterAuthority
 from tests.support.clock import ManualClock
 from tests.support.mounts import mounts_taken_away, reachable_directory
+from tests.support.running_agent import enrol, running, until
+from tests.support.scripted_peer import service
+from tests.support.tls_peer import TlsPeer, served
 
 
-class TrustingManager(ServedManager):
+class TrustingManager(TlsPeer):
     """Names its incarnation, as in the reply to a trust token."""
 
     incarnation = (1, "first")
@@ -42,28 +42,23 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
         yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir)
 
 
-def manager_of(history: History, trust_domain: str = "lab.test") -> TrustingManager:
-    return TrustingManager("m1", history, ClusterAuthority(trust_domain))
-
-
-async def request(data: DataDirectory, manager: ServedManager, root_of: ServedManager):
+async def request(data: DataDirectory, manager: TlsPeer, root_of: TlsPeer):
     token = JoinToken.new(root_of.authority.bundle().root_digest(), Entropy())
     return await asyncio.to_thread(TrustHandover(data).request, token, [manager.join_address])
 
 
 @pytest.mark.needs_root
 async def test_running_agent_leaves_the_old_cluster_and_keeps_its_mount(config) -> None:
-    history, data = History(), DataDirectory(config.data_dir)
-    history.commit({"id-red": service("red", ("a", 1), uid=61001)})
+    data, red = DataDirectory(config.data_dir), service("red", ("a", 1), uid=61001)
     file = config.mount_root / "red" / "a"
-    async with served(manager_of(history)) as old, served(manager_of(history)) as new:
+    async with served(TrustingManager(red)) as old, served(TrustingManager(red)) as new:
         enrol(config, old)
         async with running(config):
-            await until(lambda: bool(old.core.acks))
+            await until(lambda: bool(old.acks))
             before, highest = file.stat(), data.load_highest()
             new.incarnation = (highest.counter, highest.unique)
             await request(data, new, new)
-            await until(lambda: bool(new.core.acks))
+            await until(lambda: bool(new.acks))
             assert (file.stat().st_dev, file.stat().st_ino) == (before.st_dev, before.st_ino)
     stored = data.fetch_identity()
     assert (stored.bundle, stored.managers) == (new.authority.bundle(), (new.address,))
@@ -73,7 +68,7 @@ async def test_running_agent_leaves_the_old_cluster_and_keeps_its_mount(config) 
 async def test_later_incarnation_of_a_copy_does_not_keep_the_node_away(tmp_path: Path) -> None:
     data = DataDirectory(tmp_path / "data")
     data.prepare()
-    async with served(manager_of(History())) as manager:
+    async with served(TrustingManager()) as manager:
         data.save_identity(manager.identity())
         for seen, kept in (
             (RevisionPair(1, "first", 9), RevisionPair(1, "first", 9)),
@@ -90,8 +85,8 @@ async def test_token_is_not_sent_to_another_cluster(tmp_path: Path) -> None:
     data = DataDirectory(tmp_path / "data")
     data.prepare()
     async with (
-        served(manager_of(History())) as own,
-        served(manager_of(History(), "other.test")) as other,
+        served(TrustingManager()) as own,
+        served(TrustingManager(authority=ClusterAuthority("other.test"))) as other,
     ):
         data.save_identity(own.identity())
         with pytest.raises(PermissionDenied, match="root certificate"):
@@ -104,7 +99,7 @@ async def test_token_is_not_sent_to_another_cluster(tmp_path: Path) -> None:
 
 def test_expired_node_returns_at_the_manager_that_it_was_given() -> None:
     identity = replace(
-        manager_of(History()).identity(), managers=("old:8443",), join_addresses=("old:8450",)
+        TrustingManager().identity(), managers=("old:8443",), join_addresses=("old:8450",)
     )
     assert return_addresses(identity, ()) == ("old:8450",)
     assert return_addresses(identity, ("old:8443",)) == ("old:8450",)
@@ -114,7 +109,7 @@ def test_expired_node_returns_at_the_manager_that_it_was_given() -> None:
 
 @pytest.mark.needs_root
 async def test_agent_with_an_expired_certificate_returns_at_its_override(config) -> None:
-    async with served(manager_of(History())) as manager:
+    async with served(TrustingManager()) as manager:
         # The old manager had the same ports on another host.
         identity, data = manager.identity(), DataDirectory(config.data_dir)
         old = [one.replace("127.0.0.1", "127.0.0.2") for one in identity.managers]

@@ -16,7 +16,7 @@ from strongroom.cluster.protocol.wire import Use
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
 from strongroom.cluster.store.records import CLUSTER_ID, Availability, NodeState
 from strongroom.cluster.store.sealed_store import Replace, Write
-from tests.simulation.running_agent import until
+from tests.support.running_agent import until
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
 from tests.unit.dispatcher.lab import hello_of
 

@@ -10,14 +10,12 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.pki.join_token import JoinToken
-from tests.simulation.naive_manager import History
-from tests.simulation.served_manager import ServedManager, served
-from tests.support.authority import ClusterAuthority
 from tests.support.entropy import SeededEntropy
 from tests.support.mounts import require_mounting, run_in_private_mounts
 from tests.support.node import finished, start_agent_command
 from tests.support.running import SCRIPTS
 from tests.support.system_calls import MOUNT_SETATTR
+from tests.support.tls_peer import TlsPeer, served
 
 pytestmark = pytest.mark.needs_root
 
@@ -62,7 +60,7 @@ async def test_kernel_without_mount_setattr_is_refused_with_a_remedy(
     """Linux 5.2 to 5.11 creates a tmpfs, but no service's files could be attached."""
     require_mounting()
     data = ("--data-dir", str(tmp_path / "data"))
-    async with served(ServedManager("m1", History(), ClusterAuthority())) as manager:
+    async with served(TlsPeer()) as manager:
         token = JoinToken.new(manager.authority.bundle().root_digest(), entropy).format()
         words = ("join", "--manager", manager.join_address, "--name", "n1", *data)
         joined = await finished(await start_agent_command(*words), token.encode())

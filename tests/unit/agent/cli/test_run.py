@@ -13,13 +13,12 @@ import pytest
 
 from strongroom.agent.workload import call
 from strongroom.cluster.pki.join_token import JoinToken
-from tests.simulation.naive_manager import History, service
-from tests.simulation.running_agent import until
-from tests.simulation.served_manager import ServedManager, served
-from tests.support.authority import ClusterAuthority
 from tests.support.entropy import SeededEntropy
 from tests.support.mounts import mounts_taken_away, reachable_directory
 from tests.support.node import Done, finished, start_agent_command
+from tests.support.running_agent import until
+from tests.support.scripted_peer import service
+from tests.support.tls_peer import TlsPeer, served
 
 pytestmark = pytest.mark.needs_root
 
@@ -33,15 +32,14 @@ def run_dir() -> Iterator[Path]:
 
 
 @pytest.fixture
-async def manager() -> AsyncIterator[ServedManager]:
-    history = History()
-    history.commit({RED: service("red", ("a", 1), uid=61_001)})
-    async with served(ServedManager("m1", history, ClusterAuthority())) as running:
+async def manager() -> AsyncIterator[TlsPeer]:
+    assigned = service("red", ("a", 1), uid=61_001)
+    async with served(TlsPeer(assigned)) as running:
         yield running
 
 
 @pytest.fixture
-def token(manager: ServedManager, entropy: SeededEntropy) -> str:
+def token(manager: TlsPeer, entropy: SeededEntropy) -> str:
     return JoinToken.new(manager.authority.bundle().root_digest(), entropy).format()
 
 
@@ -57,14 +55,14 @@ async def running(data: Path, run_dir: Path) -> AsyncIterator[list[Done]]:
         ended.append(await finished(process))
 
 
-async def join(manager: ServedManager, data: Path, token: str, name: str = "node-one") -> Done:
+async def join(manager: TlsPeer, data: Path, token: str, name: str = "node-one") -> Done:
     arguments = ["--manager", manager.join_address, "--name", name, "--data-dir", str(data)]
     process = await start_agent_command("join", *arguments)
     return await finished(process, token.encode() + b"\n")
 
 
 async def test_join_prints_the_id_and_is_safe_to_repeat(
-    manager: ServedManager, tmp_path: Path, token: str
+    manager: TlsPeer, tmp_path: Path, token: str
 ) -> None:
     for _ in range(2):
         done = await join(manager, tmp_path / "data", token)
@@ -78,7 +76,7 @@ async def test_join_prints_the_id_and_is_safe_to_repeat(
 
 
 async def test_join_at_the_port_of_the_api_names_the_other_port(
-    manager: ServedManager, tmp_path: Path, token: str
+    manager: TlsPeer, tmp_path: Path, token: str
 ) -> None:
     arguments = ["--manager", manager.address, "--data-dir", str(tmp_path / "data")]
     done = await finished(
@@ -89,7 +87,7 @@ async def test_join_at_the_port_of_the_api_names_the_other_port(
 
 
 async def test_join_refuses_what_is_no_token_without_showing_it(
-    manager: ServedManager, tmp_path: Path, token: str
+    manager: TlsPeer, tmp_path: Path, token: str
 ) -> None:
     done = await join(manager, tmp_path / "data", token[:-1])
     assert (done.code, done.stdout) == (1, "")
@@ -98,7 +96,7 @@ async def test_join_refuses_what_is_no_token_without_showing_it(
 
 
 async def test_join_takes_a_token_as_people_save_it(
-    manager: ServedManager, tmp_path: Path, token: str
+    manager: TlsPeer, tmp_path: Path, token: str
 ) -> None:
     file = tmp_path / "token"
     for number, content in enumerate(
@@ -137,11 +135,11 @@ async def test_run_before_join_says_what_to_do(tmp_path: Path, run_dir: Path) ->
 
 
 async def test_run_serves_until_sigterm_and_leaves_the_mounts(
-    manager: ServedManager, tmp_path: Path, run_dir: Path, token: str
+    manager: TlsPeer, tmp_path: Path, run_dir: Path, token: str
 ) -> None:
     await join(manager, tmp_path / "data", token)
     async with running(tmp_path / "data", run_dir) as ended:
-        await until(lambda: bool(manager.core.acks))
+        await until(lambda: bool(manager.acks))
         status = json.loads(await asyncio.to_thread(call.call, run_dir / "control.sock", "status"))
     assert (status["name"], status["services"]) == ("node-one", ["red"])
     assert status["checks"]["core dumps"] == "secure"
@@ -152,7 +150,7 @@ async def test_run_serves_until_sigterm_and_leaves_the_mounts(
 
 
 async def test_command_on_change_works_from_a_hardened_agent(
-    manager: ServedManager, tmp_path: Path, run_dir: Path, token: str
+    manager: TlsPeer, tmp_path: Path, run_dir: Path, token: str
 ) -> None:
     """The agent's own limits do not keep the service's command from running."""
     await join(manager, tmp_path / "data", token)
@@ -162,13 +160,11 @@ async def test_command_on_change_works_from_a_hardened_agent(
         red = msgspec.structs.replace(
             service("red", ("a", 1), uid=61_001), on_change_command=("touch", str(seen))
         )
-        manager.core.history.commit({RED: red})
-        manager.core.view = manager.core.history.newest
+        manager.assign(red)
         async with running(tmp_path / "data", run_dir) as ended:
-            await until(lambda: bool(manager.core.acks))
+            await until(lambda: bool(manager.acks))
             files = service("red", ("a", 2), uid=61_001).files
-            manager.core.history.commit({RED: msgspec.structs.replace(red, files=files)})
-            await manager.push()
+            await manager.push(msgspec.structs.replace(red, files=files))
             await until(seen.exists)
     (done,) = ended
     assert done.code == 0, done.stderr

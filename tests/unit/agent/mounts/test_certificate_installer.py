@@ -19,10 +19,6 @@ from strongroom.cluster.pki.csr import check_csr
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.system import Clock
-from tests.simulation.naive_manager import History, service
-from tests.simulation.running_agent import enrol, running, until
-from tests.simulation.served_manager import ServedManager, served
-from tests.support.authority import ClusterAuthority
 from tests.support.clock import ManualClock
 from tests.support.mounts import (
     MEMORY_ONLY,
@@ -30,6 +26,9 @@ from tests.support.mounts import (
     mounts_taken_away,
     reachable_directory,
 )
+from tests.support.running_agent import enrol, running, until
+from tests.support.scripted_peer import service
+from tests.support.tls_peer import TlsPeer, served
 
 pytestmark = pytest.mark.needs_root
 
@@ -37,15 +36,15 @@ RED = "id-red"
 LIFE_S = 3_600.0
 
 
-class CertifyingManager(ServedManager):
-    """A naive manager that signs for services, or refuses to."""
+class CertifyingManager(TlsPeer):
+    """A scripted peer that signs for services, or refuses to."""
 
     refuses: str = ""
     asked: int = 0
 
-    def _answers(self, link: int, message: wire.FromAgent) -> list[wire.FromManager]:
+    def receive(self, link: int, message: wire.FromAgent) -> list[wire.FromManager]:
         if not isinstance(message, wire.ServiceSigningRequest):
-            return super()._answers(link, message)
+            return super().receive(link, message)
         self.asked += 1
         if self.refuses:
             return [wire.ServiceCertificateRefused(message.service_id, self.refuses)]
@@ -81,16 +80,9 @@ def clock() -> ManualClock:
 
 
 @pytest.fixture
-def history() -> History:
-    made = History()
-    made.commit({RED: red(("a", 1))})
-    return made
-
-
-@pytest.fixture
-async def manager(history: History, config: AgentConfig) -> AsyncIterator[CertifyingManager]:
-    made = CertifyingManager("m1", history, ClusterAuthority())
-    made.core.lease_s = 86_400.0
+async def manager(config: AgentConfig) -> AsyncIterator[CertifyingManager]:
+    made = CertifyingManager(red(("a", 1)))
+    made.lease_s = 86_400.0
     async with served(made):
         enrol(config, made)
         yield made
@@ -103,9 +95,9 @@ def read(config: AgentConfig, target: str) -> bytes | None:
         return None
 
 
-def result(manager: ServedManager) -> wire.ServiceResult | None:
+def result(manager: TlsPeer) -> wire.ServiceResult | None:
     """Return what the agent reported last of red."""
-    for ack in reversed(manager.core.acks):
+    for ack in reversed(manager.acks):
         for one in ack.services:
             if one.service_id == RED:
                 return one
@@ -132,12 +124,7 @@ async def pass_until(clock: ManualClock, true: Callable[[], bool]) -> None:
             await asyncio.sleep(0.05)
 
 
-async def commit(manager: ServedManager, history: History, one: wire.ServiceAssignment) -> None:
-    history.commit({RED: one})
-    await manager.push()
-
-
-async def mounted(config: AgentConfig, manager: ServedManager) -> None:
+async def mounted(config: AgentConfig, manager: TlsPeer) -> None:
     await until(lambda: (found := result(manager)) is not None and found.error == "")
     assert read(config, "tls.key")
 
@@ -196,7 +183,7 @@ async def test_failed_renewal_leaves_the_set_and_is_made_up_for(
 
 
 async def test_no_fault_is_left_of_a_service_that_wants_no_certificate_any_more(
-    config: AgentConfig, manager: CertifyingManager, clock: ManualClock, history: History
+    config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with running(config, clock):
         await mounted(config, manager)
@@ -204,7 +191,7 @@ async def test_no_fault_is_left_of_a_service_that_wants_no_certificate_any_more(
         clock.advance(0.9 * LIFE_S)
         await pass_until(clock, lambda: manager.asked >= 4)
         await until_status(config, lambda told: b"no certificate for service red" in told)
-        await commit(manager, history, red(("a", 1), spec_number=2, certificate=False))
+        await manager.push(red(("a", 1), spec_number=2, certificate=False))
         await until(lambda: read(config, "tls.key") is None)
         await until_status(config, lambda told: b"no certificate" not in told)
 
@@ -225,25 +212,24 @@ async def test_silence_is_a_fault_too_until_the_node_is_wiped(config: AgentConfi
 
 
 async def test_rotation_beside_it_leaves_the_certificate(
-    config: AgentConfig, manager: CertifyingManager, clock: ManualClock, history: History
+    config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with running(config, clock):
         await mounted(config, manager)
         before = [read(config, target) for target in wire.CERTIFICATE_TARGETS]
-        await commit(manager, history, red(("a", 2)))
+        await manager.push(red(("a", 2)))
         await until(lambda: read(config, "a") == b"value of a version 2")
         assert [read(config, target) for target in wire.CERTIFICATE_TARGETS] == before
 
 
 async def test_service_that_gets_one_keeps_its_files_until_it_is_here(
-    config: AgentConfig, manager: CertifyingManager, clock: ManualClock, history: History
+    config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     manager.refuses = "unavailable"
-    history.commit({RED: red(("a", 1), certificate=False)})
-    manager.core.view = history.newest
+    manager.assign(red(("a", 1), certificate=False))
     async with running(config, clock):
         await until(lambda: read(config, "a") is not None)
-        await commit(manager, history, red(("a", 2), spec_number=2))
+        await manager.push(red(("a", 2), spec_number=2))
         await until(lambda: manager.asked == 1)
         assert read(config, "a") == b"value of a version 1"
         told = result(manager)
@@ -253,17 +239,17 @@ async def test_service_that_gets_one_keeps_its_files_until_it_is_here(
         await pass_until(clock, lambda: read(config, "a") == b"value of a version 2")
         await until(lambda: (found := result(manager)) is not None and found.spec_number == 2)
         assert read(config, "tls.crt")
-        await commit(manager, history, red(("a", 2), spec_number=3, certificate=False))
+        await manager.push(red(("a", 2), spec_number=3, certificate=False))
         await until(lambda: read(config, "tls.key") is None)
 
 
 async def test_set_moves_to_another_owner(
-    config: AgentConfig, manager: CertifyingManager, clock: ManualClock, history: History
+    config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with running(config, clock):
         await mounted(config, manager)
         before = read(config, "tls.key")
-        await commit(manager, history, red(("a", 1), uid=61009))
+        await manager.push(red(("a", 1), uid=61009))
         path = config.mount_root / "red" / "tls.key"
         await until(lambda: path.exists() and path.stat().st_uid == 61009)
         assert read(config, "tls.key") == before
@@ -271,16 +257,15 @@ async def test_set_moves_to_another_owner(
 
 
 async def test_lapsed_lease_takes_secrets_that_say_so_and_leaves_the_certificate(
-    config: AgentConfig, manager: CertifyingManager, clock: ManualClock, history: History
+    config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     leased = service("red", ("a", 1), uid=61001, wipe=True)
-    history.commit({RED: msgspec.structs.replace(leased, certificate=True)})
-    manager.core.view = history.newest
-    manager.core.lease_s = 60.0
+    manager.assign(msgspec.structs.replace(leased, certificate=True))
+    manager.lease_s = 60.0
     async with running(config, clock):
         await mounted(config, manager)
         before = read(config, "tls.key")
-        manager.core.grants_leases = False
+        manager.grants_leases = False
         clock.advance(120.0)
         await until(lambda: read(config, "a") is None)
         assert read(config, "tls.key") == before
@@ -311,17 +296,16 @@ async def test_restarted_agent_keeps_the_set_and_asks_for_a_new_key(
 
 @pytest.mark.threat("T-15")
 async def test_node_refuses_a_secret_in_the_certificates_place(
-    config: AgentConfig, manager: CertifyingManager, clock: ManualClock, history: History
+    config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    history.commit({RED: red(("tls.key", 1))})
-    manager.core.view = history.newest
+    manager.assign(red(("tls.key", 1)))
     async with running(config, clock):
         await until(lambda: (found := result(manager)) is not None and "target" in found.error)
         assert read(config, "tls.key") is None
 
 
 async def test_set_in_a_given_volume_is_the_volumes_groups(
-    tmp_path: Path, history: History, clock: ManualClock
+    tmp_path: Path, clock: ManualClock
 ) -> None:
     options = f"{MEMORY_ONLY},mode=2750,gid=61002"
     with reachable_directory() as base, mounts_taken_away(base / "volumes") as root:
@@ -330,8 +314,8 @@ async def test_set_in_a_given_volume_is_the_volumes_groups(
             data_dir=tmp_path / "data", run_dir=base / "run", mounts=MountKind.GIVEN,
             given_root=root,
         )  # fmt: skip
-        made = CertifyingManager("m1", history, ClusterAuthority())
-        made.core.lease_s = 86_400.0
+        made = CertifyingManager(red(("a", 1)))
+        made.lease_s = 86_400.0
         async with served(made):
             enrol(config, made)
             async with running(config, clock):

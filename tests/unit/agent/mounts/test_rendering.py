@@ -25,8 +25,8 @@ from strongroom.cluster.protocol.wire import (
     VersionKey,
 )
 from strongroom.cluster.system import Entropy
-from tests.simulation.world import FACTS
 from tests.support.mounts import mounts_taken_away
+from tests.support.session_driver import FACTS
 
 pytestmark = pytest.mark.needs_root
 

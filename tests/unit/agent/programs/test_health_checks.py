@@ -20,12 +20,11 @@ from strongroom.cluster.protocol.wire import (
     ServiceAssignment,
     VersionKey,
 )
-from tests.simulation.naive_manager import History, service
-from tests.simulation.running_agent import enrol, running, until
-from tests.simulation.served_manager import ServedManager, served
-from tests.support.authority import ClusterAuthority
 from tests.support.clock import ManualClock
 from tests.support.mounts import mounts_taken_away, reachable_directory
+from tests.support.running_agent import enrol, running, until
+from tests.support.scripted_peer import service
+from tests.support.tls_peer import TlsPeer, served
 from tests.unit.agent.programs.test_on_change import start
 
 pytestmark = pytest.mark.needs_root
@@ -57,26 +56,23 @@ def red(check: HealthCheck, version: int = 1, **changes: object) -> ServiceAssig
 
 
 @asynccontextmanager
-async def placed(config: AgentConfig, *services: ServiceAssignment) -> AsyncIterator[ServedManager]:
-    history = History()
-    history.commit({one.service_id: one for one in services})
-    async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
+async def placed(config: AgentConfig, *services: ServiceAssignment) -> AsyncIterator[TlsPeer]:
+    async with served(TlsPeer(*services)) as manager:
         enrol(config, manager)
         async with running(config):
-            await until(lambda: bool(manager.core.acks))
+            await until(lambda: bool(manager.acks))
             yield manager
 
 
-async def change(manager: ServedManager, *services: ServiceAssignment) -> None:
-    acks = len(manager.core.acks)
-    manager.core.history.commit({one.service_id: one for one in services})
-    await manager.push()
-    await until(lambda: len(manager.core.acks) > acks)
+async def change(manager: TlsPeer, *services: ServiceAssignment) -> None:
+    acks = len(manager.acks)
+    await manager.push(*services)
+    await until(lambda: len(manager.acks) > acks)
 
 
-async def told(manager: ServedManager, count: int = 1) -> HealthReport:
-    await until(lambda: len(manager.core.health) >= count)
-    return manager.core.health[count - 1]
+async def told(manager: TlsPeer, count: int = 1) -> HealthReport:
+    await until(lambda: len(manager.health) >= count)
+    return manager.health[count - 1]
 
 
 def verdict(report: HealthReport) -> tuple[bool, str]:
@@ -137,7 +133,7 @@ async def test_failure_is_told_by_its_status(config: AgentConfig) -> None:
     ]
     async with placed(config, *services) as manager:
         await told(manager, len(commands))
-        found = {one.service_id: verdict(one) for one in manager.core.health}
+        found = {one.service_id: verdict(one) for one in manager.health}
     assert found == {f"id-s{n}": (False, detail) for n, detail in enumerate(commands)}
 
 
@@ -151,8 +147,8 @@ async def test_hanging_check_is_ended_and_holds_up_nobody(config: AgentConfig) -
         await until(lambda: len(runs_as_service("3611")) > 1)
         await change(manager, red(hangs), service("blue", ("b", 2), uid=UID + 1))
         assert runs_as_service("3611"), "new files came while the check hung"
-        await until(lambda: any(one.service_id == RED for one in manager.core.health))
-        report = next(one for one in manager.core.health if one.service_id == RED)
+        await until(lambda: any(one.service_id == RED for one in manager.health))
+        report = next(one for one in manager.health if one.service_id == RED)
         assert verdict(report) == (False, "timed out after 3 s")
         assert len(manager.sessions) == 1
         await until(lambda: not runs_as_service("3611"))
@@ -181,16 +177,14 @@ async def test_removed_service_takes_its_check_along(config: AgentConfig) -> Non
         await until(lambda: bool(runs_as_service("3612")))
         await change(manager)
         await until(lambda: not runs_as_service("3612"))
-        assert manager.core.health == []
+        assert manager.health == []
 
 
 async def test_check_ends_with_the_agent_and_a_new_agent_starts_fresh(
     config: AgentConfig,
 ) -> None:
     check = shell("grep -q 'version 1' /run/secrets/a && exit 0; exec sleep 3613", timeout_s=300.0)
-    history = History()
-    history.commit({RED: red(check)})
-    async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
+    async with served(TlsPeer(red(check))) as manager:
         enrol(config, manager)
         async with running(config):
             await told(manager)
@@ -199,7 +193,7 @@ async def test_check_ends_with_the_agent_and_a_new_agent_starts_fresh(
         await until(lambda: not runs_as_service("3613"))
         async with running(config):
             await until(lambda: bool(runs_as_service("3613")))
-            assert len(manager.core.health) == 1
+            assert len(manager.health) == 1
 
 
 async def test_verdict_is_told_again_over_a_new_session(config: AgentConfig) -> None:

@@ -12,12 +12,11 @@ import pytest
 
 from strongroom.agent.config import AgentConfig
 from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, VersionKey
-from tests.simulation.naive_manager import History, service
-from tests.simulation.running_agent import enrol, running, until
-from tests.simulation.served_manager import ServedManager, served
-from tests.support.authority import ClusterAuthority
 from tests.support.mounts import mounts_taken_away, reachable_directory
 from tests.support.node import finished
+from tests.support.running_agent import enrol, running, until
+from tests.support.scripted_peer import service
+from tests.support.tls_peer import TlsPeer, served
 
 pytestmark = pytest.mark.needs_root
 
@@ -33,13 +32,11 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 
 @asynccontextmanager
-async def placed(config: AgentConfig, red: ServiceAssignment) -> AsyncIterator[ServedManager]:
-    history = History()
-    history.commit({RED: red})
-    async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
+async def placed(config: AgentConfig, red: ServiceAssignment) -> AsyncIterator[TlsPeer]:
+    async with served(TlsPeer(red)) as manager:
         enrol(config, manager)
         async with running(config):
-            await until(lambda: bool(manager.core.acks))
+            await until(lambda: bool(manager.acks))
             yield manager
 
 
@@ -50,11 +47,10 @@ async def start(config: AgentConfig, *command: str) -> asyncio.subprocess.Proces
     return await asyncio.create_subprocess_exec(*program, stdin=pipe, stdout=pipe, stderr=pipe)
 
 
-async def rotate(manager: ServedManager, red: ServiceAssignment, version: int = 2) -> None:
+async def rotate(manager: TlsPeer, red: ServiceAssignment, version: int = 2) -> None:
     files = service("red", ("a", version), uid=UID).files
-    manager.core.history.commit({RED: msgspec.structs.replace(red, files=files)})
-    await manager.push()
-    await until(lambda: len(manager.core.acks) == version)
+    await manager.push(msgspec.structs.replace(red, files=files))
+    await until(lambda: len(manager.acks) == version)
 
 
 async def test_signal_reaches_the_program_after_its_files_changed(config: AgentConfig) -> None:
@@ -123,7 +119,7 @@ async def test_managers_learn_which_programs_were_not_notified(config: AgentConf
             assert await process.stdout.readline() == b"ready\n"
             # To a manager of 0.1.0 the agent says nothing, and the session goes on.
             await rotate(manager, red)
-            notified = manager.core.notified = []
+            notified = manager.notified = []
             await manager.cut()
             error = "no program handles SIGHUP; the command ended with exit status 3"
             await until(lambda: notified == [OnChangeResult(RED, (VersionKey("a", 2),), error)])
@@ -143,7 +139,7 @@ async def test_failure_is_reported_again_with_each_spec_until_another_way_is_con
     failed = OnChangeResult(RED, (VersionKey("a", 2),), "the command ended with exit status 3")
     async with placed(config, red) as manager:
         await rotate(manager, red)
-        notified = manager.core.notified = []
+        notified = manager.notified = []
         await manager.cut()
         await until(lambda: notified == [failed])
         for version, spec_number, command in (
@@ -155,10 +151,9 @@ async def test_failure_is_reported_again_with_each_spec_until_another_way_is_con
             changed = msgspec.structs.replace(
                 red, files=files, spec_number=spec_number, on_change_command=command
             )
-            manager.core.history.commit({RED: changed})
-            before = len(manager.core.acks)
-            await manager.push()
-            await until(lambda before=before: len(manager.core.acks) > before)
+            before = len(manager.acks)
+            await manager.push(changed)
+            await until(lambda before=before: len(manager.acks) > before)
             if spec_number == 2:
                 await until(lambda: notified == [failed, failed])
         await until(lambda: len(notified) > 2)
@@ -219,9 +214,8 @@ async def test_commands_end_with_the_service_or_its_identity(
         async with placed(config, red) as manager:
             await rotate(manager, red)
             await until(began.exists)
-            left = {} if changed is None else {RED: msgspec.structs.replace(red, **changed)}
-            manager.core.history.commit(left)
-            await manager.push()
+            left = [] if changed is None else [msgspec.structs.replace(red, **changed)]
+            await manager.push(*left)
             await until(lambda: not any(_is_sleeping(p) for p in Path("/proc").iterdir()))
 
 
@@ -241,9 +235,8 @@ async def test_signal_of_a_removed_service_reaches_nobody_of_its_name(config: Ag
             await rotate(manager, red)
             await until(began.exists)
             await rotate(manager, red, 3)
-            manager.core.history.commit({"id-blue": blue})
-            await manager.push()
-            await until(lambda: len(manager.core.acks) == 4)
+            await manager.push(blue)
+            await until(lambda: len(manager.acks) == 4)
             process = await start(config, "sh", "-c", "echo ready; exec sleep 3")
             assert process.stdout is not None
             assert await process.stdout.readline() == b"ready\n"

@@ -15,8 +15,8 @@ from strongroom.agent.programs.service_ids import WITHHELD, Facts, NodeIds, with
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.protocol.wire import HealthCheck
-from tests.simulation.naive_manager import service
 from tests.support.clock import ManualClock
+from tests.support.scripted_peer import service
 
 CHECK = HealthCheck("exec", ("/bin/check",))
 RED = msgspec.structs.replace(

@@ -19,11 +19,10 @@ from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.system import Clock, Entropy
-from tests.simulation.naive_manager import History
-from tests.simulation.served_manager import ServedManager, served
 from tests.support.authority import ClusterAuthority
 from tests.support.entropy import SeededEntropy
 from tests.support.ports import free_ports
+from tests.support.tls_peer import TlsPeer, served
 
 
 @contextmanager
@@ -46,7 +45,7 @@ def contexts_made() -> Iterator[list[FrameType]]:
 async def test_each_manager_has_its_turn_and_successors_differ(tmp_path: Path) -> None:
     """Else the agents of a lost manager would all go to the same one."""
     addresses = tuple(f"127.0.0.1:{port}" for port in free_ports(3))
-    identity = ServedManager("m1", History(), ClusterAuthority()).identity()
+    identity = TlsPeer().identity()
     with capture_logs() as logged:
         async with asyncio.TaskGroup() as group:
             data = DataDirectory(tmp_path)
@@ -63,7 +62,7 @@ async def test_each_manager_has_its_turn_and_successors_differ(tmp_path: Path) -
 
 
 async def test_links_share_a_tls_context_until_certificate_or_trust_change(tmp_path: Path) -> None:
-    async with served(ServedManager("m1", History(), ClusterAuthority())) as manager:
+    async with served(TlsPeer()) as manager:
         data = DataDirectory(tmp_path)
         with contexts_made() as made:
             async with asyncio.TaskGroup() as group:
@@ -97,9 +96,7 @@ async def test_links_share_a_tls_context_until_certificate_or_trust_change(tmp_p
                 assert len(made) == 3
 
 
-async def attempts(
-    manager: ServedManager, data: Path, *addresses: str
-) -> tuple[list[str], set[str]]:
+async def attempts(manager: TlsPeer, data: Path, *addresses: str) -> tuple[list[str], set[str]]:
     """Try each address three times; return what the operator is told, and the log's levels."""
     told: list[str] = []
     directory = DataDirectory(data)
@@ -129,12 +126,12 @@ async def test_what_only_an_operator_can_mend_is_told_once_with_the_next_command
     authority = ClusterAuthority()
     other = ClusterAuthority()
     web = await asyncio.start_server(refuse, "127.0.0.1", 0)
-    stranger = ServedManager("other", History(), other)
+    stranger = TlsPeer(authority=other)
     async with (
         web,
-        served(ServedManager("m1", History(), authority)) as manager,
+        served(TlsPeer(authority=authority)) as manager,
         served(stranger),
-        served(ServedManager("n2", History(), authority), authority.issue(Kind.NODE, "n2")) as node,
+        served(TlsPeer(authority=authority), authority.issue(Kind.NODE, "n2")) as node,
     ):
         causes = {
             manager.join_address: "this port is for joining",
@@ -152,7 +149,7 @@ async def test_what_only_an_operator_can_mend_is_told_once_with_the_next_command
 
 
 async def test_what_waiting_heals_is_only_logged_with_its_cause(tmp_path: Path) -> None:
-    async with served(ServedManager("m1", History(), ClusterAuthority())) as manager:
+    async with served(TlsPeer()) as manager:
         address = f"127.0.0.1:{free_ports(1)[0]}"
         assert await attempts(manager, tmp_path / "data", address) == ([], {"warning"})
         unknown = socket.gaierror(socket.EAI_NONAME, "Name or service not known")

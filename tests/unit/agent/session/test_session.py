@@ -11,8 +11,8 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import RevisionPair, VersionKey
 from strongroom.cluster.system import Entropy
-from tests.simulation.naive_manager import NODE_ID, History, NaiveManager, service, value_of
-from tests.simulation.world import FACTS, KEYS, World, expected
+from tests.support.scripted_peer import NODE_ID, ScriptedPeer, service, value_of
+from tests.support.session_driver import FACTS, KEYS, SessionDriver, expected
 
 RED, BLUE = "id-red", "id-blue"
 
@@ -49,25 +49,18 @@ def values(*pairs: tuple[str, int]) -> wire.Values:
 
 
 @pytest.fixture
-def history() -> History:
-    made = History()
-    made.commit({RED: service("red", ("a", 1)), BLUE: service("blue", ("b", 1), uid=1001)})
-    return made
-
-
-@pytest.fixture
-def world(history: History) -> World:
-    made = World([NaiveManager("m1", history), NaiveManager("m2", history)])
+def driver() -> SessionDriver:
+    services = service("red", ("a", 1)), service("blue", ("b", 1), uid=1001)
+    made = SessionDriver(ScriptedPeer(*services), ScriptedPeer(*services))
     made.start()
     made.settle(2)
     return made
 
 
-def commit(world: World, history: History, *services: wire.ServiceAssignment) -> None:
-    history.commit({s.service_id: s for s in services})
-    for manager in world.managers:
-        manager.view = history.newest
-    world.publish()
+def commit(driver: SessionDriver, *services: wire.ServiceAssignment) -> None:
+    for manager in driver.managers:
+        manager.assign(*services)
+    driver.publish()
 
 
 def test_revision_is_durable_before_it_is_applied() -> None:
@@ -76,24 +69,56 @@ def test_revision_is_durable_before_it_is_applied() -> None:
     assert kinds(todo) == [effects.SaveHighest, effects.Apply]
 
 
-def test_lost_removal_is_noticed_by_the_next_delta(world: World, history: History) -> None:
-    (link,) = world.wires
-    commit(world, history, service("red", ("a", 1)))
-    while world.wires[link]:
-        world.drop(link)
-    commit(world, history, service("red", ("a", 2)))
-    world.settle(1)
-    assert world.mounts == expected(history)
+def test_lost_removal_is_noticed_by_the_next_delta(driver: SessionDriver) -> None:
+    (link,) = driver.wires
+    commit(driver, service("red", ("a", 1)))
+    while driver.wires[link]:
+        driver.drop(link)
+    commit(driver, service("red", ("a", 2)))
+    driver.settle(1)
+    assert driver.mounts == expected(driver.managers[0])
 
 
-def test_repeated_delta_is_ignored(world: World, history: History) -> None:
-    (link,) = world.wires
-    commit(world, history, service("red", ("a", 2)))
-    world.deliver(link)
-    world.deliver(link, keep=True)
-    applied = len(world.applied)
-    world.deliver(link)
-    assert len(world.applied) == applied
+def test_lost_values_are_requested_on_the_same_link(driver: SessionDriver) -> None:
+    (link,) = driver.wires
+    commit(driver, service("red", ("a", 2), ("b", 1)))
+    driver.wires[link].clear()
+    commit(driver, service("red", ("a", 2), ("b", 2)))
+    driver.settle(1)
+    assert driver.applied == [revision(1), revision(3)]
+    assert driver.mounts == expected(driver.peers[link])
+
+
+def test_manager_that_is_behind_is_left_for_another(driver: SessionDriver) -> None:
+    ahead = driver.managers[0]
+    ahead.assign(service("red", ("a", 2)))
+    driver.settle(1)
+    driver.cut(1)
+    driver.settle(3)
+    assert driver.peers == {3: ahead}
+    assert driver.applied == [revision(1), revision(2), revision(2)]
+
+
+def test_successor_that_is_behind_does_not_take_over(driver: SessionDriver) -> None:
+    ahead = driver.managers[0]
+    driver.run(driver.session.on_renewal_due(b"request", driver.now_s))
+    driver.deliver(1)
+    ahead.assign(service("red", ("a", 2)))
+    driver.settle(1)
+    assert driver.session.synced_link == 1
+    driver.settle(2)
+    assert driver.peers == {3: ahead}
+    assert driver.applied == [revision(1), revision(2), revision(2)]
+
+
+def test_repeated_delta_is_ignored(driver: SessionDriver) -> None:
+    (link,) = driver.wires
+    commit(driver, service("red", ("a", 2)))
+    driver.deliver(link)
+    driver.deliver(link, keep=True)
+    applied = len(driver.applied)
+    driver.deliver(link)
+    assert len(driver.applied) == applied
 
 
 @pytest.mark.threat("T-26")
@@ -170,16 +195,16 @@ def test_value_that_no_manifest_wants_is_dropped() -> None:
 
 
 def test_failed_service_is_acknowledged_with_its_error_and_tried_again(
-    world: World, history: History
+    driver: SessionDriver,
 ) -> None:
-    world.broken_services.add("red")
-    commit(world, history, service("red", ("a", 2)))
-    world.settle(1)
-    manager = world.managers[0]
+    driver.broken_services.add("red")
+    commit(driver, service("red", ("a", 2)))
+    driver.settle(1)
+    manager = driver.managers[0]
     assert [r.error for r in manager.acks[-1].services] == ["broken"]
-    world.broken_services.clear()
-    world.settle(20)
-    assert world.mounts == expected(history)
+    driver.broken_services.clear()
+    driver.settle(20)
+    assert driver.mounts == expected(driver.managers[0])
     assert [r.error for r in manager.acks[-1].services] == [""]
 
 
@@ -198,13 +223,11 @@ def test_lease_that_was_never_asked_for_grants_nothing() -> None:
     assert not session.may_serve(file, 1.0)
 
 
-def test_files_that_do_not_ask_for_a_lease_are_kept_without_one(
-    world: World, history: History
-) -> None:
-    for manager in world.managers:
+def test_files_that_do_not_ask_for_a_lease_are_kept_without_one(driver: SessionDriver) -> None:
+    for manager in driver.managers:
         manager.grants_leases = False
-    world.settle(300)
-    assert world.mounts == expected(history)
+    driver.settle(300)
+    assert driver.mounts == expected(driver.managers[0])
 
 
 def test_services_whose_files_went_before_are_left_alone_when_others_go() -> None:

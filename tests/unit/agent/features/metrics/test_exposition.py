@@ -19,13 +19,12 @@ from strongroom.agent.features.metrics.exposition import CONTENT_TYPE, render
 from strongroom.agent.features.metrics.listener import MetricsListener
 from strongroom.cluster.protocol.errors import InvalidRequest, Unavailable
 from strongroom.cluster.system import Clock
-from tests.simulation.naive_manager import History, service
-from tests.simulation.running_agent import enrol, running, until
-from tests.simulation.served_manager import ServedManager, served
-from tests.support.authority import ClusterAuthority
 from tests.support.clock import ManualClock
 from tests.support.mounts import mounts_taken_away, reachable_directory
 from tests.support.ports import free_ports
+from tests.support.running_agent import enrol, running, until
+from tests.support.scripted_peer import service
+from tests.support.tls_peer import TlsPeer, served
 
 RED, CANARY = "id-red", "canary-7f3a"
 NOBODY = AgentState(
@@ -232,11 +231,10 @@ async def becomes(config: AgentConfig, name: str, least: float) -> dict[str, flo
 @pytest.mark.threat("T-45")
 async def test_readings_follow_a_real_agent(config: AgentConfig) -> None:
     """Two files, one under a lease that runs out beside managers that renew none."""
-    history = History()
     files = (CANARY, 1), ("b", 1)
-    history.commit({RED: service(CANARY, *files, uid=61_001, leases={CANARY: 30.0})})
+    assigned = service(CANARY, *files, uid=61_001, leases={CANARY: 30.0})
     clock = ManualClock(Clock().now())
-    async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
+    async with served(TlsPeer(assigned)) as manager:
         enrol(config, manager)
         async with running(config, clock):
             told = await becomes(config, "files", 2)
@@ -247,7 +245,7 @@ async def test_readings_follow_a_real_agent(config: AgentConfig) -> None:
             assert told["strongroom_agent_files_lapsed"] == 0
             await becomes(config, "in_session", 1)
             await until((config.run_dir / "lease.json").exists)
-            manager.core.grants_leases = False
+            manager.grants_leases = False
             clock.advance(31.0)
             told = await becomes(config, "files_lapsed", 1)
             assert told["strongroom_agent_files"] == 1

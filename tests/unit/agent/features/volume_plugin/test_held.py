@@ -12,12 +12,11 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin import held
 from strongroom.agent.features.volume_plugin.admission import Admission
 from strongroom.cluster.system import Clock
-from tests.simulation.naive_manager import History, service
-from tests.simulation.running_agent import enrol, running, until
-from tests.simulation.served_manager import ServedManager, served
-from tests.support.authority import ClusterAuthority
 from tests.support.clock import ManualClock
 from tests.support.mounts import mounts_taken_away, reachable_directory
+from tests.support.running_agent import enrol, running, until
+from tests.support.scripted_peer import service
+from tests.support.tls_peer import TlsPeer, served
 from tests.unit.agent.features.volume_plugin.engine import call
 from tests.unit.agent.features.volume_plugin.engine_socket import ServedEngine, served_engine
 
@@ -43,10 +42,8 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 
 @pytest.fixture
-async def manager(config: AgentConfig) -> AsyncIterator[ServedManager]:
-    history = History()
-    history.commit({})
-    async with served(ServedManager("m1", history, ClusterAuthority())) as made:
+async def manager(config: AgentConfig) -> AsyncIterator[TlsPeer]:
+    async with served(TlsPeer()) as made:
         enrol(config, made)
         yield made
 
@@ -57,11 +54,10 @@ async def engine(config: AgentConfig) -> AsyncIterator[ServedEngine]:
         yield made
 
 
-async def assign(manager: ServedManager, services) -> None:
-    acks = len(manager.core.acks)
-    manager.core.history.commit(services)
-    await manager.push()
-    await until(lambda: len(manager.core.acks) > acks)
+async def assign(manager: TlsPeer, services) -> None:
+    acks = len(manager.acks)
+    await manager.push(*services.values())
+    await until(lambda: len(manager.acks) > acks)
 
 
 async def create(config: AgentConfig, name: str = "shop_red", **options: str) -> None:
@@ -88,7 +84,7 @@ async def test_mount_is_refused_until_the_service_has_all_its_files(
     config = replace(config, engine_socket=None)
     async with running(config):
         await create(config, wait="0")
-        await until(lambda: bool(manager.core.acks))
+        await until(lambda: bool(manager.acks))
         assert "service red does not exist or is not placed" in await refusal(config)
         assert "`docker compose up -d`" in await refusal(config)
 
@@ -109,16 +105,15 @@ async def test_mount_is_refused_until_the_service_has_all_its_files(
 
 
 async def test_part_of_the_files_is_refused_also_by_the_next_agent(config) -> None:
-    history = History()
-    history.commit({"id-red": service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})})
+    assigned = service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
     clock = ManualClock(Clock().now())
-    async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
+    async with served(TlsPeer(assigned)) as manager:
         enrol(config, manager)
         async with running(config, clock):
             await create(config)
             await until((config.mount_root / "red/a").exists)
             assert await refusal(config) == ""
-            manager.core.grants_leases = False
+            manager.grants_leases = False
             clock.advance(120.0)
             await until(lambda: not (config.mount_root / "red/a").exists())
             await create(config, "impatient", wait="0")
@@ -131,7 +126,7 @@ async def test_part_of_the_files_is_refused_also_by_the_next_agent(config) -> No
 
 
 async def test_only_a_chosen_wait_waits_for_an_absent_manager(config) -> None:
-    async with served(ServedManager("m1", History(), ClusterAuthority())) as manager:
+    async with served(TlsPeer()) as manager:
         enrol(config, manager)
     async with running(config):
         await create(config)
@@ -167,7 +162,7 @@ async def test_agent_starts_the_containers_that_waited_for_it_and_no_others(
             await engine.start(container)
     engine.responds.set()
     async with running(config):
-        await until(lambda: len(manager.core.acks) > 0 and engine.lists > 0)
+        await until(lambda: len(manager.acks) > 0 and engine.lists > 0)
         await assign(manager, RED)
         await until(lambda: all(one.status == "running" for one in waiting))
         assert both.starts == 0

@@ -17,13 +17,12 @@ from strongroom.agent.features.volume_plugin.image_rules import Access
 from strongroom.agent.features.volume_plugin.signed_images import ImageGate
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.cluster.protocol import wire
-from tests.simulation.naive_manager import History, service
-from tests.simulation.running_agent import enrol, running, until
-from tests.simulation.served_manager import ServedManager, served
-from tests.support.authority import ClusterAuthority
 from tests.support.mounts import mounts_taken_away, reachable_directory
 from tests.support.node import PYTHON, finished, start_agent_command
+from tests.support.running_agent import enrol, running, until
+from tests.support.scripted_peer import service
 from tests.support.signing import digest
+from tests.support.tls_peer import TlsPeer, served
 from tests.unit.agent.features.volume_plugin.engine import call
 
 pytestmark = pytest.mark.needs_root
@@ -41,8 +40,8 @@ def team(*signed, withdrawn=(), complete=True, name="release"):
 class Node:
     """An agent's surroundings: a manager, and an engine's socket that lists containers."""
 
-    def __init__(self, config: AgentConfig, manager: ServedManager, history: History) -> None:
-        self.config, self.manager, self.history = config, manager, history
+    def __init__(self, config: AgentConfig, manager: TlsPeer) -> None:
+        self.config, self.manager = config, manager
         self.containers: dict[str, str] = {}
         """Image ids by container name; all name the volume."""
         self.repository_digests: dict[str, list[str]] = {}
@@ -68,24 +67,23 @@ class Node:
         signing = wire.SigningPolicy(teams) if teams else None
         red = service("red", *files, uid=UID)
         red = msgspec.structs.replace(red, **{"signing": signing, **changes})
-        self.history.commit({red.service_id: red})
-        self.manager.core.view = self.history.newest
+        self.manager.assign(red)
 
     async def assign(self, *teams, **changes) -> None:
         """Change the service, and wait for the agent's acknowledgement."""
         self.store(*teams, **changes)
-        count = len(self.manager.core.acks)
-        await self.manager.push()
-        await until(lambda: len(self.manager.core.acks) > count)
+        count = len(self.manager.acks)
+        await self.manager.push(*self.manager.services.values())
+        await until(lambda: len(self.manager.acks) > count)
 
     @asynccontextmanager
     async def agent(self, **changes) -> AsyncIterator[None]:
         """Run the agent; without other settings, wait until it has applied the assignment."""
-        count = len(self.manager.core.acks)
+        count = len(self.manager.acks)
         self.config.docker_plugin.unlink(missing_ok=True)
         async with running(replace(self.config, **changes)):
             await until(self.config.docker_plugin.exists)
-            await until(lambda: bool(changes) or len(self.manager.core.acks) > count)
+            await until(lambda: bool(changes) or len(self.manager.acks) > count)
             yield
 
     def without_manager(self, **changes):
@@ -125,11 +123,10 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 @pytest.fixture
 async def node(config: AgentConfig, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     monkeypatch.setattr(signed_images, "RECHECK_S", 0.1)
-    history = History()
-    async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
-        manager.core.notified = []
+    async with served(TlsPeer()) as manager:
+        manager.notified = []
         enrol(config, manager)
-        made = Node(config, manager, history)
+        made = Node(config, manager)
         async with await asyncio.start_unix_server(made.serve_engine, config.engine_socket):
             yield made
 
@@ -282,7 +279,6 @@ async def test_empty_start_is_filled_only_after_the_check_and_never_allowed_agai
         assert node.values() == set()
         del node.containers["early"]
         await until(lambda: node.values() == {A_1})
-        node.history.commit({})
         await node.manager.push()
         await until(lambda: not node.values())
     async with node.without_manager():
@@ -314,19 +310,19 @@ async def test_next_agent_enforces_the_policy_without_a_manager_or_wipes(node: N
 
 async def test_only_an_agent_that_can_check_announces_it(node: Node) -> None:
     hellos = []
-    receive = node.manager.core.receive
+    receive = node.manager.receive
 
     def record(link, message):
         if isinstance(message, wire.Hello):
             hellos.append(wire.SIGNED_IMAGES in message.capabilities)
         return receive(link, message)
 
-    node.manager.core.receive = record
+    node.manager.receive = record
     node.store(team(GOOD))
     for changes in ({"engine_socket": None}, {"docker_plugin": None}, {}):
-        count = len(node.manager.core.acks)
+        count = len(node.manager.acks)
         async with running(replace(node.config, **changes)):
-            await until(lambda count=count: len(node.manager.core.acks) > count)
+            await until(lambda count=count: len(node.manager.acks) > count)
             assert (node.config.mount_root / "red").exists() == (not changes)
     assert hellos == [False, False, True]
 
@@ -384,14 +380,14 @@ async def test_no_other_path_gives_the_files(node: Node, monkeypatch, tmp_path: 
 
 async def test_commands_do_not_run_beside_the_files(node: Node) -> None:
     reports = []
-    receive = node.manager.core.receive
+    receive = node.manager.receive
 
     def record(link, message):
         if isinstance(message, wire.HealthReport | wire.OnChangeResult):
             reports.append(message)
         return receive(link, message)
 
-    node.manager.core.receive = record
+    node.manager.receive = record
     check = wire.HealthCheck("exec", ("cat", "/run/secrets/a"), interval_s=0.1)
     commands = {"health": check, "on_change_command": check.command}
     node.store(team(GOOD), **commands)

@@ -15,11 +15,10 @@ from strongroom.agent.features.volume_plugin.stale_files import (
     describe_unread_files,
 )
 from strongroom.cluster.dispatcher.receipts import ERROR_LENGTH
-from tests.simulation.naive_manager import History, service
-from tests.simulation.running_agent import enrol, running, until
-from tests.simulation.served_manager import ServedManager, served
-from tests.support.authority import ClusterAuthority
 from tests.support.mounts import mounts_taken_away, reachable_directory
+from tests.support.running_agent import enrol, running, until
+from tests.support.scripted_peer import service
+from tests.support.tls_peer import TlsPeer, served
 from tests.unit.agent.features.volume_plugin.engine import call
 
 pytestmark = pytest.mark.needs_root
@@ -38,19 +37,18 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 class Node:
     """An agent with one mounted volume of a service with the files `a` and `b`."""
 
-    def __init__(self, manager: ServedManager, history: History, volume: str) -> None:
-        self.manager, self.history, self.volume = manager, history, volume
+    def __init__(self, manager: TlsPeer, volume: str) -> None:
+        self.manager, self.volume = manager, volume
 
     async def rotate(self, a: int, b: int) -> None:
-        self.history.commit({RED: service("red", ("a", a), ("b", b), uid=61001)})
-        await self.manager.push()
+        await self.manager.push(service("red", ("a", a), ("b", b), uid=61001))
         for name, version in (("a", a), ("b", b)):
             file, end = Path(self.volume, name), b"%d" % version
             await until(lambda file=file, end=end: file.read_bytes().endswith(end))
 
     async def reports(self, containers: int, error: str) -> None:
         def is_reported() -> bool:
-            uses = [use for report in self.manager.core.volumes[-1:] for use in report.volumes]
+            uses = [use for report in self.manager.volumes[-1:] for use in report.volumes]
             found = [(len(use.containers), use.error.partition(" in container")[0]) for use in uses]
             return found == [(containers, error)]
 
@@ -75,16 +73,15 @@ class Node:
 
 @pytest.fixture
 async def node(config: AgentConfig) -> AsyncIterator[Node]:
-    history = History()
-    history.commit({RED: service("red", ("a", 1), ("b", 1), uid=61001)})
-    async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
-        manager.core.notified = []
+    assigned = service("red", ("a", 1), ("b", 1), uid=61001)
+    async with served(TlsPeer(assigned)) as manager:
+        manager.notified = []
         enrol(config, manager)
         async with running(config):
-            await until(lambda: bool(manager.core.acks))
+            await until(lambda: bool(manager.acks))
             await call(config.docker_plugin, "VolumeDriver.Create", Name="red")
             response = await call(config.docker_plugin, "VolumeDriver.Mount", Name="red", ID="4f")
-            yield Node(manager, history, response["Mountpoint"])
+            yield Node(manager, response["Mountpoint"])
 
 
 async def test_single_file_is_stale_when_it_changes_and_not_when_another_does(node):
@@ -94,7 +91,7 @@ async def test_single_file_is_stale_when_it_changes_and_not_when_another_does(no
         assert (seen / "my key").samefile(Path(node.volume, "a"))
         await node.rotate(a=2, b=2)
         await node.reports(0, "stale a (subpath)")
-        errors = [use.error for report in node.manager.core.volumes for use in report.volumes]
+        errors = [use.error for report in node.manager.volumes for use in report.volumes]
         assert sum(map(bool, errors)) == 1
 
 

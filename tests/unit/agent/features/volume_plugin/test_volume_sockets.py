@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.agent.workload.call import call as call_socket
-from tests.simulation.running_agent import until
+from tests.support.running_agent import until
 from tests.unit.agent.features.vault_api.test_kv import get
 from tests.unit.agent.features.volume_plugin.engine import call
 from tests.unit.agent.features.volume_plugin.test_signed_images import (  # noqa: F401  # fixtures
@@ -43,7 +43,6 @@ async def test_the_socket_follows_the_files_and_outlasts_the_agent(node):
         assert await asyncio.to_thread(call_socket, node.path / ".workload.sock", "get", "a") == A_2
     async with node.agent():
         assert await read(node) == (200, A_2)
-        node.history.commit({})
         await node.manager.push()
         await until(lambda: not node.values())
         assert await read(node) == (503, None)

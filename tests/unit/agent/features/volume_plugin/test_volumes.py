@@ -14,12 +14,11 @@ from strongroom.agent.features.volume_plugin import volumes
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.system import Clock
-from tests.simulation.naive_manager import History, service
-from tests.simulation.running_agent import enrol, running, until
-from tests.simulation.served_manager import ServedManager, served
-from tests.support.authority import ClusterAuthority
 from tests.support.clock import ManualClock
 from tests.support.mounts import mounts_taken_away, reachable_directory
+from tests.support.running_agent import enrol, running, until
+from tests.support.scripted_peer import service
+from tests.support.tls_peer import TlsPeer, served
 from tests.unit.agent.features.volume_plugin.engine import call, send
 
 pytestmark = pytest.mark.needs_root
@@ -27,6 +26,7 @@ pytestmark = pytest.mark.needs_root
 RED = "id-red"
 SIZE = 10 * os.sysconf("SC_PAGE_SIZE")
 A_1, A_2 = b"value of a version 1", b"value of a version 2"
+ASSIGNED = service("red", ("a", 1), ("b", 1), uid=61001)
 
 
 @pytest.fixture
@@ -38,16 +38,9 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 
 @pytest.fixture
-def history() -> History:
-    made = History()
-    made.commit({RED: service("red", ("a", 1), ("b", 1), uid=61001)})
-    return made
-
-
-@pytest.fixture
-async def manager(config: AgentConfig, history: History) -> AsyncIterator[ServedManager]:
-    async with served(ServedManager("m1", history, ClusterAuthority())) as running:
-        running.core.notified = []
+async def manager(config: AgentConfig) -> AsyncIterator[TlsPeer]:
+    async with served(TlsPeer(ASSIGNED)) as running:
+        running.notified = []
         enrol(config, running)
         yield running
 
@@ -63,9 +56,7 @@ async def mounted(config: AgentConfig, name: str = "shop_red", **options: str) -
     return Path(str(answer["Mountpoint"]))
 
 
-async def test_container_reads_what_its_service_has(
-    config: AgentConfig, manager: ServedManager, history: History
-) -> None:
+async def test_container_reads_what_its_service_has(config: AgentConfig, manager: TlsPeer) -> None:
     async with running(config):
         path = await mounted(config, uid="999", mode="0400")
         assert (path / "a").read_bytes() == A_1
@@ -74,15 +65,14 @@ async def test_container_reads_what_its_service_has(
         assert stat.S_IMODE(path.stat().st_mode) == 0o755
         assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
 
-        history.commit({RED: service("red", ("a", 2), uid=61001)})
-        await manager.push()
-        await until(lambda: len(manager.core.acks) == 2)
+        await manager.push(service("red", ("a", 2), uid=61001))
+        await until(lambda: len(manager.acks) == 2)
         assert (path / "a").read_bytes() == A_2
         assert not (path / "b").exists()
 
 
 async def test_file_belongs_to_the_containers_user_in_an_engine_that_maps_users(
-    config: AgentConfig, manager: ServedManager, history: History
+    config: AgentConfig, manager: TlsPeer
 ) -> None:
     """With `userns-remap`. Here the test is the engine, so it has that engine's file open."""
     data = config.data_dir / "100000.200000" / "volumes"
@@ -94,30 +84,27 @@ async def test_file_belongs_to_the_containers_user_in_an_engine_that_maps_users(
             assert await mounted(config, uid="999", gid="5", mode="0400") == path
         assert ((path / "a").stat().st_uid, (path / "a").stat().st_gid) == (100_999, 200_005)
     async with running(config):
-        history.commit({RED: service("red", ("a", 2), uid=61001)})
-        await manager.push()
+        await manager.push(service("red", ("a", 2), uid=61001))
         await until(lambda: (path / "a").read_bytes() == A_2)
         assert (path / "a").stat().st_uid == 100_999
 
 
 async def test_removed_service_wipes_the_volume_and_its_successor_fills_it(
-    config: AgentConfig, manager: ServedManager, history: History
+    config: AgentConfig, manager: TlsPeer
 ) -> None:
     async with running(config):
         path = await mounted(config)
-        history.commit({})
         await manager.push()
         await until(lambda: not (path / "a").exists())
         assert b"value of" not in _everything_in(path)
-        history.commit({"id-2": service("red", ("a", 2), uid=61009)})
-        await manager.push()
+        await manager.push(service("red", ("a", 2), uid=61009))
         await until((path / "a").exists)
         assert (path / "a").read_bytes() == A_2
 
 
 @pytest.mark.threat("T-80")
 async def test_nobody_but_root_and_the_container_reads_a_volume(
-    config: AgentConfig, manager: ServedManager
+    config: AgentConfig, manager: TlsPeer
 ) -> None:
     """Not even a service's own user, to whom its files belong elsewhere."""
     async with running(config):
@@ -133,19 +120,19 @@ async def test_nobody_but_root_and_the_container_reads_a_volume(
 @pytest.mark.threat("T-80")
 @pytest.mark.control("T-80", without="agent/features/volume_plugin/volumes.py::Volumes.follow")
 async def test_eviction_wipes_the_volume_before_it_is_acknowledged(
-    config: AgentConfig, manager: ServedManager, monkeypatch: pytest.MonkeyPatch
+    config: AgentConfig, manager: TlsPeer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(config):
         path = await mounted(config)
         left: list[bytes] = []
-        receive = manager.core.receive
+        receive = manager.receive
 
         def note(link: int, message: wire.FromAgent) -> list[wire.FromManager]:
             if isinstance(message, wire.Ack):
                 left.append(_everything_in(path))
             return receive(link, message)
 
-        manager.core.receive = note  # type: ignore[method-assign]
+        manager.receive = note  # type: ignore[method-assign]
         await manager.tell(wire.Wipe("evicted"))
         await until(lambda: bool(left))
         assert b"value of" not in left[0]
@@ -158,14 +145,14 @@ async def test_eviction_wipes_the_volume_before_it_is_acknowledged(
         assert A_1 in _everything_in(path)
 
 
-async def test_lapsed_lease_wipes_the_volume(config: AgentConfig, history: History) -> None:
-    history.commit({RED: service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})})
+async def test_lapsed_lease_wipes_the_volume(config: AgentConfig) -> None:
+    assigned = service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
     clock = ManualClock(Clock().now())
-    async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
+    async with served(TlsPeer(assigned)) as manager:
         enrol(config, manager)
         async with running(config, clock):
             path = await mounted(config)
-            manager.core.grants_leases = False
+            manager.grants_leases = False
             clock.advance(120.0)
             await until(lambda: not (path / "a").exists())
             assert A_1 not in _everything_in(path)
@@ -173,19 +160,19 @@ async def test_lapsed_lease_wipes_the_volume(config: AgentConfig, history: Histo
 
 
 async def test_lapsed_lease_leaves_other_files_that_have_no_space_for_a_copy(
-    config: AgentConfig, history: History
+    config: AgentConfig,
 ) -> None:
     """A page for each file and manifest: two copies of the volume's would need more."""
     config = replace(config, size_bytes=SIZE)
     others = [(f"b{number}", 1) for number in range(6)]
-    history.commit({RED: service("red", ("a", 1), *others, uid=61001, leases={"a": None})})
+    assigned = service("red", ("a", 1), *others, uid=61001, leases={"a": None})
     clock = ManualClock(Clock().now())
-    async with served(ServedManager("m1", history, ClusterAuthority())) as manager:
+    async with served(TlsPeer(assigned)) as manager:
         enrol(config, manager)
         async with running(config, clock):
             path = await mounted(config)
             await until((path / "a").exists)
-            manager.core.grants_leases = False
+            manager.grants_leases = False
             clock.advance(120.0)
             await until(lambda: not (path / "a").exists())
             assert A_1 not in _everything_in(path)
@@ -196,32 +183,28 @@ async def test_lapsed_lease_leaves_other_files_that_have_no_space_for_a_copy(
 
 async def test_volume_that_cannot_be_compared_is_wiped_and_the_agent_goes_on(
     config: AgentConfig,
-    manager: ServedManager,
-    history: History,
+    manager: TlsPeer,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with running(config):
         path = await mounted(config)
         monkeypatch.setattr(volumes, "_read", _unreadable)
-        history.commit({RED: service("red", ("a", 2), uid=61001)})
-        await manager.push()
-        await until(lambda: len(manager.core.acks) == 2)
+        await manager.push(service("red", ("a", 2), uid=61001))
+        await until(lambda: len(manager.acks) == 2)
         assert b"value of" not in _everything_in(path)
         monkeypatch.undo()
-        history.commit({RED: service("red", ("a", 3), uid=61001)})
-        await manager.push()
+        await manager.push(service("red", ("a", 3), uid=61001))
         await until((path / "a").exists)
 
 
 async def test_names_outlive_the_agent_and_files_stay_meanwhile(
-    config: AgentConfig, manager: ServedManager, history: History
+    config: AgentConfig, manager: TlsPeer
 ) -> None:
     async with running(config):
         path = await mounted(config, mode="0440")
     inode = (path / "a").stat().st_ino
-    history.commit({RED: service("red", ("a", 1), ("b", 1), uid=61001)})
     async with running(config):
-        await until(lambda: len(manager.core.acks) == 2)
+        await until(lambda: len(manager.acks) == 2)
         found = await call(config.docker_plugin, "VolumeDriver.Get", Name="shop_red")
         assert found["Volume"]["Mountpoint"] == str(path)
         assert found["Volume"]["Status"] == {"service": "red", "files": ["a", "b"]}
@@ -235,35 +218,30 @@ async def test_names_outlive_the_agent_and_files_stay_meanwhile(
 
 
 async def test_volume_that_allows_an_empty_start_gives_an_empty_set_that_is_filled_later(
-    config: AgentConfig, manager: ServedManager, history: History
+    config: AgentConfig, manager: TlsPeer
 ) -> None:
-    history.commit({})
     await manager.push()
     async with running(config):
         path = await mounted(config, wait="0", **{"allow-empty": "true"})
-        await until(lambda: bool(manager.core.acks))
+        await until(lambda: bool(manager.acks))
         shown = await call(config.docker_plugin, "VolumeDriver.Get", Name="shop_red")
         assert "`strongroom service ps red`" in str(shown["Volume"])
         # An engine copies the image's files into a directory that is bare.
         assert [one.name for one in path.iterdir() if one.name == "..data"] == ["..data"]
-        history.commit({RED: service("red", ("a", 1), uid=61001)})
-        await manager.push()
+        await manager.push(service("red", ("a", 1), uid=61001))
         await until((path / "a").exists)
 
 
 async def test_waiting_mount_succeeds_when_the_files_come_and_is_refused_when_the_agent_stops(
-    config: AgentConfig, manager: ServedManager, history: History
+    config: AgentConfig, manager: TlsPeer
 ) -> None:
-    history.commit({})
     await manager.push()
     async with running(config):
         waiting = asyncio.create_task(mounted(config, wait="60"))
         await until((config.run_dir / "volumes").exists)
-        history.commit({RED: service("red", ("a", 1), uid=61001)})
-        await manager.push()
+        await manager.push(service("red", ("a", 1), uid=61001))
         path = await waiting
         assert (path / "a").read_bytes() == A_1
-        history.commit({})
         await manager.push()
         await until(lambda: not (path / "a").exists())
         again = asyncio.create_task(
@@ -275,7 +253,7 @@ async def test_waiting_mount_succeeds_when_the_files_come_and_is_refused_when_th
     assert "volume shop_red is held" in (await again)["Err"]
 
 
-async def test_engine_is_told_what_is_wrong(config: AgentConfig, manager: ServedManager) -> None:
+async def test_engine_is_told_what_is_wrong(config: AgentConfig, manager: TlsPeer) -> None:
     async with running(config):
         socket = config.docker_plugin
         await mounted(config)
@@ -300,10 +278,10 @@ async def test_engine_is_told_what_is_wrong(config: AgentConfig, manager: Served
 
 
 async def test_swarm_asks_for_a_secret_by_the_services_name(
-    config: AgentConfig, manager: ServedManager
+    config: AgentConfig, manager: TlsPeer
 ) -> None:
     async with running(config):
-        await until(lambda: bool(manager.core.acks))
+        await until(lambda: bool(manager.acks))
         socket = config.docker_plugin
         labels = {"strongroom.service": "red"}
         found = await call(socket, "SecretProvider.GetSecret", SecretName="a", SecretLabels=labels)
@@ -338,7 +316,7 @@ while :; do sleep 0.05; done
 
 
 async def test_container_is_signalled_after_a_change_and_named_to_the_manager(
-    config: AgentConfig, manager: ServedManager, history: History, tmp_path: Path
+    config: AgentConfig, manager: TlsPeer, tmp_path: Path
 ) -> None:
     async with running(config):
         path, told = await mounted(config, signal="USR1"), tmp_path / "told"
@@ -348,11 +326,10 @@ async def test_container_is_signalled_after_a_change_and_named_to_the_manager(
         )
         try:
             await until(lambda: told.exists() and told.read_bytes() == A_1 + b"\n")
-            history.commit({RED: service("red", ("a", 2), uid=61001)})
-            await manager.push()
+            await manager.push(service("red", ("a", 2), uid=61001))
             await until(lambda: b"told" in told.read_bytes())
-            await until(lambda: any(one.volumes[0].containers for one in manager.core.volumes))
-            (use,) = manager.core.volumes[-1].volumes
+            await until(lambda: any(one.volumes[0].containers for one in manager.volumes))
+            (use,) = manager.volumes[-1].volumes
             assert (use.volume, len(use.containers), use.error) == ("shop_red", 1, "")
         finally:
             first.kill()

@@ -7,20 +7,19 @@ from msgspec.structs import replace
 
 from strongroom.agent.features.volume_plugin import volumes
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.simulation.naive_manager import service
-from tests.simulation.running_agent import running, until
 from tests.support.node import finished, start_agent_command
+from tests.support.running_agent import running, until
+from tests.support.scripted_peer import service
 from tests.unit.agent.features.volume_plugin.engine import call
 from tests.unit.agent.features.volume_plugin.test_volumes import (
     A_1,
     A_2,
     config,
-    history,
     manager,
     mounted,
 )
 
-__all__ = ["config", "history", "manager"]
+__all__ = ["config", "manager"]
 pytestmark = pytest.mark.needs_root
 
 BLUES = replace(service("db", ("a", 1), uid=61001), labels=("env=prod", "team=blue"))
@@ -28,65 +27,64 @@ REDS = replace(service("db", ("a", 2), uid=61002), service_id="id-2", labels=("t
 DEMAND = {"service": "db", "label": "team=blue, env=prod", "wait": "0"}
 
 
-async def assign(manager, history, one):
-    before = len(manager.core.acks)
-    history.commit({one.service_id: one})
-    await manager.push()
-    await until(lambda: len(manager.core.acks) > before)
+async def assign(manager, one):
+    before = len(manager.acks)
+    await manager.push(one)
+    await until(lambda: len(manager.acks) > before)
 
 
 @pytest.mark.threat("T-146")
-async def test_a_volume_gets_no_files_of_a_namesake(config, manager, history) -> None:
+async def test_a_volume_gets_no_files_of_a_namesake(config, manager) -> None:
     async with running(config):
-        await until(lambda: manager.core.acks)
-        await assign(manager, history, BLUES)
+        await until(lambda: manager.acks)
+        await assign(manager, BLUES)
         path = await mounted(config, **DEMAND)
         assert (path / "a").read_bytes() == A_1
     # An earlier release reads this file too, and ignores the labels.
     assert json.loads((config.data_dir / "volumes.json").read_text())[0]["service"] != "db"
     async with running(config):
-        await until(lambda: len(manager.core.acks) == 3)
-        await assign(manager, history, REDS)
+        await until(lambda: len(manager.acks) == 3)
+        await assign(manager, REDS)
         assert not (path / "a").exists()
         refused = await call(config.docker_plugin, "VolumeDriver.Mount", Name="shop_red", ID="4f")
         assert "lacks the demanded label env=prod, team=blue" in refused["Err"]
-        await assign(manager, history, replace(BLUES, service_id="id-3"))
+        await assign(manager, replace(BLUES, service_id="id-3"))
         assert (path / "a").read_bytes() == A_1
 
 
 @pytest.mark.control("T-146", without="agent/features/volume_plugin/volumes.py::_service_of")
-async def test_by_name_alone_it_does(config, manager, history, monkeypatch) -> None:
+async def test_by_name_alone_it_does(config, manager, monkeypatch) -> None:
     async with running(config):
-        await until(lambda: manager.core.acks)
-        await assign(manager, history, BLUES)
+        await until(lambda: manager.acks)
+        await assign(manager, BLUES)
         path = await mounted(config, **DEMAND)
-        await assign(manager, history, REDS)
+        await assign(manager, REDS)
         assert not (path / "a").exists()
         monkeypatch.setattr(volumes, "_service_of", lambda one, named: named.get(one.service))
-        await assign(manager, history, replace(REDS, spec_number=2))
+        await assign(manager, replace(REDS, spec_number=2))
         assert (path / "a").read_bytes() == A_2
 
 
-async def test_an_older_manager_proves_no_labels_but_takes_none(config, manager, history) -> None:
+async def test_an_older_manager_proves_no_labels_but_takes_none(config, manager) -> None:
     async with running(config):
-        await until(lambda: manager.core.acks)
-        await assign(manager, history, BLUES)
+        await until(lambda: manager.acks)
+        await assign(manager, BLUES)
         path = await mounted(config, **DEMAND)
-        await assign(manager, history, replace(BLUES, labels=(), files=REDS.files))
+        await assign(manager, replace(BLUES, labels=(), files=REDS.files))
         assert (path / "a").read_bytes() == A_2
-        await assign(manager, history, replace(BLUES, labels=(), spec_number=2))
+        await assign(manager, replace(BLUES, labels=(), spec_number=2))
         assert not (path / "a").exists()
 
 
 @pytest.mark.threat("T-146")
-async def test_commands_refuse_a_namesake(config, manager, history) -> None:
+async def test_commands_refuse_a_namesake(config, manager) -> None:
     async def run(verb, *words):
         command = await start_agent_command(verb, "--run-dir", str(config.run_dir), *words)
         return await finished(command)
 
     async with running(config):
-        await until(lambda: manager.core.acks)
-        await assign(manager, history, REDS)
+        await until(lambda: manager.acks)
+        await assign(manager, REDS)
         program = ("--service=db", "--", "cat", "/run/secrets/a")
         for verb, *words in (("exec", *program), ("spiffe", "--service=db"), ("export", "db", "a")):
             done = await run(verb, "--label=team=blue", *words)

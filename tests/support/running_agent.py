@@ -10,10 +10,10 @@ from strongroom.agent.feature_interfaces import Features
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.main import Agent
 from strongroom.cluster.system import Clock, Entropy
-from tests.simulation.served_manager import ServedManager
+from tests.support.tls_peer import TlsPeer
 
 
-def enrol(config: AgentConfig, manager: ServedManager) -> None:
+def enrol(config: AgentConfig, manager: TlsPeer) -> None:
     data = DataDirectory(config.data_dir)
     data.prepare()
     data.save_identity(manager.identity())

@@ -1,7 +1,4 @@
-"""A naive manager on real mutual TLS: WebSocket sessions on one port, joining by HTTP on another.
-
-Stands in for the network's other end; what it says is the naive manager's.
-"""
+"""The scripted peer on real mutual TLS: sessions on one port, joining by HTTP on another."""
 
 import asyncio
 import contextlib
@@ -26,17 +23,19 @@ from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.system import Clock
-from tests.simulation.naive_manager import History, NaiveManager
 from tests.support.authority import ClusterAuthority, Credential
+from tests.support.scripted_peer import ScriptedPeer
 
 
-class ServedManager:
-    """A naive manager that listens."""
+class TlsPeer(ScriptedPeer):
+    """Has a certificate authority, and listens while it is `served`."""
 
-    def __init__(self, name: str, history: History, authority: ClusterAuthority) -> None:
-        self.core = NaiveManager(name, history)
-        self.authority = authority
-        self.issues_at: Clock = authority.clock
+    def __init__(
+        self, *services: wire.ServiceAssignment, authority: ClusterAuthority | None = None
+    ) -> None:
+        super().__init__(*services)
+        self.authority = authority or ClusterAuthority()
+        self.issues_at: Clock = self.authority.clock
         self.sessions: dict[int, ServerConnection] = {}
         self.peers: list[str] = []
         """Fingerprint of each client certificate that opened a session."""
@@ -57,13 +56,13 @@ class ServedManager:
     def join_address(self) -> str:
         return f"127.0.0.1:{self.join_port}"
 
-    async def push(self) -> None:
-        """Follow the history and send what changed."""
-        self.core.view = self.core.history.newest
+    async def push(self, *services: wire.ServiceAssignment) -> None:
+        """Assign these services, and send the change over every session."""
+        self.assign(*services)
         for link, connection in list(self.sessions.items()):
             # An agent that renewed its certificate ends the old session, and asks in the new one.
             with contextlib.suppress(ConnectionClosed):
-                for message in self.core.changes(link):
+                for message in self.changes(link):
                     await connection.send(wire.encode(message))
 
     async def tell(self, message: wire.FromManager) -> None:
@@ -98,28 +97,18 @@ class ServedManager:
         try:
             async for frame in connection:
                 assert isinstance(frame, bytes)
-                for answer in self._answers(link, wire.decode_from_agent(frame)):
+                for answer in self.receive(link, wire.decode_from_agent(frame)):
                     self.sent.append(answer)
                     await connection.send(wire.encode(answer))
         except ConnectionClosed:
             pass
         finally:
             del self.sessions[link]
-            self.core.forget(link)
 
-    def _answers(self, link: int, message: wire.FromAgent) -> list[wire.FromManager]:
-        if isinstance(message, wire.SigningRequest):
-            self.renewals += 1
-            bundle = self.authority.bundle()
-            chain = self.issue(message.csr)
-            return [wire.Certificate(chain, bundle.roots, bundle.control, bundle.workload)]
-        answers = self.core.receive(link, message)
-        for index, answer in enumerate(answers):
-            if isinstance(answer, wire.Welcome):
-                answers[index] = msgspec.structs.replace(
-                    answer, managers=(self.address,), join_addresses=(self.join_address,)
-                )
-        return answers
+    def _certificate(self, request: bytes) -> wire.Certificate:
+        self.renewals += 1
+        bundle = self.authority.bundle()
+        return wire.Certificate(self.issue(request), bundle.roots, bundle.control, bundle.workload)
 
     async def answer_http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve one request of the join listener."""
@@ -179,11 +168,9 @@ class ServedManager:
 
 
 @asynccontextmanager
-async def served(
-    manager: ServedManager, credential: Credential | None = None
-) -> AsyncIterator[ServedManager]:
+async def served(manager: TlsPeer, credential: Credential | None = None) -> AsyncIterator[TlsPeer]:
     """Let `manager` listen on loopback, with a manager's certificate unless told otherwise."""
-    shown = credential or manager.authority.issue(Kind.MANAGER, manager.core.name)
+    shown = credential or manager.authority.issue(Kind.MANAGER, "m1")
     sessions = await _serve_sessions(manager, shown)
     context = server_context(shown.chain_pem, shown.key_pem, None)
     joins = await asyncio.start_server(manager.answer_http, "127.0.0.1", 0, ssl=context)
@@ -197,7 +184,7 @@ async def served(
         await sessions.wait_closed()
 
 
-async def _serve_sessions(manager: ServedManager, shown: Credential) -> Server:
+async def _serve_sessions(manager: TlsPeer, shown: Credential) -> Server:
     context: ssl.SSLContext = server_context(
         shown.chain_pem, shown.key_pem, manager.authority.control_der
     )

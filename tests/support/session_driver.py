@@ -1,5 +1,4 @@
-"""One agent core, several managers, and the wires between them: whoever drives it decides what
-each wire does.
+"""One session core and its scripted peers: the test delivers, repeats or drops each message.
 
 The agent's mounts are dictionaries; everything the core asks for is carried out in order, as
 `agent.main` does it.
@@ -7,7 +6,6 @@ The agent's mounts are dictionaries; everything the core asks for is carried out
 
 import math
 from collections import deque
-from collections.abc import Callable
 
 import msgspec
 
@@ -24,22 +22,18 @@ from strongroom.cluster.protocol.wire import (
     ServiceResult,
     VersionKey,
 )
-from tests.simulation.naive_manager import NODE_ID, History, NaiveManager, value_of
-from tests.simulation.naive_manager import service as assignment
+from tests.support.scripted_peer import NODE_ID, ScriptedPeer, value_of
 
 KEYS = NodeKeys.generate(NODE_ID, (EnvelopeSuite.X25519,))
 FACTS = HelloFacts("test", "boot", "kernel", "secure", KEYS.public_keys())
 
 
-class World:
-    """The agent's side of the world and its wires. Time moves by `tick` only."""
+class SessionDriver:
+    """Time moves by `tick` only."""
 
-    def __init__(
-        self, managers: list[NaiveManager], draw: Callable[[], float] = lambda: 0.5
-    ) -> None:
-        self.managers = managers
+    def __init__(self, *managers: ScriptedPeer) -> None:
+        self.managers = list(managers)
         self.now_s = 1000.0
-        self.trace: list[str] = []
         self.mounts: dict[str, dict[str, bytes]] = {}
         self.mounted: dict[str, ServiceAssignment] = {}
         self.applied: list[RevisionPair] = []
@@ -47,11 +41,10 @@ class World:
         self.saved_lease: Grant | None = None
         self.reports: list[str] = []
         self.wires: dict[int, deque[wire.FromManager]] = {}
-        self.peers: dict[int, NaiveManager] = {}
+        self.peers: dict[int, ScriptedPeer] = {}
         self.broken_services: set[str] = set()
         self._asked: dict[tuple[int, int], float] = {}
         self._granted = (-math.inf, 0.0)
-        self._draw = draw
         self._links = 0
         self._dial_at: list[float] = []
         self._next = 0
@@ -70,7 +63,6 @@ class World:
         self._links += 1
         link = self._links
         self.wires[link], self.peers[link] = deque(), manager
-        self._note(f"link {link} opens to {manager.name}")
         self.run(self.session.on_connected(link, self.now_s))
 
     def deliver(self, link: int, index: int = 0, *, keep: bool = False) -> None:
@@ -79,18 +71,15 @@ class World:
         message = queue[index]
         if not keep:
             del queue[index]
-        self._note(f"  m->a {link} {describe(message)}")
         if isinstance(message, wire.Lease):
             sent_s = self._asked[link, message.number]
             self._granted = max(self._granted, (sent_s, message.lease_s))
         self.run(self.session.on_message(link, message, self.now_s))
 
     def drop(self, link: int, index: int = 0) -> None:
-        self._note(f"  lost {link} {describe(self.wires[link][index])}")
         del self.wires[link][index]
 
     def cut(self, link: int) -> None:
-        self._note(f"link {link} is cut")
         self._hang_up(link)
         self.run(self.session.on_closed(link, self.now_s))
 
@@ -109,7 +98,6 @@ class World:
 
     def restart(self) -> None:
         """Kill the agent and start it again: mounts and saved state stay."""
-        self._note("agent restarts")
         for link in list(self.wires):
             self._hang_up(link)
         self._dial_at.clear()
@@ -127,7 +115,7 @@ class World:
             self.tick(1.0)
 
     def overdue(self) -> list[str]:
-        """Return the mounted files that have outlived their lease, by the world's own count."""
+        """Return the mounted files that have outlived their lease, by the driver's own count."""
         sent_s, node_s = self._granted
         return [
             file.target
@@ -146,7 +134,6 @@ class World:
     def _run_one(self, effect: effects.Effect) -> None:  # noqa: C901, PLR0912  # one case each
         match effect:
             case effects.Send(link, message):
-                self._note(f"  a->m {link} {describe(message)}")
                 if isinstance(message, wire.LeaseRequest):
                     self._asked[link, message.number] = self.now_s
                 if link in self.wires:
@@ -155,11 +142,8 @@ class World:
                 self._apply(effect)
             case effects.WipeLapsed(services):
                 for service in services:
-                    kept = " ".join(file.target for file in service.files) or "nothing"
-                    self._note(f"  wipe lapsed of {service.name}, keep {kept}")
                     self._keep_only(service)
-            case effects.WipeAll(reason):
-                self._note(f"  wipe all: {reason}")
+            case effects.WipeAll():
                 self.mounts, self.mounted = {}, {}
             case effects.SaveHighest(revision):
                 self.saved_highest = revision
@@ -167,11 +151,9 @@ class World:
                 self.saved_lease = granted
             case effects.OpenSuccessor():
                 self.dial()
-            case effects.Close(link, reason):
-                self._note(f"link {link} closed: {reason}")
+            case effects.Close(link):
                 self._hang_up(link)
-            case effects.Reconnect(delay_s, reason):
-                self._note(f"  reconnect in {delay_s:.1f} s: {reason}")
+            case effects.Reconnect(delay_s):
                 self._dial_at.append(self.now_s + delay_s)
             case effects.Report(error):
                 self.reports.append(error.code)
@@ -185,7 +167,6 @@ class World:
 
     def _apply(self, work: effects.Apply) -> None:
         assert self.saved_highest == work.revision, "applied before it was durable"
-        self._note(f"  apply {work.revision.number}")
         self.applied.append(work.revision)
         old = self._readable()
         dropped = tuple(self.mounted.keys() - {s.service_id for s in work.services})
@@ -229,58 +210,17 @@ class World:
 
     def _hang_up(self, link: int) -> None:
         self.wires.pop(link, None)
-        manager = self.peers.pop(link, None)
-        if manager is not None:
-            manager.forget(link)
+        self.peers.pop(link, None)
 
     def _new_session(self) -> Session:
         return Session(
-            FACTS, self.saved_highest, self.mounted.values(), self.saved_lease, self._draw
+            FACTS, self.saved_highest, self.mounted.values(), self.saved_lease, lambda: 0.5
         )
 
-    def _note(self, line: str) -> None:
-        self.trace.append(f"{self.now_s - 1000.0:7.1f} {line}")
 
-
-def heal(world: World, history: History) -> None:
-    """Make one last change known everywhere: a message lost before it shows as a gap, and all
-    must converge.
-    """
-    last = assignment("last", ("last", 1), uid=2000)
-    history.commit({**history.entries[-1], last.service_id: last})
-    for manager in world.managers:
-        manager.view = history.newest
-    world.settle(200)
-
-
-def expected(history: History) -> dict[str, dict[str, bytes]]:
-    """Return what a converged node holds."""
+def expected(peer: ScriptedPeer) -> dict[str, dict[str, bytes]]:
+    """Return what a node holds that has followed a peer."""
     return {
         i: {f.target: value_of(version_key(f)) for f in service.files}
-        for i, service in history.entries[-1].items()
+        for i, service in peer.services.items()
     }
-
-
-def describe(message: wire.FromAgent | wire.FromManager) -> str:  # one case each
-    """Return one readable line; never a value."""
-    match message:
-        case wire.Hello(held=held, highest=highest):
-            return f"Hello held={len(held)} highest={highest.number if highest else None}"
-        case wire.Values(values):
-            return " ".join(["Values", *(f"{v.secret_id}:{v.version}" for v in values)])
-        case wire.Snapshot(revision, services):
-            return f"Snapshot {revision.number} of {len(services)}"
-        case wire.Delta(base, revision):
-            return f"Delta {base.number}->{revision.number}"
-        case wire.Ack(revision, services, dropped):
-            failed = [s.service_id for s in services if s.error]
-            done = len(services) - len(failed)
-            return f"Ack {revision.number} ok={done} failed={failed} dropped={len(dropped)}"
-        case wire.LeaseRequest(number):
-            return f"LeaseRequest {number}"
-        case wire.Lease(number):
-            return f"Lease {number}"
-        case wire.Refusal(code):
-            return f"Refusal {code}"
-        case _:
-            return type(message).__name__
