@@ -6,7 +6,7 @@ manager sent, unknown fields included, and each field is checked when it is read
 """
 
 from collections.abc import Mapping
-from functools import cache
+from functools import cache, cached_property
 from types import UnionType
 from typing import (
     Annotated,
@@ -29,26 +29,30 @@ class _CheckedObject(dict[str, object]):
     """A JSON object that raises MalformedMessage when a missing or mistyped field is read."""
 
     __slots__ = ("fields",)
-    fields: Mapping[str, tuple[Any, ...]]
+    fields: Mapping[str, "_Declared"]
 
     def __getitem__(self, key: str) -> object:
         if key not in self:
             raise _invalid_field(key)
-        value = super().__getitem__(key)
-        declared = self.fields.get(key)
-        if declared is not None and type(value) not in declared:
-            value = self[key] = _check_value(value, declared, key)
+        value = self.get(key)
+        if value is None and key in self.fields:
+            self.fields[key].check(None, key)
         return value
 
     def get(self, key: str, default: Any = None) -> Any:  # noqa: ANN401  # as dict.get
         """Return a checked field, or `default` if it is absent; null is always accepted."""
-        value = super().get(key, default)
-        return self[key] if value is not None and key in self else value
+        value = dict.get(self, key)
+        if value is None:
+            return None if key in self else default
+        declared = self.fields.get(key)
+        if declared is not None and type(value) not in declared.plain:
+            value = self[key] = declared.check(value, key)
+        return value
 
 
 def checked_response(content: Mapping[str, object], declared: object) -> object:
     """Return `content` as a dict that checks each field against `declared` when it is read."""
-    return _check_value(content, _alternatives(declared), "")
+    return _declare(declared).check(content, "")
 
 
 def present(value: T | None, key: str) -> T:
@@ -63,24 +67,58 @@ def is_undeclared(response: object, key: str) -> bool:
     return isinstance(response, _CheckedObject) and key not in response.fields
 
 
-def _check_value(value: object, declared: tuple[Any, ...], key: str) -> object:
-    """Return `value`, of the field `key`, if it has one of the `declared` types."""
-    if type(value) in declared or object in declared or isinstance(value, _CheckedObject):
-        return value
-    if type(value) is int and float in declared:
-        return value
-    if isinstance(value, dict) and (fields := _fields_of(declared)) is not None:
-        checked = _CheckedObject(value)
-        checked.fields = fields
-        return checked
-    if isinstance(value, dict) and (items := _item_types(declared, dict)):
-        return {name: _check_value(item, items, key) for name, item in value.items()}
-    if isinstance(value, list) and (items := _item_types(declared, list)):
-        return [_check_value(item, items, key) for item in value]
-    raise _invalid_field(key)
+class _Declared:
+    """The types that a value may have. A long list checks thousands of values against one."""
+
+    def __init__(self, hints: tuple[object, ...]) -> None:
+        self._types = [kind for hint in hints for kind in _alternatives(hint)]
+        self.plain = frozenset((*self._types, _CheckedObject))
+        """The types of the values that need no further check."""
+
+    def check(self, value: object, key: str) -> object:
+        """Return `value`, of the field `key`, if it has one of the types."""
+        if type(value) in self.plain or object in self.plain:
+            return value
+        if isinstance(value, list) and (items := self._list_items):
+            return [items.check(item, key) for item in value] if value else []
+        if isinstance(value, dict) and self._fields is not None:
+            checked = _CheckedObject(value)
+            checked.fields = self._fields
+            return checked
+        if isinstance(value, dict) and (items := self._dict_items):
+            return {name: items.check(item, key) for name, item in value.items()} if value else {}
+        if type(value) is int and float in self.plain:
+            return value
+        raise _invalid_field(key)
+
+    @cached_property
+    def _fields(self) -> Mapping[str, "_Declared"] | None:
+        """The fields of all objects among the types; None if there is no object."""
+        objects = [kind for kind in self._types if is_typeddict(kind)]
+        fields: dict[str, list[object]] = {}
+        for kind in objects:
+            for name, hint in kind.__annotations__.items():
+                fields.setdefault(name, []).append(hint)
+        return {name: _declare(*hints) for name, hints in fields.items()} if objects else None
+
+    @cached_property
+    def _list_items(self) -> "_Declared | None":
+        return self._declare_items(list)
+
+    @cached_property
+    def _dict_items(self) -> "_Declared | None":
+        return self._declare_items(dict)
+
+    def _declare_items(self, container: type) -> "_Declared | None":
+        hints = [get_args(kind)[-1] for kind in self._types if get_origin(kind) is container]
+        return _declare(*hints) if hints else None
 
 
 @cache
+def _declare(*hints: object) -> _Declared:
+    return _Declared(hints)
+
+
 def _alternatives(hint: Any) -> tuple[Any, ...]:  # noqa: ANN401  # any annotation
     """Return the types that an annotation allows."""
     origin, arguments = get_origin(hint), get_args(hint)
@@ -93,24 +131,6 @@ def _alternatives(hint: Any) -> tuple[Any, ...]:  # noqa: ANN401  # any annotati
     if isinstance(hint, type) and issubclass(hint, str):  # the same for a StrEnum
         return (str,)
     return _alternatives(hint.__supertype__) if hasattr(hint, "__supertype__") else (hint,)
-
-
-@cache
-def _fields_of(declared: tuple[Any, ...]) -> Mapping[str, tuple[Any, ...]] | None:
-    """Return the types of the fields of all objects in `declared`; None if it has no object."""
-    objects = [kind for kind in declared if is_typeddict(kind)]
-    fields: dict[str, tuple[Any, ...]] = {}
-    for kind in objects:
-        for name, hint in kind.__annotations__.items():
-            fields[name] = fields.get(name, ()) + _alternatives(hint)
-    return fields if objects else None
-
-
-@cache
-def _item_types(declared: tuple[Any, ...], container: type) -> tuple[Any, ...]:
-    """Return the types of the items of the lists, or of the values of the dicts, in `declared`."""
-    containers = (kind for kind in declared if get_origin(kind) is container)
-    return tuple(item for kind in containers for item in _alternatives(get_args(kind)[-1]))
 
 
 def _invalid_field(key: str) -> MalformedMessage:

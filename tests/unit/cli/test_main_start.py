@@ -30,6 +30,7 @@ NEVER_FOR_LS = {
     "grpc",
     "h11",
     "http.client",
+    "strongroom.cluster.cli.secret_versions",
     "inspect",
     "logging",
     "msgspec",
@@ -84,9 +85,9 @@ def defaults(parser):
 def test_a_verb_is_the_same_without_the_others(noun: str) -> None:
     """The flags of the others are not made: that took longer than the request."""
     everything = verbs(noun, None)
+    assert list(verbs(noun, "misspelt")) == list(everything)  # one of them is suggested
     for name, parser in everything.items():
         alone = verbs(noun, name)
-        assert list(alone) == list(everything)
         assert alone[name].format_help() == parser.format_help()
         assert [other for other in alone if len(alone[other]._actions)] == [name]
         assert defaults(alone[name]) == defaults(parser)
