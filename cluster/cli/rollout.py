@@ -35,6 +35,7 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.client.rollout_report import (
     HIDDEN_SERVICE,
+    describe_left_behind,
     describe_no_tasks,
     describe_reach,
     list_missing,
@@ -234,6 +235,8 @@ def follow(
     except KeyboardInterrupt:
         return complain(f"interrupted; {_continues(change)}", ExitCode.INTERRUPTED)
     clear_progress()
+    if progress is not None and (left_behind := describe_left_behind(progress)):
+        warn(left_behind)
     if progress is None or progress.get("done") is not True:
         return _still_waiting(args, change, progress, what, watch.shortage())
     if progress.get("superseded_by"):

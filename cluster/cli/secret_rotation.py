@@ -23,7 +23,12 @@ from strongroom.cluster.client.output import (
     show_progress,
     warn,
 )
-from strongroom.cluster.client.rollout_report import describe_no_tasks, describe_reach, list_missing
+from strongroom.cluster.client.rollout_report import (
+    describe_left_behind,
+    describe_no_tasks,
+    describe_reach,
+    list_missing,
+)
 from strongroom.cluster.client.rotation_report import (
     QUEUED,
     describe_queue,
@@ -215,6 +220,8 @@ def _report(
         then = f"version {rotation.get('previous')} was not replaced, " if is_unchanged else ""
         return complain(f"the rotation of {args.name} failed: {error}; {then}{_see(args)}")
     rollout = _fetch_rollout(connection, rotation)
+    if rollout is not None and (left_behind := describe_left_behind(rollout)):
+        warn(left_behind)
     if rotation.get("settled") is not True:
         why = f"; last error: {error}" if error else ""
         if rotation.get("step") == "confirm" and (missing := _describe_missing(rotation, rollout)):

@@ -38,6 +38,19 @@ def list_missing(progress: RolloutProgress) -> list[str]:
             node = f"{target.get('node')} (service {target.get('service') or HIDDEN_SERVICE})"
             error = target.get("error")
             named[node] = f"{node}: {error}" if error else node
-    listed = list(named.values())
+    return _shortened(list(named.values()))
+
+
+def describe_left_behind(progress: RolloutProgress) -> str:
+    """Return a warning of the nodes whose programs may go on with an old value, or ""."""
+    if not (nodes := progress.get("left_behind")):
+        return ""
+    return (
+        f"programs on {', '.join(_shortened(nodes))} may still use an old value: their tasks moved "
+        f"while the nodes were down; see `strongroom secret where {progress['name']}`"
+    )
+
+
+def _shortened(listed: list[str]) -> list[str]:
     more = len(listed) - _NAMED
     return [*listed[:_NAMED], f"and {more} more"] if more > 0 else listed

@@ -4,11 +4,13 @@ import asyncio
 
 import pytest
 
+from strongroom.cluster.client.rollout_report import describe_left_behind
 from strongroom.cluster.protocol.api import (
     exposure,
     nodes,
     previews,
     restrictions,
+    rollouts,
     secrets,
     services,
     status,
@@ -60,8 +62,9 @@ class Web:
         await asyncio.sleep(SETTLE_S)
 
     async def rotate(self, value):
-        await self.send(secrets.rotate_secret("db", body=SecretBytes(value)))
+        rotated = await self.send(secrets.rotate_secret("db", body=SecretBytes(value)))
         await asyncio.sleep(2)
+        return rollouts.inspect_rollout(rotated["rollout"])
 
     async def findings(self, at="m1"):
         found = (await self.send(status.read_status(), at))["findings"]
@@ -84,8 +87,10 @@ def test_task_returns_to_its_program_each_time(seed):
         web = await Web(cluster).create()
         for value in (b"two", b"three"):
             await web.leave(Use.RUNNING, Use.IDLE)
-            await web.rotate(value)
+            progress = await web.rotate(value)
+            assert f"programs on {web.home} may" in describe_left_behind(await web.send(progress))
             await web.come_back()
+            assert describe_left_behind(await web.send(progress)) == ""
             assert web.files() == {web.home: value}
             assert await web.findings() == []
         assert web.home not in web.removals()

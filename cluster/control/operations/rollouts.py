@@ -25,6 +25,7 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
+from strongroom.cluster.control.rules.claims import nodes_left_behind
 from strongroom.cluster.control.rules.ownership import describe_overruling, is_exposed
 from strongroom.cluster.control.rules.responses import policy_response
 from strongroom.cluster.control.rules.rollout_steps import (
@@ -194,6 +195,8 @@ class RolloutStatus:
         }
         if places is not None:
             progress["places"] = places
+        if left_behind := nodes_left_behind(view, rollout):
+            progress["left_behind"] = left_behind
         return progress
 
     def list(self, principal: Principal) -> list[api.Rollout]:

@@ -38,6 +38,7 @@ from strongroom.cluster.store.records import (
     EndedTask,
     Level,
     NodeState,
+    RolloutRecord,
     ServiceRecord,
     TaskHistoryRecord,
     TaskRecord,
@@ -95,6 +96,24 @@ def reported_claims(view: View) -> list[Claim]:
 def kept_tasks(view: View) -> list[TaskRecord]:
     """Return the ended tasks whose files a ready node keeps, for previews of restrictions."""
     return [claim.as_task() for claim in reported_claims(view)]
+
+
+def nodes_left_behind(view: View, rollout: RolloutRecord) -> list[str]:
+    """Return the names of the nodes whose claimed files lack the version of a rotation."""
+    histories = view.task_histories.intact(frozenset(one.service_id for one in rollout.targets))
+    names = set()
+    for claim in _claims_in(view, histories):
+        node = view.nodes.get_intact(claim.ended.node_id)
+        if node is None or node.record.revoked_at is not None:
+            continue
+        held = {
+            receipt.record.version
+            for receipt in view.receipts_of_task(ServiceId(claim.service.id), claim.ended.node_id)
+            if receipt.record.secret_id == rollout.secret_id and receipt.record.dropped_at is None
+        }
+        if held and rollout.version not in held:
+            names.add(node.record.name)
+    return sorted(names)
 
 
 def _claims_in(view: View, histories: Iterable[Stored[TaskHistoryRecord]]) -> Iterator[Claim]:

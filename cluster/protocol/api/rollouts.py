@@ -72,6 +72,9 @@ class RolloutProgress(Rollout):
     before_exposed: NotRequired[bool]
     """Whether a rollback would return to a version that an evicted node had."""
     targets: list[RolloutTarget]
+    left_behind: NotRequired[list[str]]
+    """Nodes that hold another version and do not get this one, because their tasks moved while
+    they were down. Absent if there are none."""
     places: NotRequired[list[int]]
     """Only with `changes`, if `targets` has only the tasks that changed: the index of each in the
     list of all. The first index beyond that list adds a task."""
