@@ -5,7 +5,9 @@ costs more than a short request itself. Routes are tried in order, so the busies
 request passes FastAPI's middleware and its route's dependencies.
 """
 
-from typing import Any, Final
+import re
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, NamedTuple
 
 from fastapi import APIRouter, FastAPI
 from starlette.types import Receive, Scope, Send
@@ -23,10 +25,17 @@ _MANY_PARAMETERS: Final = InvalidRequest(
 )
 
 
+class DeferredRoutes(NamedTuple):
+    """Routes that are added, after all others, when the start of a request's path first matches."""
+
+    paths: re.Pattern[str]
+    load: Callable[[], Iterable[APIRouter]]
+
+
 class Application(FastAPI):
     """A FastAPI application with our error responses, which refuses a huge query unparsed."""
 
-    def __init__(self, title: str) -> None:
+    def __init__(self, title: str, deferred: Sequence[DeferredRoutes] = ()) -> None:
         super().__init__(
             title=title,
             docs_url=None,
@@ -35,10 +44,20 @@ class Application(FastAPI):
             telemetry={"tracing": False, "metrics": False, "logs": False, "auto_configure": False},
         )
         error_map.install(self)
+        self._deferred = deferred
+
+    def load_deferred(self, path: str | None = None) -> None:
+        """Add the deferred routes that a path needs; without a path, all of them."""
+        for deferred in self._deferred:
+            if path is None or deferred.paths.match(path):
+                for router in deferred.load():
+                    self.router.routes.extend(router.routes)
+                self._deferred = [other for other in self._deferred if other is not deferred]
 
     def openapi(self) -> dict[str, Any]:
         """Return the description of this application's routes, for `/openapi.json`."""
         if self.openapi_schema is None:
+            self.load_deferred()
             listed = (route for route in self.routes if getattr(route, "include_in_schema", False))
             self.openapi_schema = describe(self.title, filter(None, map(operation_of, listed)))
         return self.openapi_schema
@@ -46,6 +65,7 @@ class Application(FastAPI):
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Respond to one request, or run one WebSocket."""
         if scope.get("query_string", b"").count(b"&") < QUERY_PARAMETERS:
+            self.load_deferred(scope.get("path", ""))
             await super().__call__(scope, receive, send)
         elif scope["type"] == "http":
             await error_map.error_response(_MANY_PARAMETERS)(scope, receive, send)
@@ -54,9 +74,11 @@ class Application(FastAPI):
             await send({"type": "websocket.close"})
 
 
-def application(title: str, *routers: APIRouter) -> FastAPI:
+def application(
+    title: str, *routers: APIRouter, deferred: Sequence[DeferredRoutes] = ()
+) -> Application:
     """Return an application with the routes of `routers`, tried in that order."""
-    app = Application(title)
+    app = Application(title, deferred)
     for router in routers:
         app.router.routes.extend(router.routes)
     return app

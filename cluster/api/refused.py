@@ -1,7 +1,7 @@
 """The reasons for which a listener refuses connections and requests before any work, and the log of
 callers that exceed a limit.
 
-`cluster.metrics` counts the refusals. They are neither audited nor logged one by one, so that a
+The metrics count the refusals. They are neither audited nor logged one by one, so that a
 flood fills neither. `LimitedLog` writes `request.limited`, at most once a minute for each caller,
 and a bounded number of lines a minute. Callers are counted by identity, because one identity can
 have many certificates. Unauthenticated clients are not logged: they can choose their addresses and

@@ -9,6 +9,7 @@ as the server's own answer would be a 500, and no client asks another manager af
 """
 
 import asyncio
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
 
@@ -17,7 +18,6 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from strongroom.cluster.api.error_map import error_response
 from strongroom.cluster.api.peer import caller_of
-from strongroom.cluster.metrics import Metrics
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.system import Clock, Entropy
@@ -38,6 +38,17 @@ MANAGERS: Final = "strongroom.managers"
 _MANAGERS_HEADER: Final = b"strongroom-managers"
 
 
+class RequestCounters:
+    """Is told of each request. This class counts nothing; a feature extends it."""
+
+    def request(self, listener: str, method: str, route: str, status: int, took_s: float) -> None:
+        """Count an answered request; `route` is a template, or empty where no route matched."""
+
+    def refusing(self, _listener: str, _reasons: Iterable[str], /) -> Callable[[str], None]:
+        """Return a function that counts refusals of one listener, by reason."""
+        return lambda _reason: None
+
+
 @dataclass(slots=True)
 class RequestLog:
     """ASGI middleware that logs requests and counts them in the metrics."""
@@ -45,7 +56,7 @@ class RequestLog:
     app: ASGIApp
     clock: Clock
     entropy: Entropy
-    metrics: Metrics
+    metrics: RequestCounters
     listener: str
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

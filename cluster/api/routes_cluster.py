@@ -29,7 +29,6 @@ from strongroom.cluster.protocol.api import nodes as node_api
 from strongroom.cluster.protocol.api import operators as operator_api
 from strongroom.cluster.protocol.api import status as status_api
 from strongroom.cluster.protocol.api import tokens as token_api
-from strongroom.cluster.protocol.api import topology
 from strongroom.cluster.protocol.api.enrolment import OperatorEnrolment
 from strongroom.cluster.seal.unlock import UnlockKeyHalf
 from strongroom.cluster.store.records import Availability, OperatorRole, TokenRole
@@ -96,12 +95,6 @@ def exposure_routes(edge: Edge, exposure: Exposure, evictions: Evictions) -> Rou
             node=node,
             nodes_after=nodes_after,
         )
-
-    @router.read(topology.show_topology)
-    async def show_topology(
-        principal: Principal, *, services: int | None = None, secret: str = ""
-    ) -> topology.Topology:
-        return exposure.topology(principal, services, secret)
 
     @router.read(exposure_api.show_node_exposure)
     async def show_node_exposure(principal: Principal, name: str) -> exposure_api.NodeExposure:

@@ -1,15 +1,12 @@
-"""`/v1/services`: services, their tasks and logs; `/v1/service-ids`, `/v1/service-names`; and
+"""`/v1/services`: services and their tasks; `/v1/service-ids`, `/v1/service-names`; and
 `/v1/rollouts`, which shows rollouts and pauses, resumes or rolls them back.
 """
 
-import math
-from collections.abc import Sequence
 from typing import Final
 
 from strongroom.cluster.api.edge import Edge, long_poll
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
-from strongroom.cluster.control.operations.service_logs import ServiceLogs
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.pages import Paging
 from strongroom.cluster.control.policy import Principal
@@ -17,42 +14,10 @@ from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.protocol.api import rollouts as rollouts_api
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
-from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.protocol.service_ids import IdRange
 
 PAUSE_PER_TASK_S: Final = 1e-4
 """Pause per task between two reads of a long poll: about six times what the read takes."""
-
-
-def log_routes(edge: Edge, logs: ServiceLogs) -> Router:
-    """Return the route of services' output."""
-    router = Router(edge)
-
-    @router.read(api.read_logs)
-    async def read_logs(
-        principal: Principal,
-        name: str,
-        *,
-        tail: int = 100,
-        after: Sequence[str] = (),
-        node: Sequence[str] = (),
-    ) -> api.Logs:
-        cursors = dict(_cursor(text) for text in after)
-        return await logs.read(principal, name, tail=tail, after=cursors, nodes=node)
-
-    return router
-
-
-def _cursor(text: str) -> tuple[str, float]:
-    node_id, _, number = text.partition(":")
-    try:
-        cursor_s = float(number)
-    except ValueError:
-        cursor_s = math.nan
-    if not is_id(node_id) or not math.isfinite(cursor_s):
-        raise InvalidRequest("a cursor has the form NODE_ID:SECONDS, from an earlier answer")
-    return node_id, cursor_s
 
 
 def routes(edge: Edge, services: Services) -> Router:

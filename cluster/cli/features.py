@@ -16,6 +16,8 @@ _COMMANDS: Final[dict[str, tuple[str, str | None]]] = {
     "dev.command": ("dev", "init"),
     "ui.command": ("ui", "secret"),
     "doctor.command": ("doctor", "secret"),
+    "events.command": ("events", "token"),
+    "sign_on.command": ("sign-on", "team"),
     "adopt.compose": ("compose", None),
     "lab.command": ("lab", None),
     "completion.command": ("completion", None),
@@ -26,6 +28,8 @@ _HELP_LINES: Final[dict[str, str]] = {
     "dev.command": "start a temporary cluster on this machine, and a shell that uses it",
     "ui.command": "open a web page that shows which node has which secret, and any problems",
     "doctor.command": "check how well this machine's manager protects its secrets",
+    "events.command": "show who created, changed or removed which objects",
+    "sign_on.command": "set up single sign-on with OpenID Connect, LDAP or Active Directory",
     "adopt.compose": "create services from a compose file (called by docker compose)",
     "lab.command": "learn on a cluster on this machine: a guided tour, scenarios and tasks",
     "completion.command": "print the shell completion script for bash, zsh or fish",
@@ -34,6 +38,8 @@ _HELP_LINES: Final[dict[str, str]] = {
 _VERBS: Final[dict[str, tuple[str, list[str]]]] = {
     # A module with `add_verbs(verbs)`: a command of the core, and the verbs that it adds there.
     "imports.command": ("secret", ["import"]),
+    "service_logs.command": ("service", ["logs"]),
+    "sign_on.operator_verbs": ("operator", ["admit", "login"]),
 }
 
 FEATURE_MODULES: Final = {name: f"{_PACKAGE}.{module}" for module, (name, _) in _COMMANDS.items()}

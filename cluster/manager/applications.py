@@ -1,9 +1,10 @@
-"""Which routes each of a manager's three applications serves. A new router is added here."""
+"""Which routes each of a manager's applications serves. A new router of the core is added here."""
 
-from collections.abc import Awaitable, Callable
+import re
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-
-from fastapi import FastAPI
+from functools import cached_property, partial
+from typing import Literal
 
 from strongroom.cluster.api import (
     routes_agent,
@@ -11,27 +12,18 @@ from strongroom.cluster.api import (
     routes_backup,
     routes_backup_files,
     routes_cluster,
-    routes_directory,
-    routes_events,
-    routes_imports,
     routes_join,
     routes_lost,
-    routes_metrics,
     routes_previews,
     routes_restrictions,
     routes_rights,
-    routes_search,
     routes_secrets,
     routes_services,
-    routes_sign_on,
     routes_signing,
     routes_teams,
     routes_trust,
-    routes_vault,
 )
-from strongroom.cluster.api.application import application
-from strongroom.cluster.api.docker import routes as docker
-from strongroom.cluster.api.docker.routes import DockerCases
+from strongroom.cluster.api.application import Application, DeferredRoutes, application
 from strongroom.cluster.api.edge import Edge, LocalEdge
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.api.routes_join import Membership
@@ -42,22 +34,22 @@ from strongroom.cluster.backup.lost_credentials import LostCredentials
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.audit import AuditStatements
 from strongroom.cluster.control.operations.image_signatures import ImageSignatures
-from strongroom.cluster.control.operations.imports import Imports
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.operations.leftovers import Leftovers
 from strongroom.cluster.control.operations.previews import Previews
 from strongroom.cluster.control.operations.restrictions import Restrictions
-from strongroom.cluster.control.operations.search import Search
 from strongroom.cluster.control.operations.signing_keys import SigningKeys
 from strongroom.cluster.control.operations.signing_policies import SigningPolicies
 from strongroom.cluster.control.operations.teams import Projects, Teams
 from strongroom.cluster.control.operations.waiting_rights import WaitingRights
 from strongroom.cluster.manager.admission import MemberRemoval
+from strongroom.cluster.manager.feature_interfaces import FeatureRoutes, ManagerParts, Monitor
+from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.manager.status import ClusterStatus
 from strongroom.cluster.manager.use_cases import UseCases
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Applications:
     """Connects routes to use cases. The fields beside `cases` need this manager's own state."""
 
@@ -68,22 +60,12 @@ class Applications:
     backups: Backups
     export_copies: ExportCopies
     audit_statements: Callable[[], AuditStatements]
-    read_metrics: Callable[[], Awaitable[bytes]]
+    monitor: Monitor
     health: Callable[[], tuple[bool, str]]
 
-    def create_api(self) -> FastAPI:
+    def create_api(self) -> Application:
         """Return the API of port 7443, for operators, nodes and managers with a certificate."""
         cases, edge = self.cases, self.cases.edge
-        event_places = routes_events.event_places()
-        docker_cases = DockerCases(
-            secrets=cases.secrets,
-            configs=cases.configs,
-            nodes=cases.nodes,
-            services=cases.services,
-            status=self.status,
-            events=cases.events,
-            event_places=event_places,
-        )
         previews = Previews(
             cases.requests, cases.nodes, cases.secrets, cases.scheduled, cases.services
         )
@@ -96,31 +78,24 @@ class Applications:
             routes_secrets.rotation_routes(edge, cases.secrets, cases.scheduled),
             routes_services.routes(edge, cases.services),
             routes_services.rollout_routes(edge, cases.rollouts, cases.rollout_actions),
-            routes_services.log_routes(edge, cases.service_logs),
             *self._administration_routes(edge),
             routes_cluster.authority_routes(edge, cases.authorities),
             routes_trust.routes(edge, cases.node_trust),
             routes_cluster.unlock_key_routes(edge, UnlockKeys(cases.requests)),
-            routes_events.routes(edge, cases.events, event_places),
             routes_audit.checkpoint_routes(edge, self.audit_statements),
             routes_backup_files.export_routes(edge, self.export_copies),
-            routes_metrics.routes(edge, cases.requests, self.read_metrics),
-            routes_directory.routes(edge, cases.directory),
+            self.monitor.create_routes(cases),
             routes_teams.team_routes(edge, Teams(cases.requests)),
             routes_teams.project_routes(edge, Projects(cases.requests)),
-            routes_imports.routes(edge, Imports(cases.requests, cases.secrets)),
-            routes_search.routes(edge, Search(cases.requests)),
             routes_restrictions.routes(edge, Restrictions(cases.requests)),
             routes_previews.routes(edge, previews),
             routes_signing.key_routes(edge, SigningKeys(cases.requests)),
             routes_signing.signature_routes(edge, ImageSignatures(cases.requests)),
             routes_signing.policy_routes(edge, SigningPolicies(cases.requests)),
-            *(docker.routes(prefix, edge, docker_cases) for prefix in docker.PREFIXES),
-            docker.refusals(edge, docker_cases),
-            routes_vault.routes(edge, cases.secrets),
+            deferred=self._defer_features("api"),
         )
 
-    def create_join_api(self) -> FastAPI:
+    def create_join_api(self) -> Application:
         """Return the API of port 7444, for callers that have no certificate yet."""
         cases = self.cases
         return application(
@@ -133,14 +108,32 @@ class Applications:
                 self.health,
             ),
             routes_trust.join_routes(cases.node_trust),
-            routes_sign_on.login_routes(cases.sign_on),
-            routes_directory.login_routes(cases.directory),
+            deferred=self._defer_features("join"),
         )
 
-    def create_local_api(self) -> FastAPI:
+    def create_local_api(self) -> Application:
         """Return the API for local root on the admin socket, for when no operator has access."""
-        edge = LocalEdge(self.cases.edge.store, self.cases.edge.entropy)
-        return application("Strongroom API for local root", *self._administration_routes(edge))
+        return application(
+            "Strongroom API for local root",
+            *self._administration_routes(self._parts.local_edge),
+            deferred=self._defer_features("local"),
+        )
+
+    @cached_property
+    def _parts(self) -> ManagerParts:
+        edge = self.cases.edge
+        return ManagerParts(self.cases, self.status, LocalEdge(edge.store, edge.entropy))
+
+    def _defer_features(self, listener: Literal["api", "join", "local"]) -> list[DeferredRoutes]:
+        def load(feature: FeatureRoutes) -> Sequence[Router]:
+            routers = self._parts.create_once(feature.load)
+            return {"api": routers.api, "join": routers.join, "local": routers.local}[listener]
+
+        return [
+            DeferredRoutes(re.compile(paths), partial(load, feature))
+            for feature in FEATURES.routes
+            if (paths := feature.join_paths if listener == "join" else feature.paths)
+        ]
 
     def _administration_routes(self, edge: Edge) -> list[Router]:
         """Return the routes that both operators and local root can use."""
@@ -152,7 +145,6 @@ class Applications:
             routes_cluster.key_routes(edge, cases.keys, cases.root_key),
             routes_cluster.exposure_routes(edge, cases.exposure, cases.evictions),
             routes_cluster.manager_routes(edge, self.membership, self.member_removal),
-            routes_sign_on.routes(edge, cases.sign_on),
             routes_rights.routes(edge, WaitingRights(cases.requests), Leftovers(cases.requests)),
             routes_audit.routes(edge, cases.audit),
             routes_backup_files.backup_routes(edge, self.backups),
@@ -169,3 +161,10 @@ class Applications:
         lost = LostVersions(cases.requests, cases.scheduled, reports)
         credentials = LostCredentials(cases.requests, cases.hooks, reports, lost)
         return routes_lost.routes(edge, lost, credentials)
+
+
+def create_loopback_api(monitor: Monitor) -> Application:
+    """Return the API at `metrics_listen`, which a locked manager serves too."""
+    router = monitor.create_loopback_routes()
+    routes_join.add_health(router, monitor.health)
+    return application("Strongroom metrics", router)

@@ -15,8 +15,9 @@ that a short delay does not move them. A slow test has not failed while the engi
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 import structlog
@@ -46,13 +47,15 @@ from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
 from strongroom.cluster.manager.slow_writes import SlowWrites
 from strongroom.cluster.protocol.errors import ClusterError, StorageFull
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
-from strongroom.cluster.sign_on.ldap.check import DirectoryDuty
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)
+
+Duty = Callable[[DutyHolder], Awaitable[None]]
+"""Runs until it is cancelled."""
 
 WRITE_TEST_S: Final = 3.0
 """Between two tests, and the time limit of each without a leader."""
@@ -184,6 +187,7 @@ class Duties:
     is_able: Callable[[], bool] = lambda: True
     """Whether this manager can write, and is not damaged beside an intact one; if not,
     it leaves the duties to others."""
+    feature_duties: Mapping[str, Duty] = field(default_factory=dict)
     _alive: frozenset[ManagerId] = frozenset()
     _orphaned_since: dict[NodeId, float] = field(default_factory=dict)
 
@@ -236,7 +240,10 @@ class Duties:
             self._start("placement", PlacementDuty(holder).run),
             self._start("authorities", AuthorityDuty(holder).run),
             self._start("rotation", rotation.run),
-            self._start("directory", DirectoryDuty(holder).run),
+            *(
+                self._start(name, partial(duty, holder))
+                for name, duty in self.feature_duties.items()
+            ),
             self._start("orphans", lambda: self._watch_orphans(guard)),
             asyncio.create_task(leadership.lost(), name="duty"),
             asyncio.create_task(self._until(able=False), name="able"),

@@ -10,9 +10,8 @@ from strongroom.cluster.api.limits import Limits, Rate, RateLimiter
 from strongroom.cluster.api.listener import Listener
 from strongroom.cluster.api.peer import ConnectionRegistry, connection_places, peer_protocols
 from strongroom.cluster.api.refused import LimitedLog, Refused
-from strongroom.cluster.api.request_log import RequestLog
+from strongroom.cluster.api.request_log import RequestCounters, RequestLog
 from strongroom.cluster.manager.certificate import ManagerCertificate
-from strongroom.cluster.metrics import Metrics
 from strongroom.cluster.pki.tls import LiveContext
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
@@ -61,7 +60,7 @@ class Listeners:
         trust_domain: str,
         clock: Clock,
         entropy: Entropy,
-        metrics: Metrics,
+        metrics: RequestCounters,
     ) -> None:
         self._certificate = certificate
         self._trust_domain = trust_domain

@@ -24,14 +24,14 @@ import structlog
 import uvicorn
 import uvloop
 
-from strongroom.cluster.api import routes_audit, routes_metrics
+from strongroom.cluster.api import routes_audit
 from strongroom.cluster.api.application import application
 from strongroom.cluster.api.edge import with_cluster
 from strongroom.cluster.api.listener import BoundedHttpProtocol, Listener, bind_admin, bind_tcp
 from strongroom.cluster.config import Config, supervisor
 from strongroom.cluster.logs import configure_logs
 from strongroom.cluster.manager import routes_admin
-from strongroom.cluster.manager.gauges import state_gauges
+from strongroom.cluster.manager.applications import create_loopback_api
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.unlocking import unlock_by_itself
 from strongroom.cluster.protocol import memory
@@ -157,18 +157,9 @@ def _local_metrics(life: Lifecycle) -> "asyncio.Task[None] | None":
     address = life.config.metrics_listen
     if address is None:
         return None
-    app = application(
-        "Strongroom metrics",
-        routes_metrics.local_routes(lambda: _read_metrics(life), life.health),
-    )
+    app = create_loopback_api(life.monitor)
     serving = _plain(app).serve(sockets=[bind_tcp(address)])
     return asyncio.create_task(serving, name="metrics")
-
-
-async def _read_metrics(life: Lifecycle) -> bytes:
-    if life.state is State.SERVING:
-        return await life.serving().read_metrics()
-    return life.metrics.render(state_gauges(life.state, ready=False))
 
 
 def _plain(app: "ASGIApp") -> Listener:

@@ -3,7 +3,7 @@
 Read-only.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, TypeVar
@@ -53,12 +53,14 @@ from strongroom.cluster.protocol.api.status import ClusterSummary, ExpiringVersi
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
 from strongroom.cluster.seal.keyring import FORMAT_2, NEWEST_FORMAT
-from strongroom.cluster.sign_on.ldap.findings import directory_findings
 from strongroom.cluster.store.records import ManagerRecord, ManagerState, NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.view import View
 from strongroom.cluster.system import iso_time
 
 T = TypeVar("T")
+FindingSource = Callable[[View, Principal], Iterable[Finding]]
+"""A generator function."""
 
 QUOTA_WARNING: Final = 0.75
 UNLOCKING_PAGE: Final = "docs/how-to/managers.md#unlock-without-a-person"
@@ -80,6 +82,7 @@ class ClusterStatus:
     """Returns why no record can be written, "" while one can."""
     why_slow: Callable[[], str] = str
     """Returns why writes are slow, "" while they are not."""
+    feature_findings: Sequence[FindingSource] = ()
 
     def check(self, principal: Principal) -> None:
         """Raise PermissionDenied unless the caller may read the status."""
@@ -255,7 +258,7 @@ class ClusterStatus:
             map(
                 _weak_right, rights_findings.leftovers(view, principal, self.requests.clock.now_s())
             ),
-            directory_findings(view, principal),
+            *(find(view, principal) for find in self.feature_findings),
             self._continued_elsewhere(),
             object_findings.exposed_secrets(view, principal),
             object_findings.revoked_pins(view, principal),

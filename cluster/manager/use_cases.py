@@ -9,7 +9,6 @@ from strongroom.cluster.control.operations.audit import AuditQuery
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.configs import Configs
 from strongroom.cluster.control.operations.enrolment import Enrolment, ServiceCertificates
-from strongroom.cluster.control.operations.events import Events
 from strongroom.cluster.control.operations.exposure import Exposure
 from strongroom.cluster.control.operations.keys import Keys, RootKey
 from strongroom.cluster.control.operations.managers import ManagerRemoval, Managers
@@ -19,22 +18,18 @@ from strongroom.cluster.control.operations.operators import Operators
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.operations.secrets import Secrets, SecretVersions
-from strongroom.cluster.control.operations.service_logs import ServiceLogs
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.operations.tokens import Tokens
 from strongroom.cluster.control.operations.upgrade import Upgrade
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import Refusals, Requests
 from strongroom.cluster.dispatcher.issue import Issue
-from strongroom.cluster.dispatcher.log_calls import NodeLogs
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.dispatcher.sessions import SessionParts
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
-from strongroom.cluster.sign_on.ldap.operations import DirectorySignOn
-from strongroom.cluster.sign_on.operations import SignOn
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import Clock, Entropy
 
@@ -53,19 +48,15 @@ class UseCases:
     versions: SecretVersions
     configs: Configs
     services: Services
-    service_logs: ServiceLogs
     rollouts: RolloutStatus
     rollout_actions: RolloutActions
     nodes: Nodes
     exposure: Exposure
     evictions: Evictions
-    events: Events
     scheduled: Scheduled
     hooks: HookDirectory
     tokens: Tokens
     operators: Operators
-    sign_on: SignOn
-    directory: DirectorySignOn
     keys: Keys
     root_key: RootKey
     authorities: Authorities
@@ -106,7 +97,6 @@ class UseCases:
         enrolment = Enrolment(requests, entropy, issuer)
         receipts = Receipts(store, clock, own_id, entropy)
         presence = Presence(store, clock, own_id)
-        sign_on = SignOn(requests, issuer)
         return cls(
             manager_id=own_id,
             own=Principal(identity, str(identity), Role.MANAGER),
@@ -117,19 +107,15 @@ class UseCases:
             versions=SecretVersions(requests, entropy),
             configs=Configs(requests, entropy),
             services=Services(requests, entropy),
-            service_logs=ServiceLogs(requests, NodeLogs(presence)),
             rollouts=RolloutStatus(requests),
             rollout_actions=RolloutActions(requests),
             nodes=nodes,
             exposure=Exposure(requests, presence.lost.list_unissued),
             evictions=Evictions(requests, nodes, scheduled, presence.lost.list_unissued),
-            events=Events(requests),
             scheduled=scheduled,
             hooks=hooks,
             tokens=Tokens(requests, entropy, admits_managers=admits_managers),
             operators=Operators(requests, entropy, issuer),
-            sign_on=sign_on,
-            directory=DirectorySignOn(requests, issuer, sign_on),
             keys=Keys(requests, entropy),
             root_key=RootKey(requests),
             authorities=Authorities(requests, entropy),

@@ -15,9 +15,9 @@ from unittest.mock import Mock
 import pytest
 from starlette.routing import WebSocketRoute
 
-from strongroom.cluster.api.docker import routes as docker
 from strongroom.cluster.api.router import operation_of
 from strongroom.cluster.backup.keys import RecoveryKey
+from strongroom.cluster.features.docker_api import routes as docker
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError, Unauthenticated
@@ -471,7 +471,7 @@ def test_every_route_has_a_row(stage: Stage) -> None:
 
 
 def test_every_route_of_dockers_api_has_a_row() -> None:
-    router = docker.routes("", Mock(), Mock())
+    router = docker.routes("", Mock())
     declared = {(method, one.path) for one in router.routes for method in one.methods}
     assert declared == {(row.method, row.route) for row in DOCKER_TABLE}
 

@@ -28,7 +28,9 @@ ALLOWED = {
     ),
     "agent/joining.py: joined.bundle.root_digest() != token.root_digest": "public certificates'",
     "agent/trust.py: bundle.root_digest() == token.root_digest": "the same",
-    "cluster/cli/login.py: context.sign_on.root_digest != place.root_digest": "the same",
+    "cluster/features/sign_on/login_command.py: context.sign_on.root_digest != place.root_digest": (
+        "the same"
+    ),
     "cluster/pki/trust_bundle.py: hashlib.sha256(der).hexdigest() == root_digest": "the same",
     "cluster/control/operations/enrolment.py: key == digest": "a public key's",
     "cluster/control/operations/enrolment.py: key != digest": "the same",

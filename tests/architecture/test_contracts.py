@@ -23,7 +23,7 @@ VIOLATIONS = [
     ("The agent shares", "agent.config", "strongroom.cluster.config"),
     ("The agent shares", "agent.main", "strongroom.cluster.logs"),
     ("The agent shares", "agent.session.lease", "strongroom.cluster.hook.program"),
-    ("The agent shares", "agent.linux", "strongroom.cluster.metrics"),
+    ("The agent shares", "agent.linux", "strongroom.cluster.features.metrics.counters"),
     ("Decisions are pure", "cluster.control.policy", "time"),
     ("The manager never", "cluster.manager.duties", "strongroom.agent.linux"),
     ("Only `strongroom lab`", "agent.main", "strongroom.lab.layout"),

@@ -67,7 +67,9 @@ MAY_REVEAL = {
     "cluster/seal/keyring.py": "encodes the epoch keys before they are wrapped",
     "cluster/seal/kept_key.py": "reads and shows the keys that people keep, and seals for them",
     "cluster/seal/unlock.py": "encodes the seal file before it is sealed",
-    "cluster/sign_on/ldap/connection.py": "sends a password to a verified directory server",
+    "cluster/features/sign_on/ldap/connection.py": (
+        "sends a password to a verified directory server"
+    ),
 }
 
 MAY_TOUCH_THE_BUFFER = {"cluster/protocol/secret_bytes.py"}

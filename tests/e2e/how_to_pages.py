@@ -60,7 +60,7 @@ ELSEWHERE: Final = {
     ("restored-rights", ""): "tests/e2e/test_restored_rights.py",
     ("managers#unlock-keys", "strongroom"): "tests/e2e/test_unlock_keys.py",
     ("sign-on", "strongroom"): "tests/e2e/test_sign_on.py",
-    ("ldap#active-directory", ""): "tests/unit/sign_on/ldap/test_presets.py",
+    ("ldap#active-directory", ""): "tests/unit/features/sign_on/ldap/test_presets.py",
     ("ldap", "strongroom"): "tests/e2e/test_ldap.py",
     ("ui", "strongroom ui"): "tests/e2e/test_ui.py",
     ("ui", "ssh"): "tests/e2e/test_ui.py",

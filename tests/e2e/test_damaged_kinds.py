@@ -223,7 +223,7 @@ async def require_report(life: Lifecycle, kind: str) -> None:
     found = [one["why"] for one in status["cluster"]["findings"]]
     assert any(f"kind {kind} failed its integrity check" in why for why in found), found
     assert re.search(
-        rb"^strongroom_integrity_faults [1-9]", await life.serving().read_metrics(), re.MULTILINE
+        rb"^strongroom_integrity_faults [1-9]", await life.monitor.read(), re.MULTILINE
     )
 
 

@@ -13,10 +13,10 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strongroom.cluster.api.docker.shapes import index
 from strongroom.cluster.api.openapi import declared_operations
 from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.control.issuing import Request
+from strongroom.cluster.features.docker_api.shapes import index
 from strongroom.cluster.pki.csr import (
     key_from_pem,
     key_to_pem,

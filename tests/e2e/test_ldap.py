@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from strongroom.cluster.sign_on.ldap.check import CHECK_S
+from strongroom.cluster.features.sign_on.ldap.check import CHECK_S
 from tests.e2e.how_to_pages import commands_of
 from tests.e2e.rights_site import rights_site
 from tests.support.command_line import CommandLine

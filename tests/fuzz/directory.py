@@ -4,11 +4,11 @@ from typing import Final
 
 import sansldap
 
+from strongroom.cluster.features.sign_on.ldap import connection, names
+from strongroom.cluster.features.sign_on.ldap.connection import Decoder
+from strongroom.cluster.features.sign_on.ldap.presets import PRESETS
+from strongroom.cluster.features.sign_on.ldap.searches import ServerFailed
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.sign_on.ldap import connection, names
-from strongroom.cluster.sign_on.ldap.connection import Decoder
-from strongroom.cluster.sign_on.ldap.presets import PRESETS
-from strongroom.cluster.sign_on.ldap.searches import ServerFailed
 from tests.fuzz.networked import text
 from tests.fuzz.target import CANARY, Target
 

@@ -21,8 +21,11 @@ from strongroom.agent.identity import check_leaf
 from strongroom.agent.local_http import read_request, server_side
 from strongroom.agent.workload import call, requests
 from strongroom.cluster.api.bodies import decode_body
-from strongroom.cluster.api.docker.filters import Filters
-from strongroom.cluster.api.docker.service_specs import changed_spec
+from strongroom.cluster.features.docker_api.filters import Filters
+from strongroom.cluster.features.docker_api.service_specs import changed_spec
+from strongroom.cluster.features.sign_on import claims, flows, provider, proxy
+from strongroom.cluster.features.sign_on.id_token import UnknownKey, read_id_token, read_keys
+from strongroom.cluster.features.sign_on.login_address import LoginAddress
 from strongroom.cluster.hook.mariadb_account import format_rules, parse_definition, parse_privileges
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.csr import OldLeaf, check_received
@@ -39,16 +42,13 @@ from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open, hpke_seal
-from strongroom.cluster.sign_on import claims, flows, provider, proxy
-from strongroom.cluster.sign_on.id_token import UnknownKey, read_id_token, read_keys
-from strongroom.cluster.sign_on.login_address import LoginAddress
 from tests.fuzz.messages import filled
 from tests.fuzz.target import CANARY, Target
 from tests.support.authority import ClusterAuthority
 from tests.support.entropy import SeededEntropy
 from tests.support.id_tokens import claims_of, id_token, new_signer, sign_on_record
 from tests.support.node import Held
-from tests.unit.api.test_docker_service_specs import PRESENT, shown
+from tests.unit.features.docker_api.test_service_specs import PRESENT, shown
 
 ENTROPY: Final = SeededEntropy(5)
 AUTHORITY: Final = ClusterAuthority()

@@ -39,7 +39,9 @@ WITHOUT: Final = {
     "agent/joining.py::_with_renewed_authorities": "bundles that `TrustBundle.verify` took",
     "cluster/backup/authorities.py::_has_expired": STORE,
     "cluster/control/operations/node_trust.py::NodeTrust.spend_token": STORE,
-    "cluster/api/docker/routes_events.py::_Reading.encoded": "the time of an event of our own",
+    "cluster/features/docker_api/routes_events.py::_Reading.encoded": (
+        "the time of an event of our own"
+    ),
     "cluster/api/routes_audit.py::checkpoint_routes": "signed here",
     "cluster/backup/export_copies.py::_Peer.list_exports": MANAGER,
     "cluster/cli/audit.py::_prove": "what `context` took",
@@ -65,9 +67,11 @@ WITHOUT: Final = {
     "cluster/manager/unlocking.py::_sealed_by": "24 letters of a file that root gave to systemd",
     "cluster/pki/audit_statement.py::sign": "what `seal-file` took",
     "cluster/pki/ca.py::Authority.from_der": STORE,
-    "cluster/cli/login_provider.py::_Exchange.redeem": "a URI that was built a moment ago",
-    "cluster/sign_on/admission.py::Admission._decide": STORE,
-    "cluster/sign_on/logins.py::Logins._find_reply": STORE,
+    "cluster/features/sign_on/login_provider.py::_Exchange.redeem": (
+        "a URI that was built a moment ago"
+    ),
+    "cluster/features/sign_on/admission.py::Admission._decide": STORE,
+    "cluster/features/sign_on/logins.py::Logins._find_reply": STORE,
     "cluster/features/ui/timeline.py::timeline": MANAGER,
     "cluster/features/ui/views/secrets.py::problem_of": MANAGER,
     "cluster/pki/tls.py::key_id_of": STORE,

@@ -5,14 +5,16 @@ from unittest.mock import MagicMock, Mock
 
 from fastapi import FastAPI
 
-from strongroom.cluster.api import routes_audit, routes_metrics
+from strongroom.cluster.api import routes_audit
 from strongroom.cluster.api.application import application
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.manager import routes_admin
 from strongroom.cluster.manager.admission import MemberRemoval, NoAdmission
-from strongroom.cluster.manager.applications import Applications
+from strongroom.cluster.manager.applications import Applications, create_loopback_api
+from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.manager.use_cases import UseCases
+from strongroom.cluster.protocol.admin import State
 
 
 def _blank(kind: type):
@@ -24,6 +26,7 @@ def applications_of(cases: UseCases, **given) -> Applications:
     """Return applications in which only the handlers of `cases` and `given` can run."""
     parts = {field.name: Mock() for field in fields(Applications)} | {
         "cases": cases,
+        "monitor": FEATURES.monitor(Mock(), lambda: State.SERVING, lambda: (True, "")),
         "membership": NoAdmission(),
         "member_removal": _blank(MemberRemoval),
         "backups": _blank(Backups),
@@ -37,9 +40,12 @@ def unconnected_applications() -> dict[str, FastAPI]:
     cases = UseCases.build(MagicMock(), "test", "m1", Mock(), Mock(), admits_managers=False)
     applications = applications_of(cases)
     admin_routers = (routes_admin.routes, routes_admin.doctor_routes, routes_audit.archive_routes)
-    return {
+    listeners = {
         "api": applications.create_api(),
         "join": applications.create_join_api(),
-        "metrics": application("metrics", routes_metrics.local_routes(Mock(), Mock())),
+        "metrics": create_loopback_api(applications.monitor),
         "admin": application("admin", *(create(Mock()) for create in admin_routers)),
     }
+    for listener in listeners.values():
+        listener.load_deferred()
+    return listeners

@@ -40,11 +40,7 @@ from strongroom.cluster.control.rules.receipts import (
     version_state,
 )
 from strongroom.cluster.control.rules.restored import may_lack_receipts
-from strongroom.cluster.control.rules.topology import topology
 from strongroom.cluster.protocol.api import exposure as api
-from strongroom.cluster.protocol.api.topology import (
-    Topology,
-)
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.store.records import (
@@ -195,13 +191,6 @@ class Exposure:
             "nodes_found": len(found),
             "nodes_next": names[-1] if names and names[-1] != found[-1] else None,
         }
-
-    def topology(
-        self, principal: Principal, services: int | None = None, secret: str = ""
-    ) -> Topology:
-        """Return the nodes with what was last sent to them, or groups of nodes."""
-        self._requests.check(principal, Action.NODE_EXPOSURE, Resource(Kind.NODE.value))
-        return topology(self._requests.store.view, self._requests.clock.now_s(), services, secret)
 
     def of_node(self, principal: Principal, name: str) -> api.NodeExposure:
         """Return every version that a node may have received, and which of them are live.

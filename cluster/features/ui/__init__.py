@@ -14,4 +14,5 @@ It needs no other feature.
     listing    search, order and pages of a list
     views/     one module for each noun: answers of the managers in, the template's values out
     forms/     the forms of --edit
+    manager/   the two routes that managers serve for the page
 """

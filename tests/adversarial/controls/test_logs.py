@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.errors import PermissionDenied
 from tests.adversarial.controls.test_rights import allow
 from tests.unit.agent.programs.test_logs import keeper, line, running, said
 from tests.unit.control.lab import AUDITOR, ControlLab
-from tests.unit.control.operations.test_service_logs import Stage, read, texts
+from tests.unit.features.service_logs.test_operations import Stage, read, texts
 
 
 @pytest.mark.control("T-54", without="cluster/control/policy.py::authorize")

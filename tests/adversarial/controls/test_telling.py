@@ -8,10 +8,10 @@ import structlog
 from cryptography import x509
 
 from strongroom.agent.programs.log_keeper import patterns_of, redacted
-from strongroom.cluster import metrics
 from strongroom.cluster.control import callers
-from strongroom.cluster.control.operations.events import Event, Events
-from strongroom.cluster.metrics import Metrics
+from strongroom.cluster.features.events.operations import Event, Events
+from strongroom.cluster.features.metrics import counters as metrics
+from strongroom.cluster.features.metrics.counters import Metrics
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import InvalidRequest, Unauthenticated
@@ -21,8 +21,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records import ManagerRecord, ManagerState
 from tests.unit.control.lab import DEPLOYER, TRUST_DOMAIN
-from tests.unit.control.operations.test_events import brief, now, told
 from tests.unit.dispatcher.lab import DispatchLab
+from tests.unit.features.events.test_operations import brief, now, told
 
 CANARY = "canary-7f3a"
 
@@ -73,7 +73,7 @@ def test_token_and_unlock_key_are_in_no_text(
     assert told().count(CANARY) == 2, "the unlock key and the token's secret"
 
 
-@pytest.mark.control("T-45", without="cluster/metrics.py::Metrics")
+@pytest.mark.control("T-45", without="cluster/features/metrics/counters.py::Metrics")
 def test_caller_chooses_no_label(monkeypatch: pytest.MonkeyPatch) -> None:
     def scraped() -> bytes:
         counted = Metrics()
@@ -85,7 +85,7 @@ def test_caller_chooses_no_label(monkeypatch: pytest.MonkeyPatch) -> None:
     assert CANARY.encode() in scraped()
 
 
-@pytest.mark.control("T-50", without="cluster/control/operations/events.py::Events")
+@pytest.mark.control("T-50", without="cluster/features/events/operations.py::Events")
 async def test_deployer_hears_of_his_own(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
     events, since = Events(lab.requests), now(lab)
     await lab.secret("theirs", team="blue")

@@ -16,7 +16,6 @@ from strongroom.cluster.api import (
     routes_agent,
     routes_audit,
     routes_cluster,
-    routes_events,
     routes_join,
     routes_secrets,
     routes_services,
@@ -28,9 +27,13 @@ from strongroom.cluster.api.request_log import RequestLog
 from strongroom.cluster.api.router import operation_of
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.features.events import manager as events
+from strongroom.cluster.features.metrics.counters import Metrics
+from strongroom.cluster.features.service_logs import manager as service_logs
+from strongroom.cluster.features.ui import manager as ui
 from strongroom.cluster.manager.admission import NoAdmission
+from strongroom.cluster.manager.feature_interfaces import ManagerParts
 from strongroom.cluster.manager.use_cases import UseCases
-from strongroom.cluster.metrics import Metrics
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.store.records import NodeRecord, OperatorRecord, OperatorRole
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -161,7 +164,6 @@ def _routers() -> tuple[APIRouter, ...]:
         ),
         routes_cluster.key_routes(cases.edge, cases.keys, cases.root_key),
         routes_cluster.exposure_routes(cases.edge, cases.exposure, cases.evictions),
-        routes_services.log_routes(cases.edge, cases.service_logs),
         routes_agent.routes(cases.edge, cases.requests, cases.sessions, cases.issue),
         routes_audit.routes(cases.edge, cases.audit),
         routes_join.routes(
@@ -183,9 +185,12 @@ class ApiLab:
         self.cases = UseCases.build(
             store, TRUST_DOMAIN, "m1", stores.clock, stores.entropy, admits_managers=False
         )
+        parts = ManagerParts(self.cases, NoStatus(), self.cases.edge)
         self.api = self._limited(
             *_routers()[:-1],
-            routes_events.routes(self.cases.edge, self.cases.events, routes_events.event_places()),
+            *events.ROUTES.load(parts).api,
+            *service_logs.ROUTES.load(parts).api,
+            *ui.ROUTES.load(parts).api,
         )
         self.join_api = self._limited(_routers()[-1])
 

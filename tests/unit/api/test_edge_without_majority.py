@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from strongroom.cluster.api import routes_vault
 from strongroom.cluster.api.application import application
 from strongroom.cluster.api.edge import Edge
-from strongroom.cluster.control.operations.events import EventFilter
 from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.features.events.operations import EventFilter, Events
+from strongroom.cluster.features.vault_api import routes as routes_vault
 from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.identity import Kind
 from tests.unit.api.lab import ApiLab, ask, caller_of
@@ -48,7 +48,7 @@ async def test_open_stream_and_long_poll_end(lab: ApiLab) -> None:
         async with lab.cases.edge.waiting(ADMIN, 30.0):
             await asyncio.sleep(30)
 
-    lines = await lab.cases.events.open(lambda: ADMIN, EventFilter(), follow=True)
+    lines = await Events(lab.cases.requests).open(lambda: ADMIN, EventFilter(), follow=True)
     await anext(lines)
     waits = asyncio.gather(poll(), anext(lines), return_exceptions=True)
     await asyncio.sleep(0)

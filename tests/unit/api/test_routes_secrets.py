@@ -5,10 +5,9 @@ import json
 
 import pytest
 
-from strongroom.cluster.api import routes_metrics
-from strongroom.cluster.api.application import application
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Caller
+from tests.support.applications import unconnected_applications
 from tests.support.issuing import IssueCaller
 from tests.unit.api.lab import Answer, ApiLab, ask
 
@@ -181,10 +180,7 @@ async def test_readiness_is_a_status(lab: ApiLab, ready: tuple[bool, str], statu
 
 
 async def test_metrics_listener_takes_head_as_health_checks_send_it() -> None:
-    async def read() -> bytes:
-        return b"told"
-
-    app = application("metrics", routes_metrics.local_routes(read, lambda: (True, "")))
+    app = unconnected_applications()["metrics"]
     for path in ("/healthz", "/readyz", "/metrics"):
         assert (await ask(app, "HEAD", path)).status == 200
     assert (await ask(app, "POST", "/readyz")).headers["allow"] == "GET, HEAD"

@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 from strongroom.cluster.backup import creating
 from strongroom.cluster.backup.schedule import Schedule, ScheduledBackups, send
-from strongroom.cluster.control.operations.events import EventFilter, Events
+from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.manager.status import ClusterStatus
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.store.records import BackupStatus

@@ -6,11 +6,11 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from strongroom.cluster.control.operations.events import EventFilter, Events
 from strongroom.cluster.control.rules.receipts import receipts_response
 from strongroom.cluster.control.rules.responses import not_notified, tasks_response
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.dispatcher.health_notes import HealthNotes
+from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.service_specs import HealthDraft
 from strongroom.cluster.protocol.errors import NoQuorum

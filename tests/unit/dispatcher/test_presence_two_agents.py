@@ -2,8 +2,8 @@
 
 import pytest
 
-from strongroom.cluster.control.operations.events import EventFilter, Events
 from strongroom.cluster.dispatcher.presence import Presence
+from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import SessionExpired

@@ -11,8 +11,8 @@ import pytest
 
 from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.control.operations.contents import MAX_VALUE_BYTES
-from strongroom.cluster.control.operations.events import EventFilter, Events
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from strongroom.cluster.control.operations.events import Event
 from strongroom.cluster.control.operations.teams import TeamChange, Teams
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.features.events.operations import Event
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import (
     ClusterError,

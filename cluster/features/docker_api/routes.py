@@ -1,0 +1,68 @@
+"""The routes of Docker's API that have a meaning here, with one module for each noun.
+
+Each calls the operation that `/v1` calls, with its authorisation and audit. Clients put a version
+into the path, as in `/v1.41/secrets`, or none. What has no meaning answers 501 with the reason.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from fastapi import Request
+from starlette.responses import Response
+
+from strongroom.cluster.api.error_map import json_response
+from strongroom.cluster.api.router import Router
+from strongroom.cluster.features.docker_api.router import (
+    DockerRouter,
+)
+from strongroom.cluster.features.docker_api.routes_cluster import add_cluster
+from strongroom.cluster.features.docker_api.routes_contents import add_configs, add_secrets
+from strongroom.cluster.features.docker_api.routes_events import add_events
+from strongroom.cluster.features.docker_api.routes_nodes import NodeLookup, add_nodes
+from strongroom.cluster.features.docker_api.routes_services import add_services
+from strongroom.cluster.features.docker_api.routes_tasks import add_tasks
+from strongroom.cluster.features.events.operations import Events
+from strongroom.cluster.features.events.routes import event_places
+from strongroom.cluster.manager.feature_interfaces import ManagerParts
+
+PREFIXES: Final = ("", "/v1.{minor:int}")
+_CONTAINERS: Final = "Strongroom runs no containers; ask the Docker engine of the node"
+_ELSEWHERE: Final[Mapping[str, str]] = {
+    "services": "services get files and run nothing here; see `strongroom service --help`",
+    "swarm": "the cluster is managed with its own command; see `strongroom help`",
+}
+"""What to do instead of a call that has no meaning, by the first part of its path."""
+_INSPECTION: Final = re.compile(r"(containers|images|plugins)/.+/json|(networks|volumes)/[^/]+")
+"""`docker inspect` tries these before services and nodes, and goes on only after a 404."""
+
+
+def routes(prefix: str, parts: ManagerParts) -> Router:
+    """Return the routes below one of `PREFIXES`."""
+    cases, edge = parts.cases, parts.cases.edge
+    router = DockerRouter(edge, prefix)
+    add_cluster(router, edge, parts.status)
+    add_secrets(router, edge, cases.secrets)
+    add_configs(router, edge, cases.configs)
+    add_nodes(router, edge, NodeLookup(cases.nodes, cases.services, parts.status))
+    add_services(router, cases.requests, cases.services)
+    add_tasks(router, edge, cases.services)
+    places = parts.create_once(event_places)
+    add_events(router, edge, Events(cases.requests), places, cases.requests.clock)
+    return router
+
+
+def refusals(parts: ManagerParts) -> Router:
+    """Return the route for all other calls with a version, to be tried last."""
+    router = Router(in_schema=False)
+
+    async def refuse(request: Request, path: str) -> Response:
+        """Say why a call has no meaning here."""
+        parts.status.check(await parts.cases.edge.principal(request))
+        message = _ELSEWHERE.get(path.partition("/")[0], _CONTAINERS)
+        is_inspection = request.method == "GET" and _INSPECTION.fullmatch(path)
+        return json_response({"message": message}, 404 if is_inspection else 501)
+
+    methods = ["GET", "HEAD", "POST", "PUT", "DELETE"]
+    router.add_api_route("/v1.{minor:int}/{path:path}", refuse, methods=methods)
+    return router

@@ -1,0 +1,145 @@
+"""`docker events`: the cluster's events, from now on or within a time."""
+
+import asyncio
+import contextlib
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Callable,
+)
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+import msgspec
+from fastapi import Request
+
+from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.api.peer import caller_of
+from strongroom.cluster.control.callers import principal_of
+from strongroom.cluster.control.fair_slots import FairSlots
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.features.docker_api import shapes
+from strongroom.cluster.features.docker_api.filters import Filters
+from strongroom.cluster.features.docker_api.router import (
+    DockerRouter,
+)
+from strongroom.cluster.features.events.operations import EventFilter, Events
+from strongroom.cluster.features.events.routes import HeldStream
+from strongroom.cluster.protocol.api import docker as api
+from strongroom.cluster.protocol.api.events import EventLine
+from strongroom.cluster.protocol.errors import (
+    InvalidRequest,
+)
+from strongroom.cluster.system import Clock
+
+_OBJECTS: Final = ("secret", "config", "service", "node")
+
+
+def add_events(
+    router: DockerRouter, edge: Edge, events: Events, places: FairSlots, clock: Clock
+) -> None:
+    """Add the route of events."""
+
+    @router.events(api.docker_events)
+    async def follow_events(
+        request: Request, *, since: str = "", until: str = "", filters: str = ""
+    ) -> HeldStream:
+        principal = await edge.principal(request)
+        caller = caller_of(request.scope)
+        wanted = Filters(filters, ("type", "event", "scope", *_OBJECTS))
+        reading = _Reading(
+            events,
+            lambda: principal_of(caller, edge.store.view),
+            EventFilter.of(wanted.of("type"), wanted.of("event"), ()),
+            wanted,
+            _seconds(since),
+            _seconds(until),
+            clock,
+        )
+        busy = "too many event streams are open; close one first"
+        release_slot = places.acquire(principal, busy)
+        try:
+            lines = reading.lines(await reading.open())
+        except BaseException:
+            release_slot()
+            raise
+        return HeldStream(reading.encoded(lines), lines, release_slot, "application/json")
+
+
+@dataclass(frozen=True, slots=True)
+class _Reading:
+    """The events that one request wants. Without times, these are the ones from now on."""
+
+    events: Events
+    who: Callable[[], Principal]
+    wanted: EventFilter
+    filters: Filters
+    first_s: float | None
+    last_s: float | None
+    clock: Clock
+
+    @property
+    def _wants_past(self) -> bool:
+        return self.first_s is not None or self.last_s is not None
+
+    async def open(self) -> AsyncGenerator[EventLine, None]:
+        """Return the first lines. Raises the refusals that are to be the response's status."""
+        return await self.events.open(self.who, self.wanted, follow=not self._wants_past)
+
+    async def lines(
+        self, first: AsyncGenerator[EventLine, None]
+    ) -> AsyncGenerator[EventLine, None]:
+        """Yield the first lines and, if these were the past, all that come after it."""
+        reached = None
+        async with contextlib.aclosing(first):
+            async for line in first:
+                reached = line["revision"]
+                yield line
+        if self._is_over():
+            return
+        coming = await self.events.open(self.who, self.wanted, since=reached, follow=True)
+        async with contextlib.aclosing(coming):
+            while not self._is_over():
+                try:
+                    async with asyncio.timeout(self._left_s()):
+                        line = await anext(coming)
+                except (TimeoutError, StopAsyncIteration):
+                    return
+                yield line
+
+    async def encoded(self, lines: AsyncGenerator[EventLine, None]) -> AsyncIterator[bytes]:
+        """Yield the events as Docker's engine sends them, a line each."""
+        at_s = 0.0
+        async for line in lines:
+            if "type" not in line:
+                continue
+            if line["at"] is not None:  # else about the time of the one before
+                at_s = datetime.fromisoformat(line["at"]).timestamp()
+            if (self.first_s or 0.0) <= at_s <= (self.last_s or at_s) and self._is_wanted(line):
+                yield msgspec.json.encode(shapes.event(line, at_s)) + b"\n"
+
+    def _is_wanted(self, line: EventLine) -> bool:
+        """Return whether an event passes the filters that `Events` does not have."""
+        if not self.filters.matches("scope", "swarm"):
+            return False
+        kinds = [kind for kind in _OBJECTS if self.filters.of(kind)]
+        return not kinds or (
+            line["type"] in kinds
+            and bool(self.filters.select(line["type"], {line["id"]: line["name"]}))
+        )
+
+    def _left_s(self) -> float | None:
+        return None if self.last_s is None else self.last_s - self.clock.now_s()
+
+    def _is_over(self) -> bool:
+        left_s = self._left_s()
+        return left_s is not None and left_s <= 0
+
+
+def _seconds(text: str) -> float | None:
+    """Return a time in Unix seconds; None for no text."""
+    try:
+        return float(text) if text else None
+    except ValueError:
+        raise InvalidRequest("times are seconds since 1970") from None

@@ -1,0 +1,268 @@
+"""Shows secrets, configs, nodes, managers, services and tasks as Docker's engine does. Pure.
+
+Source: the Docker Engine API, version 1.47.
+"""
+
+import hashlib
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.features.docker_api.service_specs import SourceIds, show_spec
+from strongroom.cluster.protocol.api import docker as api
+from strongroom.cluster.protocol.api.checked import present
+from strongroom.cluster.protocol.api.configs import Config
+from strongroom.cluster.protocol.api.events import EventLine
+from strongroom.cluster.protocol.api.managers import Manager
+from strongroom.cluster.protocol.api.nodes import Node
+from strongroom.cluster.protocol.api.rollouts import Rollout
+from strongroom.cluster.protocol.api.secrets import Secret
+from strongroom.cluster.protocol.api.services import Service, Task
+from strongroom.cluster.protocol.api.status import Status
+from strongroom.cluster.protocol.ids import ID_SIZE, format_id
+
+_ENGINE: Final = "strongroom"
+_UPDATE_STATES: Final = {
+    "running": "updating",
+    "paused": "paused",
+    "failed": "paused",
+    "finished": "completed",
+    "rolling_back": "rollback_started",
+    "rolled_back": "rollback_completed",
+}
+
+
+def index(*parts: object) -> int:
+    """Return the number that an update must name: it differs after each change of these parts."""
+    digest = hashlib.sha256(msgspec.json.encode(parts, order="deterministic")).digest()
+    return int.from_bytes(digest[:6], "big")
+
+
+def content(metadata: Secret | Config) -> api.DockerContent:
+    """Return a secret, or the part of a config that is the same."""
+    return {
+        "ID": metadata["id"],
+        "Version": {"Index": index(metadata["labels"])},
+        "CreatedAt": metadata["created_at"],
+        "UpdatedAt": metadata["updated_at"],
+        "Spec": {"Name": metadata["name"], "Labels": metadata["labels"]},
+    }
+
+
+def config(metadata: Config, data: str | None = None) -> api.DockerContent:
+    """Return a config. `data`: its content in base64."""
+    found = content(metadata)
+    if data is not None:
+        found["Spec"]["Data"] = data
+    if metadata.get("template"):
+        found["Spec"]["Templating"] = {"Name": "golang"}
+    return found
+
+
+def node(response: Node) -> api.DockerNode:
+    """Return an agent's node, as a worker."""
+    spec: api.DockerNodeSpec = {
+        "Labels": response["labels"],
+        "Role": "worker",
+        "Availability": response["availability"],
+    }
+    return {
+        "ID": response["id"],
+        "Version": {"Index": index(response["labels"], response["availability"])},
+        "CreatedAt": response["created_at"],
+        "UpdatedAt": response["state_since"] or response["created_at"],
+        "Spec": spec,
+        "Description": _description(response["name"], response["agent_version"]),
+        "Status": {"State": response["state"], "Addr": _host(response["address"])},
+    }
+
+
+def manager(response: Manager, version: str) -> api.DockerNode:
+    """Return a manager, which runs no tasks."""
+    is_ready = response["state"] == "ready"
+    return {
+        "ID": response["id"],
+        "Version": {"Index": 1},  # nothing of it can be changed here
+        "CreatedAt": response["joined_at"],
+        "UpdatedAt": response["joined_at"],
+        "Spec": {"Labels": {}, "Role": "manager", "Availability": "drain"},
+        "Description": _description(response["name"], version if is_ready else ""),
+        "Status": {
+            "State": "ready" if is_ready else "down",
+            "Addr": _host(response["api_address"]),
+        },
+        "ManagerStatus": {
+            "Leader": response["leader"],
+            "Reachability": "reachable" if is_ready else "unreachable",
+            "Addr": response["api_address"],
+        },
+    }
+
+
+def node_of_task(response: Task) -> api.DockerNode:
+    """Return as much of a node as a task shows."""
+    return {
+        "ID": response["node_id"],
+        "Version": {"Index": 1},
+        "CreatedAt": None,
+        "UpdatedAt": None,
+        "Spec": {"Labels": {}, "Role": "worker", "Availability": ""},
+        "Description": _description(response["node"], ""),
+        "Status": {"State": response["node_state"], "Addr": ""},
+    }
+
+
+def service(response: Service, source_ids: SourceIds) -> api.DockerService:
+    """Return a service with its secrets and configs. It runs no image."""
+    found: api.DockerService = {
+        "ID": response["id"],
+        "Version": {"Index": response["spec_number"]},
+        "CreatedAt": response["created_at"],
+        "UpdatedAt": response["updated_at"],
+        "Spec": show_spec(response["name"], response["spec"], source_ids),
+        "Endpoint": {"Spec": {}},
+        "ServiceStatus": {
+            "RunningTasks": response["tasks_running"],
+            "DesiredTasks": response["tasks_desired"],
+            "CompletedTasks": 0,
+        },
+    }
+    if response["previous_spec"] is not None:
+        found["PreviousSpec"] = show_spec(response["name"], response["previous_spec"], source_ids)
+    return found
+
+
+def update_status(
+    rollout: Rollout, of_service: Service, tasks: Sequence[Task]
+) -> api.DockerUpdateStatus | None:
+    """Return the state of the rollout that gave a service its spec.
+
+    Docker's command stops waiting at `completed`, and fails at `paused`. A rollout can finish
+    before new tasks have their files: the result is then None, and the command watches the tasks.
+    """
+    state, message = _UPDATE_STATES.get(rollout["state"]), rollout["reason"]
+    waiting = of_service.get("waiting")
+    if waiting and state in {"updating", "completed"} and rollout["reached"] == rollout["total"]:
+        state, message = "paused", waiting  # else the command would wait for ever, without a reason
+    if state is None or (state == "completed" and not _has_converged(of_service, tasks)):
+        return None
+    return {
+        "State": state,
+        "StartedAt": rollout["started_at"],
+        "CompletedAt": rollout["finished_at"],
+        "Message": message or f"update {state.replace('_', ' ')}",
+    }
+
+
+def _has_converged(of_service: Service, tasks: Sequence[Task]) -> bool:
+    return len(tasks) == of_service["tasks_desired"] and all(
+        _task_state(one) == "running" and is_up_to_date(one, of_service) for one in tasks
+    )
+
+
+def is_up_to_date(response: Task, of_service: Service) -> bool:
+    """Return whether a task has no earlier spec than its service."""
+    return response["spec_number"] in {None, of_service["spec_number"]}
+
+
+def _task_state(response: Task) -> str:
+    if response["error"]:
+        return "failed"
+    if response["spec_number"] is None or response["node_state"] != "ready":
+        return "pending"
+    is_unproven = response["desired_state"] == "running" and response["health"] not in {
+        "",
+        "healthy",
+    }
+    return "starting" if is_unproven else response["desired_state"]
+
+
+def task(response: Task, of_service: Service, slot: int) -> api.DockerTask:
+    """Return the task of a service on a node; its files are its container."""
+    # Docker's command shows the first 12 characters, so these must differ between tasks.
+    digest = hashlib.sha256(f"{of_service['id']}.{response['node_id']}".encode()).digest()
+    unhealthy = response["health_detail"] if response["health"] == "unhealthy" else ""
+    return {
+        "ID": format_id(digest[:ID_SIZE]),
+        "Version": {"Index": response["spec_number"] or 0},
+        "CreatedAt": response["since"],
+        "UpdatedAt": response["since"],
+        "Labels": {},
+        "Spec": {"ContainerSpec": {"Image": ""}},
+        "ServiceID": of_service["id"],
+        "Slot": slot,
+        "NodeID": response["node_id"],
+        "Status": {
+            "Timestamp": response["since"],
+            "State": _task_state(response),
+            "Message": response["reason"],
+            "Err": response["error"] or unhealthy,
+            "ContainerStatus": {"ContainerID": ""},
+        },
+        "DesiredState": response["desired_state"],
+    }
+
+
+def event(line: EventLine, at_s: float) -> api.DockerEvent:
+    """Return an event."""
+    more = {key: str(value) for key, value in line["attributes"].items()}
+    return {
+        "Type": line["type"],
+        "Action": line["action"],
+        "Actor": {"ID": line["id"], "Attributes": {**more, "name": line["name"]}},
+        "scope": "swarm",
+        "time": int(at_s),
+        "timeNano": int(at_s * 1_000_000_000),
+    }
+
+
+def info(status: Status, version: str) -> api.DockerInfo:
+    """Return what clients ask before they act on a cluster: `status` as `/v1/status` has it."""
+    managers, cluster_id = status["managers"], present(status["cluster_id"], "cluster_id")
+    (own,) = [one for one in managers if one["name"] == status["manager"]]
+    return {
+        "ID": cluster_id,
+        "Name": status["manager"],
+        "ServerVersion": version,
+        "OSType": "linux",
+        "Swarm": {
+            "NodeID": own["id"],
+            "NodeAddr": _host(own["api_address"]),
+            "LocalNodeState": "active",
+            "ControlAvailable": True,
+            "Error": "",
+            "RemoteManagers": [
+                {"NodeID": one["id"], "Addr": one["api_address"]} for one in managers
+            ],
+            "Nodes": len(managers) + sum(present(status["nodes"], "nodes").values()),
+            "Managers": len(managers),
+            "Cluster": cluster(status),
+        },
+    }
+
+
+def cluster(status: Status) -> api.DockerCluster:
+    """Return the cluster. It is always locked: no manager opens its store without an unlock key."""
+    created_at = min(one["joined_at"] for one in status["managers"])
+    return {
+        "ID": present(status["cluster_id"], "cluster_id"),
+        "Version": {"Index": 1},
+        "CreatedAt": created_at,
+        "UpdatedAt": created_at,
+        "Spec": {"Name": "default", "Labels": {}, "EncryptionConfig": {"AutoLockManagers": True}},
+    }
+
+
+def _description(name: str, version: str) -> api.DockerNodeDescription:
+    return {
+        "Hostname": name,
+        "Platform": {"Architecture": "", "OS": "linux"},
+        "Resources": {},
+        "Engine": {"EngineVersion": f"{_ENGINE} {version}".strip() if version else ""},
+        "TLSInfo": {},
+    }
+
+
+def _host(address: str) -> str:
+    return address.rpartition(":")[0].strip("[]") or address

@@ -1,0 +1,88 @@
+"""`/v1/events`: streams events, one JSON object per line.
+
+A stream takes long to send, so a manager sends a limited number at the same time.
+"""
+
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from typing import Final
+
+from fastapi import Request
+
+from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.api.peer import caller_of
+from strongroom.cluster.api.router import Lines, Router, Stream
+from strongroom.cluster.control.callers import principal_of
+from strongroom.cluster.control.fair_slots import FairSlots
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.features.events.operations import EventFilter, Events
+from strongroom.cluster.manager.feature_interfaces import ManagerParts
+from strongroom.cluster.protocol.api import events as api
+
+STREAMS: Final = 32
+"""Open streams on one manager; each reads the engine's history separately."""
+STREAMS_PER_CALLER: Final = 4
+RESERVED_STREAMS: Final = 8
+"""Of them, reserved for admins."""
+
+
+def _stream_end(
+    source: AsyncGenerator[object, None], release_slot: Callable[[], None]
+) -> Callable[[], Awaitable[None]]:
+    """Return what a stream calls when it ends: it frees its slot and closes what it reads from."""
+
+    async def end() -> None:
+        release_slot()
+        await source.aclose()
+
+    return end
+
+
+class HeldStream(Stream):
+    """A streamed response that frees its slot when it ends, even if it never started."""
+
+    def __init__(
+        self,
+        content: AsyncIterator[bytes],
+        source: AsyncGenerator[object, None],
+        release_slot: Callable[[], None],
+        media_type: str,
+    ) -> None:
+        """`source`: what `content` reads from, closed at the end."""
+        super().__init__(content, media_type, _stream_end(source, release_slot))
+
+
+def event_places(_parts: ManagerParts) -> FairSlots:
+    """Return the places for the open streams of one manager, in any API."""
+    return FairSlots(STREAMS, RESERVED_STREAMS, STREAMS_PER_CALLER)
+
+
+def routes(edge: Edge, events: Events, places: FairSlots) -> Router:
+    """Return the route of events."""
+    router = Router(edge)
+
+    @router.stream(api.follow_events)
+    async def follow_events(
+        request: Request,
+        *,
+        follow: bool = False,
+        since: str | None = None,
+        type: Sequence[str] = (),  # noqa: A002  # the parameter's name in the API
+        action: Sequence[str] = (),
+        name: Sequence[str] = (),
+    ) -> Lines[api.EventLine]:
+        principal = await edge.principal(request)
+        wanted = EventFilter.of(type, action, name)
+        caller = caller_of(request.scope)
+
+        def who() -> Principal:
+            return principal_of(caller, edge.store.view)
+
+        release_slot = places.acquire(principal, "too many event streams are open; close one first")
+        try:
+            lines = await events.open(who, wanted, since=since, follow=follow)
+        except BaseException:
+            release_slot()
+            raise
+        return Lines(lines, "events.ended", _stream_end(lines, release_slot))
+
+    return router

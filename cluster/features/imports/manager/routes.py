@@ -1,0 +1,50 @@
+"""`/v1/imports`: stores values with marks, and compares marks."""
+
+from strongroom.cluster.api.edge import Edge, labels_of
+from strongroom.cluster.api.router import Router
+from strongroom.cluster.control.operations.secrets import NewSecret
+from strongroom.cluster.control.requests import RequestContext, Result
+from strongroom.cluster.control.rules.value_marks import checked_mark
+from strongroom.cluster.features.imports.manager.operations import Imports, NewVersion
+from strongroom.cluster.protocol.api import imports as api
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+
+def routes(edge: Edge, imports: Imports) -> Router:
+    """Return the routes of imports."""
+    router = Router(edge)
+
+    @router.write(api.import_secrets)
+    async def import_secrets(
+        context: RequestContext, *, body: api.MarkedSecrets
+    ) -> Result[api.SecretsImported]:
+        secrets = [
+            NewSecret.checked(
+                one.name,
+                labels_of(one.labels),
+                SecretBytes(one.value),
+                confine=one.confine,
+                mark=checked_mark(one.mark),
+            )
+            for one in body.secrets
+        ]
+        return await imports.create(context, secrets)
+
+    @router.write(api.import_versions)
+    async def import_versions(
+        context: RequestContext, *, body: api.MarkedValues
+    ) -> Result[api.VersionsImported]:
+        versions = [
+            NewVersion(one.name, SecretBytes(one.value), checked_mark(one.mark))
+            for one in body.secrets
+        ]
+        return await imports.rotate(context, versions)
+
+    @router.write(api.compare_marks)
+    async def compare_marks(
+        context: RequestContext, *, body: api.MarkedNames
+    ) -> Result[api.MarksCompared]:
+        marks = [(one.name, checked_mark(one.mark)) for one in body.secrets]
+        return await imports.compare(context, marks)
+
+    return router

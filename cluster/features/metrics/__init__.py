@@ -1,0 +1,1 @@
+"""A manager's `/metrics` in Prometheus' format. It needs no other feature."""

@@ -1,0 +1,157 @@
+"""A manager's counters and histograms, and the output in Prometheus' text format.
+
+Gauges are read from the manager's state at each scrape and passed to `render`. Labels are route
+templates, states or kinds, never text from a client and never names, because names are sealed data.
+Reference: docs/reference/metrics.md.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessCollector
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.registry import Collector
+
+from strongroom.cluster.api.request_log import RequestCounters
+
+CONTENT_TYPE: Final = CONTENT_TYPE_LATEST
+METHODS: Final = frozenset({"GET", "POST", "PUT", "PATCH", "DELETE"})
+_REQUEST_S: Final = (0.002, 0.005, 0.01, 0.025, 0.1, 0.5, 2.5, 10.0)
+_ENGINE_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 2.5, 10.0)
+_DELIVERY_S: Final = (0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0, 300.0)
+_OPERATIONS: Final = (2, 4, 8, 16, 32, 64, 128)
+
+
+@dataclass(frozen=True, slots=True)
+class Gauge:
+    """A gauge and its help text, with one number for each value of its label.
+
+    Without a label, `values` has the single key "".
+    """
+
+    name: str
+    help: str
+    values: Mapping[str, float]
+    label: str = ""
+
+
+class Metrics(RequestCounters):
+    """The counters and histograms of one process; counting takes a few microseconds."""
+
+    def __init__(self) -> None:
+        self._registry = CollectorRegistry()
+        ProcessCollector(registry=self._registry)
+        self._requests = Counter(
+            "strongroom_requests",
+            "HTTP requests answered, by the route's template.",
+            ("listener", "method", "route", "status"),
+            registry=self._registry,
+        )
+        self._request_s = Histogram(
+            "strongroom_request_seconds",
+            "Time to answer a request.",
+            ("listener", "method", "route"),
+            buckets=_REQUEST_S,
+            registry=self._registry,
+        )
+        # Cached because the lookup by labels costs more than the counting. The cache stays small:
+        # there are few templates and statuses.
+        self._answered: dict[tuple[str, str, str, int], tuple[Counter, Histogram]] = {}
+        self._refused = Counter(
+            "strongroom_refused",
+            "Connections and requests refused before any work, by reason.",
+            ("listener", "reason"),
+            registry=self._registry,
+        )
+        self._transaction_s = Histogram(
+            "strongroom_engine_transaction_seconds",
+            "Time of an engine transaction; refused: a compare failed.",
+            ("outcome",),
+            buckets=_ENGINE_S,
+            registry=self._registry,
+        )
+        self._operations = Histogram(
+            "strongroom_engine_transaction_operations",
+            "Operations in one transaction.",
+            buckets=_OPERATIONS,
+            registry=self._registry,
+        )
+        self._barrier_s = Histogram(
+            "strongroom_engine_barrier_seconds",
+            "Time of a barrier (a read by quorum); outcome: done, failed.",
+            ("outcome",),
+            buckets=_ENGINE_S,
+            registry=self._registry,
+        )
+        self._deliveries = Counter(
+            "strongroom_deliveries",
+            "Versions that this manager issued to a node for a service.",
+            registry=self._registry,
+        )
+        self._delivery_s = Histogram(
+            "strongroom_delivery_seconds",
+            "Time from a receipt of this manager to the agent's acknowledgement.",
+            buckets=_DELIVERY_S,
+            registry=self._registry,
+        )
+
+    def request(self, listener: str, method: str, route: str, status: int, took_s: float) -> None:
+        """Count an answered request; `route` is a template, or empty where no route matched."""
+        known = method if method in METHODS and route else "other"
+        key = (listener, known, route, status)
+        counted = self._answered.get(key)
+        if counted is None:
+            counted = self._answered[key] = (
+                self._requests.labels(listener, known, route, str(status)),
+                self._request_s.labels(listener, known, route),
+            )
+        counted[0].inc()
+        counted[1].observe(took_s)
+
+    def refusing(self, listener: str, reasons: Iterable[str]) -> Callable[[str], None]:
+        """Return a function that counts refusals of one listener, by reason.
+
+        Creates a counter for each of `reasons`, so that all are visible from the start, at 0.
+        """
+        by_reason = {reason: self._refused.labels(listener, reason) for reason in reasons}
+        return lambda reason: by_reason[reason].inc()
+
+    def transaction(self, outcome: str, operations: int, took_s: float) -> None:
+        """Count an engine transaction."""
+        self._transaction_s.labels(outcome).observe(took_s)
+        self._operations.observe(operations)
+
+    def barrier(self, outcome: str, took_s: float) -> None:
+        """Count a barrier."""
+        self._barrier_s.labels(outcome).observe(took_s)
+
+    def delivered(self) -> None:
+        """Count a receipt that this manager recorded."""
+        self._deliveries.inc()
+
+    def acknowledged(self, took_s: float) -> None:
+        """Count the acknowledgement of a receipt that this manager recorded."""
+        self._delivery_s.observe(max(0.0, took_s))
+
+    def render(self, gauges: Iterable[Gauge] = ()) -> bytes:
+        """Return all metrics as text."""
+        current = CollectorRegistry()
+        current.register(_GaugeCollector(tuple(gauges)))
+        return generate_latest(self._registry) + generate_latest(current)
+
+
+class _GaugeCollector(Collector):
+    """Passes gauges to the Prometheus library."""
+
+    def __init__(self, gauges: tuple[Gauge, ...]) -> None:
+        self._gauges = gauges
+
+    def collect(self) -> Iterable[Metric]:
+        for gauge in self._gauges:
+            labels = (gauge.label,) if gauge.label else ()
+            family = GaugeMetricFamily(gauge.name, gauge.help, labels=labels)
+            for value, reading in gauge.values.items():
+                family.add_metric((value,) if gauge.label else (), reading)
+            yield family

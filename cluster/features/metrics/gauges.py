@@ -1,0 +1,311 @@
+"""The gauges of a manager, which are read from its state at each scrape.
+
+Counters and histograms are in `counters.py`, thresholds in the alert rules
+(docs/how-to/alerts). No label contains a name, because names are sealed data; node ids are random.
+"""
+
+import asyncio
+import heapq
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from strongroom.cluster.control.issuing import authority_ends
+from strongroom.cluster.control.operations.upgrade import live_managers
+from strongroom.cluster.control.requests import Refusals
+from strongroom.cluster.control.rules.receipts import must_rotate
+from strongroom.cluster.control.rules.responses import failing_rotations, not_notified
+from strongroom.cluster.dispatcher.presence import Presence
+from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.features.metrics.counters import Gauge, Metrics
+from strongroom.cluster.manager.duties import DUTY, Writability
+from strongroom.cluster.protocol.admin import State
+from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
+from strongroom.cluster.protocol.ids import ManagerId, NodeId
+from strongroom.cluster.store.records import Kind, ManagerState, NodeState, ReceiptRecord
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.start_check import checkpoint_of
+from strongroom.cluster.store.view import ViewChange
+from strongroom.cluster.system import Clock
+
+ENGINE_S: Final = 2.0
+"""How long a scrape waits for the engine; after that, the engine's gauges are omitted."""
+SLOW_S: Final = 30.0
+"""Gauges that read every secret are computed at most this often."""
+NODES: Final = 100
+"""The highest number of nodes with gauges of their own, which limits the number of time series."""
+
+
+@dataclass(slots=True)
+class OpenReceipts:
+    """One node's unacknowledged receipts."""
+
+    receipts: int
+    oldest_at: float
+    """When the oldest one was issued, in Unix seconds."""
+
+
+@dataclass(slots=True)
+class Receipts:
+    """Tracks unacknowledged receipts, and counts the deliveries of this manager."""
+
+    store: SealedStore
+    manager_id: ManagerId
+    metrics: Metrics
+    _waiting: dict[str, tuple[NodeId, float]] = field(default_factory=dict)
+
+    def follow(self) -> None:
+        """Read the existing receipts, and subscribe to changes."""
+        for stored in self.store.view.receipts.intact():
+            self._note(stored.record.id, stored.record)
+        self.store.view.subscribe(self._on_change)
+
+    def unacknowledged(self) -> dict[NodeId, OpenReceipts]:
+        """Return the nodes with unacknowledged receipts, without evicted nodes."""
+        found: dict[NodeId, OpenReceipts] = {}
+        for node_id, issued_at in self._waiting.values():
+            one = found.get(node_id)
+            if one is None:
+                found[node_id] = OpenReceipts(1, issued_at)
+            else:
+                one.receipts += 1
+                one.oldest_at = min(one.oldest_at, issued_at)
+        nodes = self.store.view.nodes
+        return {
+            node_id: one
+            for node_id, one in found.items()
+            if (node := nodes.get(node_id)) is not None and node.record.revoked_at is None
+        }
+
+    def _on_change(self, change: ViewChange) -> None:
+        for kind, record_id, before, after in change.changed:
+            if kind is not Kind.RECEIPT:
+                continue
+            self._note(record_id, after if isinstance(after, ReceiptRecord) else None)
+            if isinstance(after, ReceiptRecord) and after.issued_by == self.manager_id:
+                self._count(before if isinstance(before, ReceiptRecord) else None, after)
+
+    def _note(self, record_id: str, record: ReceiptRecord | None) -> None:
+        if record is None or record.acked_at is not None or record.dropped_at is not None:
+            self._waiting.pop(record_id, None)
+        else:
+            self._waiting[record_id] = record.node_id, record.issued_at
+
+    def _count(self, before: ReceiptRecord | None, after: ReceiptRecord) -> None:
+        if before is None or before.issued_at != after.issued_at:
+            self.metrics.delivered()
+        if after.acked_at is not None and (before is None or before.acked_at is None):
+            self.metrics.acknowledged(after.acked_at - after.issued_at)
+
+
+@dataclass(slots=True)
+class Gauges:
+    """The gauges of an unlocked manager."""
+
+    store: SealedStore
+    engine: Engine
+    presence: Presence
+    refusals: Refusals
+    writability: Writability
+    receipts: Receipts
+    clock: Clock
+    certificate_end_s: Callable[[], float]
+    """When this manager's own certificate expires, in Unix seconds."""
+    audit_links: Callable[[], int]
+    """The number of audit links since the checkpoint, which the holder of the duties counts."""
+    _slow: tuple[float, tuple[Gauge, ...]] | None = None
+
+    async def read(self) -> list[Gauge]:
+        """Return all gauges; without those of the engine if it does not answer, and those that
+        need a damaged record."""
+        gauges = list(self._own())
+        groups = (
+            self._members, self._deliveries, self._certificates, self._audit, self._backups,
+            self._of_secrets,
+        )  # fmt: skip
+        for read_group in groups:
+            with suppress(IntegrityError):
+                gauges += tuple(read_group())
+        return gauges + await self._engine()
+
+    def _own(self) -> Iterator[Gauge]:
+        yield _one("writable", "Whether a record can be written.", not self.writability.reason)
+        faults = len({fault.kind for fault in self.store.view.faults})
+        yield _one("integrity_faults", "Kinds of records that failed their check.", faults)
+        yield _one("sessions", "Agents connected to this manager.", self.presence.connected())
+        yield _one("refusals_waiting", "Refusals not yet in the audit.", self.refusals.waiting())
+
+    def _members(self) -> Iterator[Gauge]:
+        view = self.store.view
+        states = Counter(
+            (status.record.state if status else NodeState.UNKNOWN).value
+            for node in view.nodes.values()
+            if node.record.revoked_at is None
+            for status in [view.node_statuses.get(node.record.id)]
+        )
+        nodes = {state.value: float(states[state.value]) for state in NodeState}
+        yield Gauge("strongroom_nodes", "Nodes by state, without evicted ones.", nodes, "state")
+        yield _one("services", "Services.", len(view.services))
+        rollouts = Counter(
+            one.record.state.value
+            for one in view.rollouts.values()
+            if one.record.finished_at is None
+        )
+        known = {state: float(rollouts[state]) for state in ("running", "paused", "rolling_back")}
+        yield Gauge("strongroom_rollouts_open", "Unfinished rollouts by state.", known, "state")
+
+    def _deliveries(self) -> Iterator[Gauge]:
+        self.store.view.receipts.check()
+        behind = self.receipts.unacknowledged()
+        now_s = self.clock.now_s()
+        receipts = sum(one.receipts for one in behind.values())
+        oldest_at = min((one.oldest_at for one in behind.values()), default=now_s)
+        yield _one("receipts_unacknowledged", "Issued versions without acknowledgement.", receipts)
+        yield _one("nodes_behind", "Nodes with unacknowledged versions.", len(behind))
+        yield _one(
+            "receipt_oldest_seconds",
+            "Age of the oldest unacknowledged version.",
+            max(0.0, now_s - oldest_at),
+        )
+        # Sorted by age, as the alert is, so that a node that triggers it is always included.
+        shown = heapq.nsmallest(NODES, behind.items(), key=lambda one: (one[1].oldest_at, one[0]))
+        yield Gauge(
+            "strongroom_node_receipts_unacknowledged",
+            f"Issued versions without acknowledgement, for the {NODES} nodes behind for longest.",
+            {node_id: float(one.receipts) for node_id, one in shown},
+            "node",
+        )
+        yield Gauge(
+            "strongroom_node_receipt_oldest_seconds",
+            f"Age of the oldest unacknowledged version, for the {NODES} nodes behind for longest.",
+            {node_id: max(0.0, now_s - one.oldest_at) for node_id, one in shown},
+            "node",
+        )
+
+    def _certificates(self) -> Iterator[Gauge]:
+        """Yield the shortest remaining validity for each kind of owner. Of the nodes, only
+        connected ones count: `strongroom_nodes` reports the others as down."""
+        view, now_s = self.store.view, self.clock.now_s()
+        ends: dict[str, list[float]] = {
+            "manager": [self.certificate_end_s()],
+            "node": [
+                node.record.not_after
+                for node in view.nodes.values()
+                if node.record.revoked_at is None
+                and (status := view.node_statuses.get(node.record.id)) is not None
+                and status.record.state is NodeState.READY
+            ],
+            "operator": [
+                one.record.not_after
+                for one in view.operators.values()
+                # Who signs on gets a new one each day.
+                if one.record.removed_at is None and one.record.serials and not one.record.person
+            ],
+            "authority": [ends.timestamp() for _role, ends in authority_ends(view)],
+        }
+        left = {whose: min(moments) - now_s for whose, moments in ends.items() if moments}
+        yield Gauge(
+            "strongroom_certificate_seconds_left",
+            "Time until the first certificate expires: this manager's, a connected node's, an "
+            "operator's, an authority's.",
+            left,
+            "whose",
+        )
+
+    def _audit(self) -> Iterator[Gauge]:
+        yield _one("audit_chains", "Audit chains in the store.", len(self.store.view.audit_streams))
+        checkpoint = checkpoint_of(self.store)
+        if checkpoint is not None:
+            yield _one(
+                "audit_checkpoint_timestamp_seconds", "Time of the last export.", checkpoint.at
+            )
+
+    def _backups(self) -> Iterator[Gauge]:
+        """Yield the gauges of scheduled backups, the same from every manager."""
+        found = [
+            one.record.backup
+            for one in self.store.view.managers.values()
+            if one.record.state is ManagerState.ACTIVE and one.record.backup is not None
+        ]
+        overdue = sum(one.is_overdue(self.clock.now_s()) for one in found)
+        yield _one("backups_overdue", "Managers whose last scheduled backup is too old.", overdue)
+        if found:
+            newest = max(one.good_at for one in found)
+            yield _one("backup_timestamp_seconds", "Time of the last scheduled backup.", newest)
+
+    def _of_secrets(self) -> tuple[Gauge, ...]:
+        now_s = self.clock.monotonic_s()
+        if self._slow is None or now_s - self._slow[0] >= SLOW_S:
+            self._slow = now_s, tuple(self._slowly())
+        return self._slow[1]
+
+    def _slowly(self) -> Iterator[Gauge]:
+        view = self.store.view
+        yield _one("secrets", "Secrets.", len(view.secrets))
+        exposed = sum(bool(must_rotate(stored.record)) for stored in view.secrets.values())
+        yield _one("secrets_exposed", "Secrets to rotate after an eviction or a theft.", exposed)
+        yield _one(
+            "on_change_failing",
+            "Tasks whose programs were not notified of new files.",
+            not_notified(view),
+        )
+        failing = failing_rotations(view)
+        yield _one("rotations_failing", "Secrets whose scheduled rotation fails.", failing)
+
+    async def _engine(self) -> list[Gauge]:
+        try:
+            async with asyncio.timeout(ENGINE_S):
+                status = await self.engine.status()
+                holders = await self.engine.holders()
+        except (ClusterError, TimeoutError):
+            return [_one("engine_up", "Whether the engine answers.", 0)]
+        own = self.presence.manager_id
+        alive = live_managers(holders)
+        active = [
+            one.record.id
+            for one in self.store.view.managers.intact()
+            if one.record.state is ManagerState.ACTIVE
+        ]
+        up = len([manager_id for manager_id in active if manager_id in alive])
+        holds = holders.get(DUTY) == own
+        links = _one(
+            "audit_links",
+            "Audit links since the last trim; only from the holder of the duties.",
+            self.audit_links(),
+        )
+        return [
+            *([links] if holds else []),
+            _one("engine_up", "Whether the engine answers.", 1),
+            _one("engine_has_leader", "Whether the engine has a leader.", bool(status.leader)),
+            _one("engine_size_bytes", "Size of the engine's data.", status.size_bytes),
+            _one("engine_quota_bytes", "Limit of that size; 0: no limit.", status.quota_bytes),
+            _one("engine_alarms", "The engine's active alarms.", len(status.alarms)),
+            _one("engine_revision", "The engine's revision.", status.revision),
+            _one("duty_holder", "Whether this manager holds the duties.", holds),
+            _one("duty_held", "Whether any manager holds the duties.", DUTY in holders),
+            Gauge(
+                "strongroom_managers",
+                "The cluster's managers: ready, or down (or locked).",
+                {"ready": float(up), "down": float(len(active) - up)},
+                "state",
+            ),
+        ]
+
+
+def state_gauges(state: State, *, ready: bool) -> list[Gauge]:
+    """Return the gauges that a manager always has, also while it is locked."""
+    return [
+        Gauge(
+            "strongroom_manager_state",
+            "State of this manager: 1 for the current one, 0 for the others.",
+            {one.value: float(one is state) for one in State},
+            "state",
+        ),
+        _one("ready", "Result of /readyz.", ready),
+    ]
+
+
+def _one(name: str, help_text: str, value: float) -> Gauge:
+    return Gauge(f"strongroom_{name}", help_text, {"": float(value)})

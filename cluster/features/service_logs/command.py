@@ -1,0 +1,178 @@
+"""`strongroom service logs`: shows the recent output of a service.
+
+The command asks the manager that has the session of each node, and remembers which lines were
+shown. Output passes through `printable`, so that it cannot send control sequences to the terminal.
+"""
+
+import argparse
+import json
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Iterator
+from typing import Final
+
+from strongroom.cluster.cli.arguments import (
+    Verbs,
+    add_connection,
+    count,
+)
+from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.output import (
+    ExitCode,
+    cell,
+    say,
+    warn,
+)
+from strongroom.cluster.protocol.api import services as api
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    PermissionDenied,
+    TooManyRequests,
+    Unavailable,
+)
+from strongroom.cluster.protocol.printable import printable
+
+TAIL: Final = 100
+MAX_LINES: Final = 1_000
+POLL_S: Final = 1.0
+"""The time between two requests of `--follow`."""
+GIVE_UP_S: Final = 60.0
+
+
+def add_verbs(verbs: Verbs) -> None:
+    """Add `service logs`."""
+    verb = verbs.add_parser(
+        "logs",
+        help="show the recent output of a service",
+        description="The service must run under `strongroom-agent exec`, and must have been "
+        "created or updated with --logs. Nodes hold the lines in memory only, and "
+        "only while the service's programs run.",
+    )
+    verb.add_argument("name", metavar="NAME", help="the service's name")
+    verb.add_argument(
+        "-f", "--follow", action="store_true", help="keep running and print new lines"
+    )
+    verb.add_argument(
+        "-n",
+        "--tail",
+        type=_tail,
+        default=TAIL,
+        metavar="N",
+        help=f"number of past lines from each node, at most {MAX_LINES} (default: {TAIL})",
+    )
+    verb.add_argument(
+        "-t", "--timestamps", action="store_true", help="show each line's time, by the node's clock"
+    )
+    verb.add_argument(
+        "--node",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="only lines from this node; repeatable",
+    )
+    add_connection(verb)
+    verb.set_defaults(run=_logs)
+
+
+def _tail(text: str) -> int:
+    number = count(text)
+    if number > MAX_LINES:
+        raise argparse.ArgumentTypeError(f"takes at most {MAX_LINES} lines")
+    return number
+
+
+def _logs(args: Namespace) -> int:
+    log = _Log(args)
+    for line in log.followed() if args.follow else log.poll():
+        _show(args, line)
+    return ExitCode.DONE
+
+
+class _Log:
+    """Reads a service's output, and remembers what was shown."""
+
+    def __init__(self, args: Namespace) -> None:
+        self._args = args
+        self._cursors: dict[str, float] = {}
+        self._complained: dict[str, str] = {}
+
+    def followed(self) -> Iterator[api.LogLine]:
+        """Yield lines without end; keep trying if managers fail or are busy."""
+        lost_at: float | None = None
+        while True:
+            connection = connect(self._args)
+            try:
+                yield from self.poll(connection)
+                lost_at = None
+            except TooManyRequests:
+                lost_at = None
+            except (Unavailable, TimeoutError):
+                now_s = connection.clock.monotonic_s()
+                lost_at = now_s if lost_at is None else lost_at
+                if not self._cursors or now_s - lost_at >= GIVE_UP_S:
+                    raise
+            time.sleep(POLL_S)
+
+    def poll(self, connection: Connection | None = None) -> Iterator[api.LogLine]:
+        """Yield the new lines of every node that can be reached."""
+        connection = connection or connect(self._args)
+        response = connection.send(self._request())
+        lines = self._take_lines(response)
+        for address, nodes in sorted(_elsewhere(response).items()):
+            if not address:
+                self._complain(nodes, "it is not connected to any manager")
+                continue
+            try:
+                lines += self._take_lines(connection.send_to((address,), self._request()))
+            except PermissionDenied:
+                raise
+            except (ClusterError, TimeoutError) as error:
+                self._complain(nodes, f"its manager at {address} does not answer: {error}")
+        yield from sorted(lines, key=lambda line: str(line.get("at")))
+
+    def _request(self) -> ApiRequest[api.Logs]:
+        return api.read_logs(
+            self._args.name,
+            tail=MAX_LINES if self._cursors else self._args.tail,
+            after=[f"{node}:{cursor!r}" for node, cursor in self._cursors.items()],
+            node=self._args.node,
+        )
+
+    def _take_lines(self, response: api.Logs) -> list[api.LogLine]:
+        self._cursors |= {node: float(cursor) for node, cursor in response["cursors"].items()}
+        for one in response["silent"]:
+            self._complain([cell(one.get("node"))], cell(one.get("reason")))
+        return response["lines"]
+
+    def _complain(self, nodes: list[str], reason: str) -> None:
+        """Warn once that a node's output is missing, with the reason."""
+        for node in nodes:
+            if self._complained.get(node) != reason:
+                self._complained[node] = reason
+                warn(f"no output from {node}: {reason}")
+
+
+def _elsewhere(response: api.Logs) -> dict[str, list[str]]:
+    """Return the nodes whose sessions other managers have, by the manager's address."""
+    found: dict[str, list[str]] = {}
+    for one in response["elsewhere"]:
+        found.setdefault(one.get("manager") or "", []).append(cell(one.get("node")))
+    return found
+
+
+def _show(args: Namespace, line: api.LogLine) -> None:
+    if args.format == "json":
+        say(json.dumps(line))
+        return
+    text = printable(str(line.get("text")))
+    at = f"{cell(line.get('at'))} " if args.timestamps else ""
+    labelled = f"{at}{args.name}@{cell(line.get('node'))} | {text}"
+    if args.quiet:
+        labelled = text
+    if line.get("stream") == "stderr":
+        sys.stderr.write(f"{printable(labelled)}\n")
+        sys.stderr.flush()
+    else:
+        say(labelled)

@@ -1,0 +1,199 @@
+"""Gives a certificate to a person who signed on, at a provider or at a directory.
+
+The certificate lasts for hours and is not renewed: who is removed at the provider loses access with
+it. The transaction requires the settings with which the person was checked. Source: ADR 0025.
+"""
+
+import hmac
+from collections.abc import Collection
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from strongroom.cluster.control.callers import anonymous, teams_of
+from strongroom.cluster.control.issuing import Issuer, Request, enrolment_reply
+from strongroom.cluster.control.operations.contents import check_name_free
+from strongroom.cluster.control.operations.enrolment import REPLY_KEPT, same_join
+from strongroom.cluster.control.policy import Action, Resource
+from strongroom.cluster.control.requests import Decision, Requests
+from strongroom.cluster.control.rules.leftovers import choose_creator
+from strongroom.cluster.features.sign_on.identity import SignedOn, choose_name, find_operator
+from strongroom.cluster.protocol.api import sign_on as api
+from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
+from strongroom.cluster.protocol.ids import TokenId
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import (
+    SIGN_ON_ID,
+    WAITING_SIGN_ON_ID,
+    Kind,
+    NameRecord,
+    OperatorRecord,
+    OperatorRole,
+    PendingJoin,
+    SignOnRecord,
+    TakenIdToken,
+    name_id,
+)
+from strongroom.cluster.store.steps import Create, Replace, Require, Step
+from strongroom.cluster.store.view import Stored, View
+from strongroom.cluster.system import iso_time
+
+MACHINES: Final = 8
+"""On how many machines a person may be signed on; each has a key and a certificate."""
+MOST_TAKEN: Final = 32
+"""How often a person may sign on while the first of the proofs would still be valid."""
+_NONE: Final = (
+    "no identity provider is connected; an admin connects one with `strongroom sign-on set`, or "
+    "adds an operator with `strongroom operator add`"
+)
+_WAITING: Final = (
+    "sign-on is suspended since a restore or recovery; an admin admits it with `strongroom backup "
+    "rights admit sign-on`"
+)
+
+
+class Admission:
+    """Turns people who signed on into operators."""
+
+    def __init__(self, requests: Requests, issuer: Issuer) -> None:
+        self._requests = requests
+        self._issuer = issuer
+
+    async def certify(
+        self, sign_on: Stored[SignOnRecord], who: SignedOn, request: Request, peer_ip: str
+    ) -> api.LoginEnrolment:
+        """Give a certificate to a person who was checked with the settings `sign_on`.
+
+        A repeated request gets the same reply. Raises PermissionDenied with the reason, which the
+        audit has too.
+        """
+
+        def decide(view: View) -> Decision[api.LoginEnrolment]:
+            if get_sign_on(view).record != sign_on.record:
+                raise Conflict(
+                    "the provider was replaced just now; run `strongroom operator login`"
+                )
+            check_requirements(sign_on.record, who)
+            return self._decide(view, sign_on, who, request)
+
+        resource = Resource(Kind.OPERATOR.value, _name_for_audit(self._requests.store.view, who))
+        return await self._requests.admit(
+            anonymous(peer_ip), Action.OPERATOR_LOGIN, resource, decide, explained=True
+        )
+
+    def _decide(
+        self, view: View, sign_on: Stored[SignOnRecord], who: SignedOn, request: Request
+    ) -> Decision[api.LoginEnrolment]:
+        now = self._requests.clock.now()
+        before = find_operator(view, who)
+        token_id = TokenId(who.digest)
+        if before is None:
+            operator = OperatorRecord(
+                id=choose_name(view, who),
+                role=OperatorRole.MEMBER,
+                created_at=now.timestamp(),
+                created_by=choose_creator(view, sign_on.record.created_by, "sign-on"),
+            )
+        else:
+            operator, earlier = before.record, before.record.enrolment
+            if earlier is not None and same_join(earlier, token_id, request, now):
+                return Decision((), msgspec.json.decode(earlier.reply))
+        operator = replace(
+            operator,
+            role=choose_role(sign_on.record, who.groups),
+            groups=who.groups,
+            person=who.person,
+            claim=who.claim if view.format >= FORMAT_3 else None,
+            taken=_take_proof(operator, who, now.timestamp()),
+            # A hand-over ends the logins at the former provider.
+            serials=operator.serials if operator.person == who.person else (),
+        )
+        issued = self._issuer.operator(view, operator.id, request, sign_on.record.ttl_s)
+        reply: api.LoginEnrolment = {
+            "name": operator.id,
+            "role": operator.role.value,
+            "groups": list(operator.groups),
+            "teams": [team.record.id for team in teams_of(view, operator)],
+            "warning": "",
+            "expires_at": iso_time(issued.not_after_s),
+            **enrolment_reply(view, issued.chain),
+        }
+        after = replace(
+            operator,
+            serials=(issued.serial, *operator.serials)[:MACHINES],
+            not_after=issued.not_after_s,
+            renewed_in=issued.renewed_in,
+            enrolment=PendingJoin(
+                token_id=token_id,
+                public_key_digest=request.digest,
+                reply=msgspec.json.encode(reply),
+                expires_at=(now + REPLY_KEPT).timestamp(),
+            ),
+        )
+        steps: list[Step] = [Require(sign_on), Require(issued.signer)]
+        if before is None:
+            check_name_free(view, Kind.OPERATOR, after.id)
+            name = NameRecord(id=name_id(Kind.OPERATOR, after.id), owner=after.id)
+            steps += [Create(after), Create(name)]
+        else:
+            steps.append(Replace(before, after))
+        return Decision(steps, reply)
+
+
+def get_sign_on(view: View) -> Stored[SignOnRecord]:
+    """Return the settings that are in force. Raises NotFound."""
+    stored = view.sign_on.get(SIGN_ON_ID)
+    if stored is None:
+        raise NotFound(_WAITING if WAITING_SIGN_ON_ID in view.sign_on else _NONE)
+    return stored
+
+
+def choose_role(sign_on: SignOnRecord, groups: Collection[str]) -> OperatorRole:
+    """Return the role of a person with these groups."""
+    is_admin = bool(sign_on.admin_group) and sign_on.admin_group in groups
+    return OperatorRole.ADMIN if is_admin else OperatorRole.MEMBER
+
+
+def has_required_group(sign_on: SignOnRecord, groups: Collection[str]) -> bool:
+    """Return whether a person with these groups may sign on. The admin group always may."""
+    allowed = sign_on.required_groups
+    return not allowed or any(group in groups for group in (*allowed, sign_on.admin_group))
+
+
+def check_requirements(sign_on: SignOnRecord, who: SignedOn) -> None:
+    """Refuse a person who lacks a required group or domain."""
+    if not has_required_group(sign_on, who.groups):
+        raise PermissionDenied(
+            "you are in none of the groups that this cluster requires; ask to be added to "
+            + " or ".join(sign_on.required_groups)
+        )
+    if sign_on.required_domains and who.domain not in sign_on.required_domains:
+        raise PermissionDenied(
+            "you have no verified email address in a domain that this cluster requires; sign on "
+            "with an account of " + " or ".join(sign_on.required_domains)
+        )
+
+
+def _name_for_audit(view: View, who: SignedOn) -> str:
+    """Return the person's own operator, and not another one to whose name their claim shortens."""
+    try:
+        found = find_operator(view, who)
+    except PermissionDenied:
+        known = (
+            one.record.id for one in view.operators.values() if one.record.person == who.person
+        )
+        return next(known, who.name)
+    return choose_name(view, who) if found is None else found.record.id
+
+
+def _take_proof(operator: OperatorRecord, who: SignedOn, now_s: float) -> tuple[TakenIdToken, ...]:
+    """Return the proofs that cannot be used again, with this one."""
+    taken = tuple(one for one in operator.taken if now_s < one.until)
+    if any(hmac.compare_digest(one.digest, who.digest) for one in taken):
+        raise PermissionDenied(
+            "the proof of this sign-on was used before; run `strongroom operator login` again"
+        )
+    if len(taken) >= MOST_TAKEN:
+        raise PermissionDenied("this person signs on too often; try again in ten minutes")
+    return (*taken, TakenIdToken(who.digest, who.until_s))

@@ -1,0 +1,176 @@
+"""What a change of the sign-on settings means for the operators who signed on before. Pure."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from strongroom.cluster.control.requests import Decision
+from strongroom.cluster.features.sign_on.admission import choose_role, get_sign_on
+from strongroom.cluster.features.sign_on.identity import ANY_SUBJECT
+from strongroom.cluster.protocol.api.sign_on import AdmittedOperator
+from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
+from strongroom.cluster.store.records import OperatorRecord, OperatorRole, Person, SignOnRecord
+from strongroom.cluster.store.steps import Replace, Require, Step
+from strongroom.cluster.store.view import Stored, View
+
+_MOST_NAMED: Final = 20
+_LONGEST_SUBJECT: Final = 255
+
+
+def list_demotions(view: View, sign_on: SignOnRecord) -> list[Step]:
+    """Return the steps that make members of the admins who are not in the admin group."""
+    return [
+        Replace(stored, replace(stored.record, role=OperatorRole.MEMBER))
+        for stored in _list_people(view)
+        if _is_demoted(stored.record, sign_on)
+    ]
+
+
+def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) -> list[str]:
+    """Return what an admin who replaces the settings may not expect."""
+    people = [stored.record for stored in _list_people(view)]
+    warnings = []
+    if demoted := [one.id for one in people if _is_demoted(one, after)]:
+        warnings.append(f"no longer admins, as they are not in the admin group: {_join(demoted)}")
+    unproven = [one for one in people if _needs_admission(one, before, after)]
+    if names := [one.id for one in unproven if _can_claim_match(one, after)]:
+        warnings.append(
+            "these operators have no verified claim that recognises them if their subject changes; "
+            f"hand them over with `strongroom operator admit NAME`: {_join(names)}"
+        )
+    if names := [one.id for one in unproven if not _can_claim_match(one, after)]:
+        warnings.append(
+            "these operators are not named from an email address, so their people would get new "
+            f"operators; before they log in, {_advise_hand_over('NAME')}: {_join(names)}"
+        )
+    if before is not None and (before.directory is None) != (after.directory is None):
+        warnings += _warn_of_other_kind(view, people)
+    if before is not None:
+        dropped = {
+            "--client-secret-file": before.client_secret and not after.client_secret,
+            "--require-group": before.required_groups and not after.required_groups,
+            "--require-domain": before.required_domains and not after.required_domains,
+        }
+        if flags := [flag for flag, is_dropped in dropped.items() if is_dropped]:
+            warnings.append(
+                f"the former {_join(flags)} no longer applies: this command replaces all settings"
+            )
+    return warnings
+
+
+def hand_over(
+    view: View, stored: Stored[OperatorRecord], subject: str
+) -> Decision[AdmittedOperator]:
+    """Return the decision that gives an operator, with their teams, to a person at the provider.
+
+    Without `subject`, that is the next person who signs on with the operator's claim, verified or
+    not. Raises Conflict for an operator who needs no hand-over, or whose claim nobody can have.
+    """
+    operator, name = stored.record, stored.record.id
+    if operator.person is None:
+        raise Conflict(f"operator {name} is not removed, and has a certificate of their own")
+    sign_on = get_sign_on(view)
+    if not subject and not _is_from_former(operator, sign_on.record):
+        raise Conflict(
+            f"operator {name} is not removed, and may sign on; if their login is refused, add the "
+            "--subject that it prints"
+        )
+    if not subject and not _can_claim_match(operator, sign_on.record):
+        raise Conflict(
+            f"operator {name} is not named from an email address, so no login would match; "
+            + _advise_hand_over(name)
+        )
+    if not subject.isprintable() or len(subject) > _LONGEST_SUBJECT:
+        raise InvalidRequest("this is no subject; copy it from the refused login")
+    person = Person(sign_on.record.issuer, subject or ANY_SUBJECT)
+    for other in (one.record for one in view.operators.values()):
+        if subject and other.person == person and other.id != name:
+            is_removed = other.removed_at is not None and not other.waits
+            removal = "" if is_removed else f"`strongroom operator rm {other.id}`, then "
+            raise Conflict(
+                f"this person is operator {other.id} already; first run {removal}`strongroom "
+                f"operator admit {other.id}`, and repeat this command"
+            )
+    # The claim is that of the former person, and would hand the operator back to them.
+    claim = None if subject else operator.claim
+    if subject:
+        whom = f"the person with subject {subject}"
+    elif claim is None:
+        whom = "the next person who signs on with this name"
+    else:
+        whom = f"the next person who signs on as {claim.value}"
+    after = replace(operator, person=person, claim=claim, serials=(), enrolment=None)
+    response: AdmittedOperator = {"name": name, "handed_to": whom}
+    return Decision([Require(sign_on), Replace(stored, after)], response, detail=f"to {whom}")
+
+
+def _warn_of_other_kind(view: View, people: Sequence[OperatorRecord]) -> Iterator[str]:
+    """Yield the warnings for a change from a directory to a provider, or the other way."""
+    if any(one.serials for one in people):
+        yield (
+            "earlier logins stay valid until they expire, and no directory check ends them; if "
+            "somebody leaves before that, run `strongroom operator rm NAME`"
+        )
+    if teams := [one.record.id for one in view.teams.intact() if one.record.groups]:
+        yield (
+            "a directory and a provider usually name groups differently; replace those of these "
+            f"teams with `strongroom team update TEAM --group NEW --no-group OLD`: {_join(teams)}"
+        )
+
+
+def _can_claim_match(operator: OperatorRecord, sign_on: SignOnRecord) -> bool:
+    """Return False if people are named by email address, and this operator was not."""
+    names_by_email = sign_on.directory is None and sign_on.name_claim == "email"
+    return not names_by_email or operator.claim is None or "@" in operator.claim.value
+
+
+def _advise_hand_over(name: str) -> str:
+    return (
+        f"run `strongroom operator admit {name} --subject SUBJECT` with their `sub` at the "
+        "provider, or first choose a claim that has their former name with `sign-on set "
+        "--name-claim`"
+    )
+
+
+def _list_people(view: View) -> Iterator[Stored[OperatorRecord]]:
+    """Return the operators who sign on, with those who wait after a restore."""
+    for stored in view.operators.intact():
+        operator = stored.record
+        if operator.person is not None and (operator.removed_at is None or operator.waits):
+            yield stored
+
+
+def _is_demoted(operator: OperatorRecord, sign_on: SignOnRecord) -> bool:
+    is_admin = operator.role is OperatorRole.ADMIN
+    return is_admin and choose_role(sign_on, operator.groups) is not OperatorRole.ADMIN
+
+
+def _is_from_former(operator: OperatorRecord, sign_on: SignOnRecord) -> bool:
+    person, claim = operator.person, operator.claim
+    return person is not None and (
+        person.issuer != sign_on.issuer
+        or person.subject == ANY_SUBJECT
+        or (claim is not None and claim.client_id != sign_on.client_id)
+    )
+
+
+def _needs_admission(
+    operator: OperatorRecord, before: SignOnRecord | None, after: SignOnRecord
+) -> bool:
+    person, claim = operator.person, operator.claim
+    if person is None or person == Person(after.issuer, ANY_SUBJECT):
+        return False
+    if claim is None:
+        has_new_client = before is not None and before.client_id != after.client_id
+        return person.issuer != after.issuer or has_new_client
+    if claim.why_ended:
+        return False
+    has_account = claim.account and person.issuer == after.issuer
+    is_verified = claim.verified and after.name_claim == "email"
+    return _is_from_former(operator, after) and not (has_account or is_verified)
+
+
+def _join(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _MOST_NAMED} more" if len(names) > _MOST_NAMED else ""
+    return ", ".join(sorted(names)[:_MOST_NAMED]) + more

@@ -1,0 +1,151 @@
+"""Reads who signs on from the claims of a checked ID token and of the userinfo endpoint. Pure.
+
+Source: OpenID Connect Core 1.0 sections 3.1.3.8, 5.1 and 5.3.2.
+"""
+
+import hashlib
+import hmac
+from base64 import urlsafe_b64encode
+from collections.abc import Mapping
+from typing import Final, NamedTuple, TypeAlias
+
+from strongroom.cluster.features.sign_on.identity import SignedOn
+from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.store.records import NameClaim, Person, SignOnRecord
+
+Claims: TypeAlias = Mapping[str, object]
+_GOOGLE: Final = "https://accounts.google.com"
+
+
+class IdToken(NamedTuple):
+    """An ID token whose signature, issuer, client, age and nonce are right."""
+
+    claims: Claims
+    digest: str
+    """Hex SHA-256 of what the signature covers; the signature itself may have several forms."""
+    until_s: float
+    """When the token is too old for every manager's clock."""
+
+
+def find_claim(claims: Claims, path: str) -> object:
+    """Return a claim or None. `realm_access.roles` is nested; a name may contain dots itself."""
+    if path in claims:
+        return claims[path]
+    for dot in (index for index, character in enumerate(path) if character == "."):
+        inner = claims.get(path[:dot])
+        if isinstance(inner, dict) and (found := find_claim(inner, path[dot + 1 :])) is not None:
+            return found
+    return None
+
+
+def lacks_claims(token: IdToken, sign_on: SignOnRecord) -> bool:
+    """Return whether the ID token lacks a claim that the userinfo endpoint may have."""
+    wanted = [sign_on.name_claim, sign_on.groups_claim]
+    if sign_on.name_claim == "email" or sign_on.required_domains:
+        wanted += ["email", "email_verified"]
+    return any(find_claim(token.claims, path) is None for path in wanted)
+
+
+def is_issued_with(token: IdToken, access_token: str) -> bool:
+    """Return whether an access token is the ID token's own, as far as the ID token tells.
+
+    One for another client may lead to claims that the owner of that client chose.
+    """
+    stated = token.claims.get("at_hash")
+    if stated is None:
+        return True
+    digests = (hashlib.new(name, access_token.encode()).digest() for name in ("sha256", "sha512"))
+    halves = (urlsafe_b64encode(one[: len(one) // 2]).rstrip(b"=") for one in digests)
+    given = str(stated).encode(errors="replace").rstrip(b"=")
+    return any(hmac.compare_digest(half, given) for half in halves)
+
+
+def with_userinfo(token: IdToken, userinfo: Claims) -> IdToken:
+    """Return the token with the claims that only userinfo has. Raises PermissionDenied."""
+    if userinfo.get("sub") != token.claims["sub"]:
+        raise PermissionDenied(
+            "the provider's userinfo is about another person than the ID token; run `strongroom "
+            "operator login` again"
+        )
+    own = {name: value for name, value in token.claims.items() if value is not None}
+    claims = {**userinfo, **own}
+    # `email_verified` speaks only of the address that came with it.
+    verdicts = (one.get("email_verified") for one in (own, userinfo) if _same_email(one, claims))
+    claims["email_verified"] = next((one for one in verdicts if one is not None), None)
+    return token._replace(claims=claims)
+
+
+def _same_email(claims: Claims, other: Claims) -> bool:
+    return claims.get("email") == other.get("email")
+
+
+def read_person(token: IdToken, sign_on: SignOnRecord) -> SignedOn:
+    """Return who signs on. Raises PermissionDenied with the reason."""
+    claims = token.claims
+    return SignedOn(
+        Person(issuer=sign_on.issuer, subject=str(claims["sub"])),
+        _read_name(claims, sign_on),
+        _read_groups(claims, sign_on.groups_claim),
+        token.digest,
+        token.until_s,
+        _read_domain(claims, sign_on.issuer),
+    )
+
+
+def _has_verified_email(claims: Claims) -> bool:
+    return claims.get("email_verified") in (True, "true")
+
+
+def _read_name(claims: Claims, sign_on: SignOnRecord) -> NameClaim:
+    path = sign_on.name_claim
+    stated = find_claim(claims, path)
+    if not isinstance(stated, str) or not _is_name(stated):
+        raise PermissionDenied(
+            f"the provider sends no claim {path} with a name; have it send that claim, or choose "
+            "another claim or scope with `strongroom sign-on set --name-claim` or `--scope`"
+        )
+    is_verified = path == "email" and _has_verified_email(claims)
+    if path == "email" and not is_verified and claims.get("email_verified") is not None:
+        raise PermissionDenied(
+            "you have an email address that the provider did not verify; verify it there"
+        )
+    account = claims.get("oid")  # Entra ID's subjects differ by client, and this does not
+    return NameClaim(
+        value=stated,
+        verified=is_verified,
+        client_id=sign_on.client_id,
+        account=account if isinstance(account, str) and account.isprintable() else "",
+    )
+
+
+def _is_name(text: str) -> bool:
+    has_surrogates = text.encode(errors="replace").decode() != text
+    return any(character.isalnum() for character in text) and not has_surrogates
+
+
+def _read_domain(claims: Claims, issuer: str) -> str:
+    email = claims.get("email")
+    if not isinstance(email, str) or "@" not in email or not _has_verified_email(claims):
+        return ""
+    # A private Google account can have a verified address in a company's domain, and outlives the
+    # employment. Only the company's own accounts have `hd`.
+    if issuer == _GOOGLE and not claims.get("hd"):
+        return ""
+    domain = email.rpartition("@")[2]
+    return domain.lower() if domain.isascii() else ""
+
+
+def _read_groups(claims: Claims, path: str) -> tuple[str, ...]:
+    stated = find_claim(claims, path)
+    elsewhere = claims.get("_claim_names")
+    if stated is None and isinstance(elsewhere, dict) and path in elsewhere:
+        raise PermissionDenied(
+            "the ID token leaves out the groups, because there are too many; have the provider "
+            "send only those that are assigned to this client"
+        )
+    listed = [stated] if isinstance(stated, str) else stated
+    if not isinstance(listed, list):
+        return ()
+    return tuple(
+        dict.fromkeys(one for one in listed if one and isinstance(one, str) and one.isprintable())
+    )

@@ -1,0 +1,190 @@
+"""The two ways in which a person signs on at the provider: in a browser, or with a device code.
+
+Both run on the person's machine, and use PKCE. Blocking.
+"""
+
+import errno
+import hmac
+import queue
+import time
+from base64 import urlsafe_b64encode
+from collections.abc import Callable, Mapping
+from hashlib import sha256
+from http.server import BaseHTTPRequestHandler
+from socketserver import ThreadingTCPServer
+from threading import Thread
+from typing import Final, TypeVar
+from urllib.parse import parse_qsl, urlencode, urlsplit
+
+from strongroom.cluster.features.sign_on.client import (
+    LOOPBACK,
+    PATH,
+    Client,
+    code_grant,
+    device_grant,
+    refusal,
+)
+from strongroom.cluster.protocol.api.sign_on import DeviceCode
+from strongroom.cluster.protocol.errors import (
+    Conflict,
+)
+from strongroom.cluster.system import Clock, Entropy
+
+T = TypeVar("T")
+
+# In a browser: authorisation code with PKCE, and a redirect to this machine. The redirect carries a
+# code that is worth nothing without the verifier, which stays in this process. `state` ties it to
+# this run. Source: RFC 7636, RFC 8252 section 7.3.
+
+PATIENCE_S: Final = 300.0
+"""How long a person has in the browser."""
+_PAGE: Final = """<!doctype html>
+<html lang="en"><meta charset="utf-8"><title>Strongroom</title>
+<p>{}</p></html>
+"""
+_SEEN: Final = "Strongroom has the answer. Close this page and go on in the terminal."
+_STRANGE: Final = "This is not the answer that Strongroom waits for. Go on in the terminal."
+
+
+def by_browser(
+    client: Client, port: int, entropy: Entropy, open_page: Callable[[str], None]
+) -> dict[str, str]:
+    """Return the grant of the person who signs on at the page that `open_page` shows.
+
+    Raises Conflict if the port is in use or nobody signs on, PermissionDenied if they refuse.
+    """
+    verifier, challenge = _new_pkce(entropy)
+    state = _text(entropy.token(16))
+    with _Redirect(port, state) as redirect:
+        asked = {
+            **client.asked(),
+            "response_type": "code",
+            "redirect_uri": redirect.uri,
+            "state": state,
+            "code_challenge": challenge,
+            "code_challenge_method": "S256",
+        }
+        address = client.provider.authorization_endpoint
+        open_page(f"{address}{'&' if '?' in address else '?'}{urlencode(asked)}")
+        answer = redirect.wait()
+    if "error" in answer or "code" not in answer:
+        raise refusal(answer.get("error", ""), answer.get("error_description", ""))
+    return code_grant(answer["code"], redirect.uri, verifier)
+
+
+def read_answer(target: str, state: str) -> Mapping[str, str] | None:
+    """Return the parameters of a request, or None if it is not the answer to this run."""
+    try:
+        url = urlsplit(target)
+        found = dict(parse_qsl(url.query))
+    except ValueError:
+        return None
+    given = found.get("state", "").encode(errors="replace")
+    return found if url.path == PATH and hmac.compare_digest(given, state.encode()) else None
+
+
+class _Redirect(ThreadingTCPServer):
+    """Listens on loopback until the browser comes back."""
+
+    allow_reuse_address = True
+    daemon_threads = True  # browsers open connections in advance, on which nothing arrives
+
+    def __init__(self, port: int, state: str) -> None:
+        self.state = state
+        self.answers: queue.Queue[Mapping[str, str]] = queue.Queue()
+        try:
+            super().__init__((LOOPBACK, port), _Page)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            raise Conflict(
+                f"port {port} is in use on this machine, and the provider sends browsers there; "
+                "end the program that uses it, perhaps another `strongroom operator login`"
+            ) from None
+        self.uri = f"http://{LOOPBACK}:{self.server_address[1]}{PATH}"
+        Thread(target=self.serve_forever, daemon=True).start()
+
+    def wait(self) -> Mapping[str, str]:
+        """Return the parameters with which the browser came back."""
+        try:
+            return self.answers.get(timeout=PATIENCE_S)
+        except queue.Empty:
+            raise Conflict(
+                f"nobody signed on within {PATIENCE_S / 60:.0f} minutes; run the command again"
+            ) from None
+        finally:
+            self.shutdown()
+
+    def handle_error(self, _request: object, _client: object) -> None:
+        """Print nothing: a browser may close its connection at any time."""
+
+
+class _Page(BaseHTTPRequestHandler):
+    """Answers the browser; shows nothing that came with the request."""
+
+    server: _Redirect
+    timeout = PATIENCE_S
+
+    def do_GET(self) -> None:
+        """Take the parameters, if they belong to this run."""
+        found = read_answer(self.path, self.server.state)
+        page = _PAGE.format(_STRANGE if found is None else _SEEN).encode()
+        self.send_response(404 if found is None else 200)
+        self.send_header("content-type", "text/html; charset=utf-8")
+        self.send_header("content-length", str(len(page)))
+        self.send_header("content-security-policy", "default-src 'none'")
+        self.send_header("referrer-policy", "no-referrer")
+        self.end_headers()
+        self.wfile.write(page)
+        if found is not None:
+            self.server.answers.put(found)
+
+    def log_message(self, *_arguments: object) -> None:
+        """Log nothing: the address holds the code."""
+
+
+def _new_pkce(entropy: Entropy) -> tuple[str, str]:
+    """Return a code verifier and its challenge."""
+    verifier = _text(entropy.token(32))
+    return verifier, _text(sha256(verifier.encode()).digest())
+
+
+def _text(raw: bytes) -> str:
+    return urlsafe_b64encode(raw).rstrip(b"=").decode()
+
+
+# With a device code: the browser may be on another machine. Whoever is sent such a code by somebody
+# else, and enters it, signs that one on. So an admin has to allow device codes. Source: RFC 8628.
+
+_SLOWER_S: Final = 5.0
+_LONGEST_S: Final = 900.0
+_SHORTEST_S: Final = 0.1
+
+
+def by_device_code(
+    start: Callable[[str], DeviceCode],
+    redeem: Callable[[Mapping[str, str]], T | str],
+    clock: Clock,
+    entropy: Entropy,
+    show: Callable[[str, str], None],
+) -> T:
+    """Return the result of `redeem`, once a person has entered the code that `show` gets.
+
+    `start` takes the code challenge. `redeem` takes the grant, and until then returns the
+    provider's error code.
+    """
+    verifier, challenge = _new_pkce(entropy)
+    code = start(challenge)
+    show(code["verification_uri"], code["user_code"])
+    end_s = clock.monotonic_s() + min(code["expires_in_s"], _LONGEST_S)
+    pause_s = min(max(code["interval_s"], _SHORTEST_S), _LONGEST_S)
+    while clock.monotonic_s() < end_s:
+        time.sleep(pause_s)
+        result = redeem(device_grant(code["device_code"], verifier))
+        if not isinstance(result, str):
+            return result
+        if result == "slow_down":
+            pause_s += _SLOWER_S
+        elif result != "authorization_pending":
+            break
+    raise Conflict("nobody entered the code in time; run the command again")

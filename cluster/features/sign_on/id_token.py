@@ -1,0 +1,143 @@
+"""Checks an ID token.
+
+What a token says counts only after its signature by the provider's key. A token belongs to one key:
+its nonce is the digest of the public key that gets the certificate, so a copied token is worth
+nothing to others. Pure. Source: OpenID Connect Core 1.0 section 3.1.3.7, RFC 8725.
+"""
+
+import hashlib
+import hmac
+import warnings
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from joserfc import jwt
+from joserfc.errors import (
+    ClaimError,
+    ExpiredTokenError,
+    InvalidKeyIdError,
+    JoseError,
+    SecurityWarning,
+)
+from joserfc.jwk import JWKRegistry, Key, KeySet
+from joserfc.jws import JWSRegistry
+
+from strongroom.cluster.features.sign_on.claims import IdToken
+from strongroom.cluster.protocol.errors import PermissionDenied, Unavailable
+from strongroom.cluster.store.records import SignOnRecord
+
+ALGORITHMS: Final = ("RS256", "PS256", "ES256", "EdDSA", "Ed25519")
+"""Signatures only: whoever knows the secret of a MAC can make tokens too."""
+LEEWAY_S: Final = 60
+"""How far the clocks of provider and manager may differ."""
+LONGEST_AGE_S: Final = 600
+"""A command sends the token as soon as it has it."""
+_UNREADABLE: Final = (JoseError, ValueError, TypeError, KeyError, RecursionError, OverflowError)
+"""What joserfc raises for keys and tokens that are none."""
+_AGAIN: Final = "run `strongroom operator login` again"
+_CLOCKS: Final = "compare the clocks of this manager and of the provider"
+_CLAIMS: Final = {
+    "iss": "is of another provider; compare its issuer with `strongroom sign-on show`",
+    "aud": "was issued for another client; compare the client id with `strongroom sign-on show`",
+    "azp": "was issued for another client; compare the client id with `strongroom sign-on show`",
+    "iat": f"is from the future; {_CLOCKS}",
+    "nbf": f"is not valid yet; {_CLOCKS}",
+}
+"""Why a token is refused, by the claim that is wrong."""
+
+
+class UnknownKey(Exception):  # noqa: N818  # the caller fetches the keys again
+    """The token names a key that is not among the provider's known ones."""
+
+
+def read_keys(described: Sequence[Mapping[str, object]]) -> KeySet:
+    """Return the keys of a provider, without those of unknown kinds. Raises Unavailable."""
+    found: list[Key] = []
+    for one in described:
+        try:
+            found.append(JWKRegistry.import_key(dict(one)))  # type: ignore[arg-type]  # of any kind
+        except _UNREADABLE:
+            continue
+    if not found:
+        raise Unavailable("the provider publishes no key that signs; see its `jwks_uri`")
+    return KeySet(found)
+
+
+def read_id_token(
+    text: str, keys: KeySet, sign_on: SignOnRecord, key_digest: str, now_s: float
+) -> IdToken:
+    """Return a token that was issued for the public key of this digest.
+
+    Raises UnknownKey, and PermissionDenied with the reason.
+    """
+    claims = signed_claims(text, keys)
+    _check(claims, sign_on, now_s)
+    issued_s = float(claims["iat"])  # type: ignore[arg-type]  # `_check` has seen a number
+    if now_s - issued_s > LONGEST_AGE_S:
+        raise _refused(f"is {(now_s - issued_s) / 60:.0f} minutes old; {_AGAIN}, or {_CLOCKS}")
+    check_nonce(claims.get("nonce"), key_digest, device_codes=sign_on.device_codes)
+    return IdToken(
+        claims,
+        hashlib.sha256(text.rpartition(".")[0].encode()).hexdigest(),
+        issued_s + LONGEST_AGE_S + LEEWAY_S,
+    )
+
+
+def signed_claims(text: str, keys: KeySet) -> dict[str, object]:
+    """Return what a token says, if one of the keys signed it."""
+    registry = JWSRegistry(algorithms=ALGORITHMS, strict_check_header=False)
+    try:
+        with warnings.catch_warnings(action="ignore", category=SecurityWarning):  # EdDSA's old name
+            return jwt.decode(text, keys, registry=registry).claims
+    except InvalidKeyIdError:
+        raise UnknownKey from None
+    except _UNREADABLE:
+        raise _refused(f"is not signed by the provider; {_AGAIN}") from None
+
+
+def _check(claims: dict[str, object], sign_on: SignOnRecord, now_s: float) -> None:
+    audience = claims.get("aud")
+    rules = jwt.JWTClaimsRegistry(
+        now=int(now_s),
+        leeway=LEEWAY_S,
+        iss={"essential": True, "value": sign_on.issuer},
+        aud={"essential": True, "value": sign_on.client_id},
+        azp={
+            "essential": isinstance(audience, list) and len(audience) > 1,
+            "value": sign_on.client_id,
+        },
+        sub={"essential": True},
+        exp={"essential": True},
+        iat={"essential": True},
+    )
+    try:
+        rules.validate(claims)
+    except ExpiredTokenError:
+        raise _refused(f"has expired; {_AGAIN}, or {_CLOCKS}") from None
+    except ClaimError as error:
+        raise _refused(_CLAIMS.get(error.claim, _lacks(error.claim))) from None
+    if not str(claims["sub"]).isprintable():
+        raise _refused(_lacks("sub"))
+
+
+def _lacks(claim: str) -> str:
+    return f"has no valid {claim}; the provider does not follow OpenID Connect"
+
+
+def check_nonce(nonce: object, key_digest: str, *, device_codes: bool) -> None:
+    """Refuse a token that was issued for another key."""
+    if nonce is None and device_codes:
+        return
+    if nonce is None:
+        raise _refused(
+            "is bound to no key, as after a device code; sign on in a browser, or let an admin "
+            "allow it with `strongroom sign-on set --device-codes`"
+        )
+    if not isinstance(nonce, str) or not hmac.compare_digest(
+        nonce.encode(errors="replace"), key_digest.encode()
+    ):
+        raise _refused(f"belongs to another key; {_AGAIN}")
+
+
+def _refused(why: str) -> PermissionDenied:
+    return PermissionDenied(f"the ID token {why}")

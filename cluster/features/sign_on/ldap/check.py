@@ -1,0 +1,248 @@
+"""The duty that compares the operators who signed on at a directory with their entries.
+
+    the directory shows                              the operator
+    other groups                                     gets them, and the role that they give
+    a disabled or expired account                    loses all certificates
+    none of the required groups                      loses all certificates
+    no entry, but other people in the same unit      loses all certificates
+    no entry, and none of their memberships          loses all certificates
+    no entry otherwise                               stays; `status` warns
+    no membership, and no members of other groups    retains the group; `status` warns
+    an error                                         stays; `status` warns
+
+An operator is never removed here: a person who is enabled again simply signs on again. People whose
+certificates have expired are checked too, because a stream that they opened may still be open.
+Source: docs/how-to/ldap.md#when-somebody-leaves.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from strongroom.cluster.control.duties.reconcile_loop import (
+    DutyHolder,
+    Pause,
+    ReconcileLoop,
+    changes_of,
+)
+from strongroom.cluster.control.policy import Action, Resource
+from strongroom.cluster.features.sign_on.admission import choose_role, has_required_group
+from strongroom.cluster.features.sign_on.ldap.failures import list_expired
+from strongroom.cluster.features.sign_on.ldap.findings import list_some
+from strongroom.cluster.features.sign_on.ldap.groups import add_spellings, collect_spellings
+from strongroom.cluster.features.sign_on.ldap.names import normalise_dn, parent_of
+from strongroom.cluster.features.sign_on.ldap.reader import Reader, Servers
+from strongroom.cluster.features.sign_on.ldap.searches import SearchFailed
+from strongroom.cluster.features.sign_on.ldap.settings import ISSUER
+from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.store.records import (
+    SIGN_ON_ID,
+    Kind,
+    OperatorRecord,
+    OperatorRole,
+    SignOnRecord,
+)
+from strongroom.cluster.store.steps import Replace, Require, Write
+from strongroom.cluster.store.view import View
+
+CHECK_S: Final = 60.0
+"""The pause between two checks. A change of the settings or of a team ends it."""
+SETTLE_S: Final = 1.0
+PEOPLE_PER_CONNECTION: Final = 50
+MAX_DOUBTS: Final = 10
+_MAX_DETAIL: Final = 1_000
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """What the directory says of one operator."""
+
+    entry: str = ""
+    """The normalised DN; empty if nothing is known."""
+    groups: frozenset[str] = frozenset()
+    why_ended: str = ""
+    doubt: str = ""
+
+
+async def judge(reader: Reader, operator: OperatorRecord) -> Verdict:
+    """Return what the directory says of an operator who signed on there. Raises ServerFailed."""
+    if operator.person is None or operator.claim is None:
+        return Verdict()
+    account, last_seen = (
+        await reader.fetch_by_subject(operator.person.subject),
+        operator.claim.entry,
+    )
+    known = frozenset(filter(None, map(normalise_dn, operator.groups)))
+    if account is None:
+        if await reader.proves_person_gone(last_seen, known):
+            return Verdict(last_seen, why_ended="the entry is gone")
+        return Verdict(doubt=f"the reader sees nobody in {parent_of(last_seen)}")
+    if account.why_disabled:
+        return Verdict(account.normal_dn, why_ended=account.why_disabled)
+    groups = await reader.fetch_groups(account.dn)
+    lost = sorted(known - groups)
+    unproven = [group for group in lost if not await reader.proves_group_left(group)]
+    if not unproven:
+        return Verdict(account.normal_dn, groups)
+    groups = await reader.fetch_groups(account.dn, unproven)
+    doubt = f"the reader sees no members of groups in {parent_of(unproven[0])}"
+    return Verdict(account.normal_dn, groups, doubt=doubt)
+
+
+def apply_verdict(
+    sign_on: SignOnRecord,
+    operator: OperatorRecord,
+    verdict: Verdict,
+    spellings: Mapping[str, str | None],
+) -> OperatorRecord:
+    """Return an operator with the rights that a verdict leaves them."""
+    if not verdict.entry or operator.claim is None:
+        return operator
+    why_ended = verdict.why_ended
+    if not why_ended and not has_required_group(sign_on, verdict.groups):
+        why_ended = "in none of the required groups"
+    operator = replace(
+        operator, claim=replace(operator.claim, entry=verdict.entry, why_ended=why_ended)
+    )
+    if why_ended:
+        return replace(operator, role=OperatorRole.MEMBER, groups=(), serials=(), enrolment=None)
+    role = choose_role(sign_on, verdict.groups)
+    return replace(operator, role=role, groups=add_spellings(verdict.groups, spellings))
+
+
+class DirectoryDuty:
+    """Checks the operators against the directory, and removes old counts of failed logins."""
+
+    def __init__(self, holder: DutyHolder) -> None:
+        self._holder = holder
+        self._servers: Servers | None = None
+
+    async def run(self) -> None:
+        """Check repeatedly until cancelled."""
+        concerns = changes_of(Kind.SIGN_ON, Kind.TEAM)
+        await ReconcileLoop(self._holder.store.view, concerns, self.check).run()
+
+    async def check(self) -> Pause:
+        """Check everybody once, and return the pause before the next check."""
+        store = self._holder.store
+        stored = store.view.sign_on.get(SIGN_ON_ID)
+        if stored is not None and (directory := stored.record.directory) is not None:
+            sign_on = stored.record
+            self._servers = Servers.of(directory, sign_on.authorities, self._servers)
+            try:
+                failure, doubts = "", await self._check_everybody(sign_on, self._servers)
+            except _DirectoryFailed as error:
+                failure, doubts = str(error), ()
+            await store.update(partial(self._write_result, sign_on, failure, doubts))
+        while list_expired(store.view, self._holder.clock.now_s()):
+            await store.update(self._write_sweep)
+        return Pause(CHECK_S, SETTLE_S)
+
+    async def _check_everybody(self, sign_on: SignOnRecord, servers: Servers) -> tuple[str, ...]:
+        """Apply the verdicts, and return the doubts."""
+        store = self._holder.store
+        records = (stored.record for stored in store.view.operators.intact())
+        people = [one for one in records if _is_signed_on(one)]
+        people.sort(key=lambda one: -one.not_after)  # valid certificates first
+        doubted: dict[str, list[str]] = {}
+        # Also without people, so that `status` reports a directory that nobody can sign on at.
+        for start in range(0, max(len(people), 1), PEOPLE_PER_CONNECTION):
+            batch = people[start : start + PEOPLE_PER_CONNECTION]
+            try:
+                verdicts = await servers.read(
+                    self._holder.clock.now_s(), partial(_judge_all, batch)
+                )
+            except Unavailable as error:
+                raise _DirectoryFailed(error.message) from None
+            spellings = collect_spellings(store.view)
+            for operator, verdict in zip(batch, verdicts, strict=True):
+                await store.update(
+                    partial(self._write_verdict, sign_on, operator, verdict, spellings)
+                )
+                if verdict.doubt:
+                    doubted.setdefault(verdict.doubt, []).append(operator.id)
+        doubts = (f"{list_some(sorted(names))}: {doubt}" for doubt, names in doubted.items())
+        return tuple(sorted(doubts)[:MAX_DOUBTS])
+
+    def _write_verdict(
+        self,
+        sign_on: SignOnRecord,
+        judged: OperatorRecord,
+        verdict: Verdict,
+        spellings: Mapping[str, str | None],
+        view: View,
+    ) -> Write | None:
+        settings, stored = view.sign_on.get(SIGN_ON_ID), view.operators.get(judged.id)
+        if settings is None or settings.record != sign_on:
+            return None
+        # A login since the verdict has read the directory later.
+        if stored is None or stored.record.serials != judged.serials:
+            return None
+        after = apply_verdict(sign_on, stored.record, verdict, spellings)
+        if after == stored.record:
+            return None
+        return self._holder.write(
+            (Replace(stored, after), Require(settings)),
+            Action.OPERATOR_CHECK,
+            Resource(Kind.OPERATOR.value, judged.id),
+            _describe_change(stored.record, after),
+        )
+
+    def _write_result(
+        self, sign_on: SignOnRecord, failure: str, doubts: tuple[str, ...], view: View
+    ) -> Write | None:
+        """Return the write that lets every manager's `status` report the result."""
+        stored = view.sign_on.get(SIGN_ON_ID)
+        if stored is None or stored.record != sign_on or sign_on.directory is None:
+            return None
+        directory = replace(sign_on.directory, failure=failure, doubts=doubts)
+        if directory == sign_on.directory:
+            return None
+        return self._holder.write(
+            (Replace(stored, replace(sign_on, directory=directory)),),
+            Action.OPERATOR_CHECK,
+            Resource(Kind.SIGN_ON.value),
+            (failure or "; ".join(doubts) or "everybody was checked")[:_MAX_DETAIL],
+        )
+
+    def _write_sweep(self, view: View) -> Write | None:
+        steps = list_expired(view, self._holder.clock.now_s())
+        resource = Resource(Kind.FAILED_LOGINS.value)
+        return self._holder.write(steps, Action.RECORD_SWEEP, resource) if steps else None
+
+
+class _DirectoryFailed(Exception):  # noqa: N818  # as the errors of the cluster
+    """The directory is unavailable; a store that is unavailable ends the duty instead."""
+
+
+def _is_signed_on(operator: OperatorRecord) -> bool:
+    return (
+        bool(operator.serials)
+        and operator.removed_at is None
+        and operator.person is not None
+        and operator.person.issuer == ISSUER
+    )
+
+
+async def _judge_all(operators: Sequence[OperatorRecord], reader: Reader) -> list[Verdict]:
+    """Return the verdicts; a search that fails for one person does not hold up the others."""
+    verdicts = []
+    for operator in operators:
+        try:
+            verdicts.append(await judge(reader, operator))
+        except SearchFailed as error:
+            await reader.check_searchable()  # or the next server takes over
+            verdicts.append(Verdict(doubt=str(error)))
+    return verdicts
+
+
+def _describe_change(before: OperatorRecord, after: OperatorRecord) -> str:
+    if after.claim is not None and after.claim.why_ended:
+        return f"access ended: {after.claim.why_ended}"
+    parts = [f"role {after.role.value}"] if after.role is not before.role else []
+    parts += [f"left {group}" for group in sorted({*before.groups} - {*after.groups})]
+    parts += [f"joined {group}" for group in sorted({*after.groups} - {*before.groups})]
+    return "; ".join(parts)[:_MAX_DETAIL] or "the entry was moved or renamed"

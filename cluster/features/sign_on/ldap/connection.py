@@ -1,0 +1,244 @@
+"""One connection to a directory server: verified TLS, binds and searches.
+
+This is the only module that imports sansldap, and none of its objects or exceptions leaves here:
+their `repr` can show a password. Only StartTLS is ever sent before the server is verified. Filters
+are objects and never text, so no name can change a search. References to other servers are skipped.
+Errors contain nothing that the server wrote. Source: RFC 4511, RFC 4513, ADR 0027.
+"""
+
+import asyncio
+import os
+import ssl
+from collections.abc import Sequence
+from typing import Final, Self
+
+import sansldap
+
+from strongroom.cluster.features.sign_on.ldap.names import Server
+from strongroom.cluster.features.sign_on.ldap.searches import (
+    Entry,
+    Match,
+    SearchFailed,
+    ServerFailed,
+)
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+CONNECT_S: Final = 4.0
+RESPONSE_S: Final = 5.0
+RESPONSE_BYTES: Final = 1024 * 1024
+"""The limit of all messages that answer one request."""
+_SEQUENCE: Final = 0x30
+_LONG_FORM: Final = 0x80
+_MAX_LENGTH_BYTES: Final = 4
+_NOT_LDAP: Final = "its response is not LDAP; ldaps:// usually has port 636, ldap:// port 389"
+_TOO_LARGE: Final = "its response is too large"
+_REFUSED_BINDS: Final = frozenset(
+    {
+        sansldap.LDAPResultCode.INVALID_CREDENTIALS,
+        # 389 Directory Server gives these for a locked and for an inactive account.
+        sansldap.LDAPResultCode.CONSTRAINT_VIOLATION,
+        sansldap.LDAPResultCode.UNWILLING_TO_PERFORM,
+    }
+)
+
+
+class Decoder:
+    """Turns received bytes into the responses of one session. Raises ServerFailed."""
+
+    def __init__(self) -> None:
+        self.session = sansldap.LDAPClient()
+        self.pending = bytearray()
+
+    def take_message(self) -> tuple[sansldap.LDAPMessage, int] | None:
+        """Return the next message and its size, or None until it is complete."""
+        size = _message_size(self.pending)
+        if size is None or len(self.pending) < size:
+            return None
+        encoded = bytes(self.pending[:size])
+        del self.pending[:size]
+        try:
+            # sansldap drops a message that is truncated inside, which would hide an entry.
+            (message,) = self.session.receive(encoded)
+        except (sansldap.LDAPError, ValueError, LookupError, TypeError, RecursionError):
+            raise ServerFailed("it ended the session, or its response cannot be read") from None
+        return message, size
+
+
+def _message_size(received: bytearray) -> int | None:
+    """Return the size of the first message by its header, or None until that is complete."""
+    if len(received) <= 1:
+        return None
+    tag, length = received[:2]
+    if tag != _SEQUENCE or length == _LONG_FORM or length > _LONG_FORM + _MAX_LENGTH_BYTES:
+        raise ServerFailed(_NOT_LDAP)
+    header = 2 + max(0, length - _LONG_FORM)
+    if len(received) < header:
+        return None
+    size = header + (int.from_bytes(received[2:header]) if length > _LONG_FORM else length)
+    if size > RESPONSE_BYTES:
+        raise ServerFailed(_TOO_LARGE)
+    return size
+
+
+class Connection(asyncio.Protocol):
+    """A connection that carries one request at a time. Its methods raise ServerFailed."""
+
+    def __init__(self, server: Server) -> None:
+        self.server = server
+        self._decoder = Decoder()
+        self._transport: asyncio.Transport | None = None
+        self._arrived = asyncio.Event()
+        self._why_closed = ""
+
+    @classmethod
+    async def open(cls, server: Server, context: ssl.SSLContext) -> Self:
+        """Return a connection to a server whose certificate and name `context` has verified."""
+        connection = cls(server)
+        try:
+            async with asyncio.timeout(CONNECT_S):
+                await connection._connect(context)
+        except BaseException as error:
+            connection.close()
+            if isinstance(error, OSError):
+                raise ServerFailed(_describe_error(error)) from None
+            raise
+        return connection
+
+    async def _connect(self, context: ssl.SSLContext) -> None:
+        loop, server = asyncio.get_running_loop(), self.server
+        if not server.uses_start_tls:
+            self._transport, _ = await loop.create_connection(
+                lambda: self, server.host, server.port, ssl=context
+            )
+            return
+        self._transport, _ = await loop.create_connection(lambda: self, server.host, server.port)
+        self._decoder.session.extended_request(sansldap.ExtendedOperations.LDAP_START_TLS.value)
+        response = (await self._exchange())[-1]
+        if not isinstance(response, sansldap.ExtendedResponse) or response.result.result_code:
+            raise ServerFailed("it does not offer StartTLS, and passwords are never sent without")
+        self._transport = await loop.start_tls(
+            self._transport, self, context, server_hostname=server.host
+        )
+        if self._decoder.pending:
+            # Anybody on the path can have sent these bytes; they would pass for the next response.
+            raise ServerFailed("it sent data before TLS began")
+
+    def close(self) -> None:
+        """End the connection at once."""
+        if self._transport is not None:
+            self._transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        """Collect bytes for the request that waits."""
+        if len(self._decoder.pending) > RESPONSE_BYTES:
+            self._why_closed = _TOO_LARGE
+            self.close()
+        else:
+            self._decoder.pending += data
+        self._arrived.set()
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        """Fail the request that waits."""
+        self._why_closed = self._why_closed or "it closed the connection"
+        self._arrived.set()
+
+    async def bind(self, name: str, password: SecretBytes) -> bool:
+        """Return whether the server accepts a password, which has to be UTF-8."""
+        if not name or not password:
+            return False  # servers take this for an anonymous bind, and report success
+        self._decoder.session.bind_simple(name, password.reveal().decode())
+        response = (await self._exchange())[-1]
+        if not isinstance(response, sansldap.BindResponse):
+            raise ServerFailed(_NOT_LDAP)
+        code = response.result.result_code
+        if code and code not in _REFUSED_BINDS:
+            raise ServerFailed(f"a bind ended with {_describe_result(code)}")
+        return not code
+
+    async def search(
+        self,
+        base: str,
+        conditions: Sequence[Sequence[Match]],
+        attributes: Sequence[str] = (),
+        *,
+        subtree: bool = True,
+        first_only: bool = False,
+    ) -> list[Entry]:
+        """Return all entries that meet one match of each condition; none if `base` is not found.
+
+        Raises SearchFailed if the server did not return them all, as at its size limit.
+        """
+        self._decoder.session.search_request(
+            base,
+            scope=sansldap.SearchScope.SUBTREE if subtree else sansldap.SearchScope.BASE,
+            size_limit=int(first_only),
+            time_limit=int(RESPONSE_S),
+            filter=sansldap.FilterAnd([_any_of(matches) for matches in conditions]),
+            attributes=list(attributes) or ["1.1"],  # "1.1" requests no attribute
+        )
+        *found, done = await self._exchange()
+        if not isinstance(done, sansldap.SearchResultDone):
+            raise ServerFailed(_NOT_LDAP)
+        entries = [_read_entry(one) for one in found if isinstance(one, sansldap.SearchResultEntry)]
+        code, codes = done.result.result_code, sansldap.LDAPResultCode
+        is_enough = first_only and bool(entries) and code == codes.SIZE_LIMIT_EXCEEDED
+        if code and code != codes.NO_SUCH_OBJECT and not is_enough:
+            raise SearchFailed(f"a search ended with {_describe_result(code)}")
+        return entries
+
+    async def _exchange(self) -> list[sansldap.LDAPMessage]:
+        """Send the session's request, and return the messages of its response."""
+        if self._why_closed or self._transport is None or self._transport.is_closing():
+            raise ServerFailed(self._why_closed or "it closed the connection")
+        self._transport.write(self._decoder.session.data_to_send())
+        try:
+            async with asyncio.timeout(RESPONSE_S):
+                return await self._receive()
+        except TimeoutError as error:
+            raise ServerFailed(_describe_error(error)) from None
+
+    async def _receive(self) -> list[sansldap.LDAPMessage]:
+        messages, total = [], 0
+        while True:
+            while (taken := self._decoder.take_message()) is None:
+                if self._why_closed:
+                    raise ServerFailed(self._why_closed)
+                self._arrived.clear()
+                await self._arrived.wait()
+            message, size = taken
+            messages.append(message)
+            total += size
+            if total > RESPONSE_BYTES:
+                raise ServerFailed(_TOO_LARGE)
+            if not isinstance(message, sansldap.SearchResultEntry | sansldap.SearchResultReference):
+                return messages
+
+
+def _any_of(matches: Sequence[Match]) -> sansldap.LDAPFilter:
+    filters = [
+        sansldap.FilterPresent(name) if value is None else sansldap.FilterEquality(name, value)
+        for name, value in matches
+    ]
+    return filters[0] if len(filters) == 1 else sansldap.FilterOr(list(filters))
+
+
+def _read_entry(message: sansldap.SearchResultEntry) -> Entry:
+    return Entry(message.object_name, {one.name.lower(): one.values for one in message.attributes})
+
+
+def _describe_result(code: sansldap.LDAPResultCode) -> str:
+    return f"result {int(code)}, {code.name.lower().replace('_', ' ')}"
+
+
+def _describe_error(error: OSError) -> str:
+    match error:
+        case ssl.SSLCertVerificationError():
+            return f"its certificate is not trusted: {error.verify_message.rstrip('.')}"
+        case ssl.SSLError() | ConnectionResetError():
+            return "TLS failed; ldaps:// usually has port 636, ldap:// port 389"
+        case TimeoutError():
+            return "no response in time"
+        case OSError(errno=int(number)) if number > 0:
+            return os.strerror(number).lower()
+        case _:
+            return (error.strerror or "no connection").lower()

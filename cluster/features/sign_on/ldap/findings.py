@@ -1,0 +1,64 @@
+"""The findings of `strongroom status` about the directory. Pure.
+
+Only admins, auditors and local root get them: they name operators, groups and servers.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from strongroom.cluster.control.policy import Principal, Role, sees_all
+from strongroom.cluster.features.sign_on.ldap.groups import collect_spellings
+from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.store.records import SIGN_ON_ID
+from strongroom.cluster.store.view import View
+
+_MAX_NAMED: Final = 10
+
+
+def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield what the periodic check could not do, whose access it ended, and unusable groups."""
+    stored = view.sign_on.get(SIGN_ON_ID)
+    directory = stored.record.directory if stored else None
+    if not (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
+        return
+    if directory is None:
+        yield from _report_leavers(view)
+        return
+    if directory.failure:
+        yield {
+            "level": "unhealthy",
+            "why": f"{directory.failure}, so leavers retain their access until their certificates "
+            "expire; `strongroom operator rm NAME` ends it at once",
+        }
+    for doubt in directory.doubts:
+        yield _weak(
+            f"the directory does not show whether access should end for {doubt}; check the "
+            "reader's rights with `strongroom sign-on test NAME`, or run `strongroom operator rm "
+            "NAME`"
+        )
+    yield from _report_leavers(view)
+    if names := sorted(name for name, dn in collect_spellings(view).items() if dn is None):
+        yield _weak(
+            f"teams name groups that match nobody in a directory: {list_some(names)}; use the "
+            "distinguished names that `strongroom sign-on test NAME` shows"
+        )
+
+
+def _report_leavers(view: View) -> Iterator[Finding]:
+    """What leavers made outlasts the directory, so this does not depend on the settings."""
+    operators = (one.record for one in view.operators.intact() if one.record.removed_at is None)
+    if ended := sorted(one.id for one in operators if one.claim and one.claim.why_ended):
+        yield _weak(
+            f"the directory ended the access of {list_some(ended)}; if they have left, run "
+            "`strongroom operator rm NAME`, which lists what they made that still gives access"
+        )
+
+
+def list_some(names: Sequence[str]) -> str:
+    """Return the first names for a finding, and the number of the others."""
+    more = len(names) - _MAX_NAMED
+    return ", ".join(names[:_MAX_NAMED]) + (f" and {more} more" if more > 0 else "")
+
+
+def _weak(why: str) -> Finding:
+    return {"level": "weak", "why": why}

@@ -1,0 +1,261 @@
+"""Connects a directory to the cluster, and admits the people whose password it accepts.
+
+A manager finds the entry as the reader, counts the attempt, and binds as the entry. The password
+exists only in memory during that request. A caller who has not proven it gets one refusal for every
+reason, and the audit gets the reason; neither gets the typed name, which may be a password.
+Source: docs/how-to/ldap.md.
+"""
+
+import asyncio
+import hashlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from contextlib import asynccontextmanager
+from typing import Final, NoReturn, TypeVar
+
+import structlog
+from msgspec.structs import replace
+
+from strongroom.cluster.control.callers import anonymous, teams_of
+from strongroom.cluster.control.issuing import Issuer, Request
+from strongroom.cluster.control.policy import Action, Principal, Resource
+from strongroom.cluster.control.requests import RequestContext, Requests, Result
+from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.features.sign_on.admission import (
+    Admission,
+    check_requirements,
+    choose_role,
+    get_sign_on,
+)
+from strongroom.cluster.features.sign_on.identity import SignedOn, choose_name, find_operator
+from strongroom.cluster.features.sign_on.ldap import failures
+from strongroom.cluster.features.sign_on.ldap.groups import add_spellings, collect_spellings
+from strongroom.cluster.features.sign_on.ldap.reader import Account, Reader, Servers
+from strongroom.cluster.features.sign_on.ldap.settings import ISSUER, make_record, verify_servers
+from strongroom.cluster.features.sign_on.operations import SignOn
+from strongroom.cluster.protocol.api import directory as api
+from strongroom.cluster.protocol.api.sign_on import LoginEnrolment, SignOnSettings
+from strongroom.cluster.protocol.errors import (
+    Conflict,
+    InvalidRequest,
+    NotFound,
+    PermissionDenied,
+    TooManyRequests,
+    Unavailable,
+)
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import FORMAT_3
+from strongroom.cluster.store.records import Kind, NameClaim, OperatorRecord, Person, SignOnRecord
+from strongroom.cluster.store.view import Stored
+
+log = structlog.get_logger(__name__)
+
+CALLS_AT_ONCE: Final = 8
+"""Logins that one manager has at the directory at a time; others wait."""
+DEADLINE_S: Final = 25.0
+"""For all calls of one request, so that the client still waits for the response."""
+MAX_NAME: Final = 256
+MAX_PASSWORD_BYTES: Final = 1024
+_REQUEST_TAKEN_S: Final = 600.0
+_RESOURCE: Final = Resource(Kind.SIGN_ON.value)
+_REFUSED: Final = (
+    "the directory does not accept this name and password; try again, or ask an admin to run "
+    "`strongroom sign-on test NAME`"
+)
+
+T = TypeVar("T")
+
+
+class DirectorySignOn:
+    """The connection to the directory, and the operators who sign on there."""
+
+    def __init__(self, requests: Requests, issuer: Issuer, sign_on: SignOn) -> None:
+        self._requests = requests
+        self._admission = Admission(requests, issuer)
+        self._sign_on = sign_on
+        self._servers: Servers | None = None
+        self._calls = asyncio.Semaphore(CALLS_AT_ONCE)
+
+    async def set(
+        self, context: RequestContext, body: api.DirectoryDraft
+    ) -> Result[SignOnSettings]:
+        """Connect a directory in place of the present sign-on, if this manager can use it.
+
+        The reader's password comes with each request, so the stored one never goes to a new server.
+        """
+        self._requests.check(context.principal, Action.SIGN_ON_SET, _RESOURCE)
+        if (known := self._requests.answered(context)) is not None:
+            return known
+        require_format(self._requests.store.view, FORMAT_3, "sign-on at a directory")
+        record, directory = make_record(body)
+        async with _deadline():
+            await verify_servers(record, directory, self._requests.clock.now_s())
+        return await self._sign_on.store(context, record)
+
+    async def test(self, principal: Principal, user: str) -> api.DirectoryPerson:
+        """Return what a login would give a person. Raises NotFound, Conflict, Unavailable."""
+        self._requests.check(principal, Action.SIGN_ON_TEST, _RESOURCE)
+        _check_name(user)
+        sign_on, servers = self._get_servers()
+        view, settings = self._requests.store.view, servers.settings
+
+        async def look_up(reader: Reader) -> tuple[str, Account, frozenset[str]]:
+            found = await reader.fetch_by_name(user)
+            wanted = f"with this {settings.name_attribute} below {settings.base}"
+            if not found:
+                raise NotFound(
+                    f"the reader finds nobody {wanted}; check the name and the reader's rights"
+                )
+            if len(found) > 1:
+                raise Conflict(
+                    f"{len(found)} people {wanted}, such as {found[0].dn!r} and {found[1].dn!r}, "
+                    "so none of them can sign on; rename one, or narrow --base"
+                )
+            return reader.url, found[0], await reader.fetch_groups(found[0].dn)
+
+        async with _deadline():
+            url, account, groups = await servers.read(self._requests.clock.now_s(), look_up)
+        who = self._identify(account, groups, b"")
+        operator, refusal = self._predict(sign_on.record, servers, account, who)
+        role = choose_role(sign_on.record, who.groups)
+        record = OperatorRecord(id=operator or "", role=role, created_at=0.0, groups=who.groups)
+        return {
+            "server": url,
+            "entry": account.dn,
+            "subject": account.subject,
+            "operator": operator,
+            "role": role.value,
+            "groups": sorted(groups),
+            "teams": [team.record.id for team in teams_of(view, record)],
+            "refusal": refusal or None,
+        }
+
+    def _predict(
+        self, sign_on: SignOnRecord, servers: Servers, account: Account, who: SignedOn
+    ) -> tuple[str | None, str]:
+        """Return a person's operator, and why their login would be refused."""
+        view, operator = self._requests.store.view, None
+        limit = {failures.entry_key(account.subject): servers.settings.max_failures}
+        try:
+            stored = find_operator(view, who)
+            operator = choose_name(view, who) if stored is None else stored.record.id
+            check_requirements(sign_on, who)
+            failures.check_limits(view, limit, self._requests.clock.now_s())
+        except (PermissionDenied, TooManyRequests) as error:
+            return operator, account.why_disabled or error.message
+        return operator, account.why_disabled
+
+    async def login(
+        self, name: str, password: SecretBytes, csr: bytes, peer_ip: str
+    ) -> LoginEnrolment:
+        """Give a certificate to the person whose name and password the directory accepts.
+
+        A repeated request gets the same reply. Raises PermissionDenied, TooManyRequests, NotFound
+        without a directory, and Unavailable if it cannot be used.
+        """
+        request = Request.of(csr)
+        sign_on, servers = self._get_servers()
+        _check_name(name)
+        if not 0 < len(password) <= MAX_PASSWORD_BYTES:
+            self._refuse(peer_ip, None, "the password is empty or too long")
+        async with _deadline():
+            account = await self._authenticate(servers, name, password, peer_ip)
+            groups = await self._read(servers, lambda reader: reader.fetch_groups(account.dn))
+        if _get_settings(current := self._get_servers()[0]) == _get_settings(sign_on):
+            sign_on = current  # the periodic check may have stored its result
+        who = self._identify(account, groups, csr)
+        return await self._admission.certify(sign_on, who, request, peer_ip)
+
+    async def _authenticate(
+        self, servers: Servers, name: str, password: SecretBytes, peer_ip: str
+    ) -> Account:
+        store, now_s = self._requests.store, self._requests.clock.now_s()
+        address, account = failures.address_key(peer_ip), None
+        limits = {address: failures.MAX_PER_ADDRESS}
+        try:
+            failures.check_limits(store.view, limits, now_s)
+            found = await self._read(servers, lambda reader: reader.fetch_by_name(name))
+            account = found[0] if len(found) == 1 else None
+            key = (
+                failures.entry_key(account.subject) if account else failures.unknown_name_key(name)
+            )
+            limits[key] = servers.settings.max_failures
+            await store.update(lambda view: failures.count_attempt(view, limits, now_s))
+        except TooManyRequests as error:
+            self._note_refusal(peer_ip, account, error.message.partition(";")[0])
+            raise
+        if account is None:
+            self._refuse(peer_ip, None, f"{len(found)} entries have the name")
+        if account.why_disabled:
+            self._refuse(peer_ip, account, account.why_disabled)
+        async with self._anonymous_call():
+            is_accepted = await servers.accepts(account.dn, password)
+        if not is_accepted:
+            self._refuse(peer_ip, account, "the directory refused the password")
+        await store.update(lambda view: failures.count_success(view, address, key, now_s))
+        return account
+
+    async def _read(self, servers: Servers, work: Callable[[Reader], Awaitable[T]]) -> T:
+        async with self._anonymous_call():
+            return await servers.read(self._requests.clock.now_s(), work)
+
+    @asynccontextmanager
+    async def _anonymous_call(self) -> AsyncIterator[None]:
+        """Limit concurrent calls, and hide the directory's addresses and faults from the caller."""
+        try:
+            async with self._calls:
+                yield
+        except Unavailable as error:
+            log.warning("directory.unavailable", reason=error.message)
+            raise Unavailable(
+                "the directory cannot be used; try again later, or ask an admin to run `strongroom "
+                "sign-on test NAME`"
+            ) from None
+
+    def _refuse(self, peer_ip: str, account: Account | None, reason: str) -> NoReturn:
+        self._note_refusal(peer_ip, account, reason)
+        raise PermissionDenied(_REFUSED)
+
+    def _note_refusal(self, peer_ip: str, account: Account | None, reason: str) -> None:
+        detail = f"{reason}: {account.normal_dn[:MAX_NAME]}" if account else reason
+        resource = Resource(Kind.OPERATOR.value)
+        self._requests.note_refusal(anonymous(peer_ip), Action.OPERATOR_LOGIN, resource, detail)
+
+    def _identify(self, account: Account, groups: Collection[str], csr: bytes) -> SignedOn:
+        return SignedOn(
+            person=Person(ISSUER, account.subject),
+            claim=NameClaim(value=account.name, entry=account.normal_dn),
+            groups=add_spellings(groups, collect_spellings(self._requests.store.view)),
+            digest=hashlib.sha256(csr).hexdigest(),
+            until_s=self._requests.clock.now_s() + _REQUEST_TAKEN_S,
+        )
+
+    def _get_servers(self) -> tuple[Stored[SignOnRecord], Servers]:
+        stored = get_sign_on(self._requests.store.view)
+        if stored.record.directory is None:
+            raise NotFound(
+                "no directory is connected; people sign on at an identity provider, with "
+                "`strongroom operator login` and without --user"
+            )
+        self._servers = Servers.of(
+            stored.record.directory, stored.record.authorities, self._servers
+        )
+        return stored, self._servers
+
+
+def _get_settings(stored: Stored[SignOnRecord]) -> SignOnRecord:
+    directory = stored.record.directory
+    return replace(stored.record, directory=directory and directory.settings)
+
+
+def _check_name(name: str) -> None:
+    if not name.strip() or len(name) > MAX_NAME or not name.isprintable():
+        raise InvalidRequest(f"a user name takes 1 to {MAX_NAME} printable characters")
+
+
+@asynccontextmanager
+async def _deadline() -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(DEADLINE_S):
+            yield
+    except TimeoutError:
+        raise Unavailable("the directory is too slow; try again later") from None

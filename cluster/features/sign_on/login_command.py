@@ -1,0 +1,124 @@
+"""`strongroom operator login`: gets a certificate for hours from a provider or a directory.
+
+The key is made on this machine and stays here. The cluster proves itself by its root's digest: from
+the address that an admin gave, later from the context.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from strongroom.cluster.client.context_files import (
+    Context,
+    ContextFiles,
+    SignOnPlace,
+    read_settings,
+)
+from strongroom.cluster.client.credentials import signing_request
+from strongroom.cluster.client.enrolment import DEFAULT_NAME, keep
+from strongroom.cluster.client.output import warn
+from strongroom.cluster.features.sign_on.ldap.command import sign_on_at_directory
+from strongroom.cluster.features.sign_on.login_address import LoginAddress
+from strongroom.cluster.features.sign_on.login_provider import sign_on_at_provider
+from strongroom.cluster.pki.trust_bundle import ProvenCluster
+from strongroom.cluster.protocol.api import sign_on as api
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    InvalidRequest,
+    NotFound,
+    PermissionDenied,
+)
+from strongroom.cluster.protocol.ids import check_name
+
+_GROUPS_SHOWN: Final = 20
+_ASK: Final = "ask an admin for the address that `strongroom sign-on show` prints"
+
+
+def login(
+    addresses: Sequence[LoginAddress],
+    name: str | None,
+    *,
+    user: str | None = None,
+    device: bool,
+    opens_browser: bool,
+) -> Context:
+    """Sign on, write the context and return it.
+
+    `addresses`: empty to sign on again in an existing context. `name`: of the context. `user`:
+    the person's name at a directory.
+    """
+    files = ContextFiles(read_settings())
+    place = _given_place(addresses) if addresses else _known_place(files, name)
+    wanted, operator = _context(files, place, name if addresses else files.chosen(name).name)
+    cluster = _proven(place)
+    offer = cluster.send(api.read_login_offer())
+    key_pem = files.pending_key(wanted)
+    csr = signing_request(key_pem)
+    if offer.get("takes_passwords"):
+        reply = sign_on_at_directory(cluster, user, csr)
+    elif user is None:
+        reply = sign_on_at_provider(cluster, offer, csr, device=device, opens_browser=opens_browser)
+    else:
+        raise InvalidRequest("people log in to this cluster in a browser; leave out --user")
+    if warning := reply.get("warning"):
+        warn(warning)
+    if operator not in {"", reply["name"]}:
+        raise PermissionDenied(
+            f"you signed on as {reply['name']}, but context {wanted} is {operator}'s; choose "
+            f"the account of {operator}, or name another context with --context and --manager"
+        )
+    if reply["role"] == "member" and not reply["teams"]:
+        separator = ", " if user is None else " | "  # distinguished names have commas
+        groups = separator.join(reply["groups"][:_GROUPS_SHOWN]) or "none"
+        groups += f"{separator}..." if len(reply["groups"]) > _GROUPS_SHOWN else ""
+        warn(
+            "you are not in any team yet, so you have no access; ask an admin to add you, or one "
+            f"of your groups at the provider ({groups}), to a team"
+        )
+    again = dict.fromkeys((*place.managers, *reply["join_addresses"]))
+    place = place._replace(managers=tuple(again))
+    return keep(files, wanted, reply, key_pem, place.root_digest, place)
+
+
+def _given_place(addresses: Sequence[LoginAddress]) -> SignOnPlace:
+    digests = {one.root_digest for one in addresses}
+    if len(digests) > 1:
+        raise InvalidRequest(f"the addresses belong to different clusters; {_ASK}")
+    return SignOnPlace(tuple(one.address for one in addresses), digests.pop())
+
+
+def _known_place(files: ContextFiles, name: str | None) -> SignOnPlace:
+    if not files.names():
+        raise NotFound(
+            f"this machine knows no cluster yet; {_ASK}, and give it with --manager ADDRESS"
+        )
+    context = files.chosen(name)
+    if context.sign_on is None:
+        raise InvalidRequest(
+            f"the operator of context {context.name} does not use single sign-on, and its "
+            f"certificate is renewed automatically; for another context {_ASK}, and give it with "
+            "--manager ADDRESS"
+        )
+    return context.sign_on
+
+
+def _context(files: ContextFiles, place: SignOnPlace, name: str | None) -> tuple[str, str]:
+    """Return the name of the context to write, and its operator if it exists."""
+    wanted = check_name(name or DEFAULT_NAME)
+    if not files.exists(wanted):
+        return wanted, ""
+    context = files.load(wanted)
+    if context.sign_on is None or context.sign_on.root_digest != place.root_digest:
+        raise AlreadyExists(
+            f"context {wanted} belongs to another cluster or has a certificate of its own; give a "
+            "new name with --context NAME"
+        )
+    return wanted, context.operator
+
+
+def _proven(place: SignOnPlace) -> ProvenCluster:
+    try:
+        return ProvenCluster.prove(place.managers, place.root_digest)
+    except PermissionDenied:
+        raise PermissionDenied(
+            f"{place.managers[0]} does not belong to the cluster that the address names; {_ASK}"
+        ) from None

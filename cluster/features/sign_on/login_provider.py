@@ -1,0 +1,126 @@
+"""The part of `strongroom operator login` that signs a person on at an OpenID Connect provider.
+
+With a public client, this machine exchanges the provider's code for tokens, and sends them to a
+manager. If the cluster has a client secret, this machine sends the code instead.
+"""
+
+import webbrowser
+from collections.abc import Callable, Mapping
+from threading import Thread
+from typing import Final, TypeVar
+from urllib.parse import urlsplit
+
+from strongroom.cluster.client.context_files import has_browser
+from strongroom.cluster.client.output import say, warn
+from strongroom.cluster.features.sign_on.client import Client, check_tokens, refusal
+from strongroom.cluster.features.sign_on.flows import by_browser, by_device_code
+from strongroom.cluster.features.sign_on.provider import Web
+from strongroom.cluster.pki.csr import check_csr, public_key_digest
+from strongroom.cluster.pki.trust_bundle import ProvenCluster
+from strongroom.cluster.protocol.api import sign_on as api
+from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.errors import InvalidRequest, OutcomeUnknown, PayloadTooLarge
+from strongroom.cluster.system import Clock, Entropy
+
+TRIES: Final = 3
+"""How often a request is sent if the response is lost; the manager repeats it."""
+
+R = TypeVar("R")
+
+
+def sign_on_at_provider(
+    cluster: ProvenCluster, offer: api.LoginOffer, csr: bytes, *, device: bool, opens_browser: bool
+) -> api.LoginEnrolment:
+    """Return the manager's reply, with the certificate for `csr`."""
+    if device and offer.get("device_codes") is not True:
+        raise InvalidRequest(api.NO_DEVICE_CODES)
+    clock, entropy = Clock(), Entropy()
+    web = Web(offer["authorities"], clock)
+    client = Client(
+        web=web,
+        provider=web.find(offer["issuer"]),
+        client_id=offer["client_id"],
+        claims=tuple(offer["claims"]),
+        nonce=public_key_digest(check_csr(csr)),
+        scopes=tuple(offer.get("scopes") or ()),
+    )
+    exchange = _Exchange(cluster, offer, client, csr)
+    if device:
+        return by_device_code(exchange.start_device, exchange.redeem, clock, entropy, _show_code)
+    open_page = _opener(opens=opens_browser and has_browser())
+    reply = exchange.redeem(by_browser(client, offer["port"], entropy, open_page))
+    if isinstance(reply, str):
+        raise refusal(reply, "")
+    return reply
+
+
+class _Exchange:
+    """Turns the provider's codes into a certificate."""
+
+    def __init__(
+        self, cluster: ProvenCluster, offer: api.LoginOffer, client: Client, csr: bytes
+    ) -> None:
+        self._cluster = cluster
+        self._offer = offer
+        self._client = client
+        self._csr = csr
+
+    def start_device(self, code_challenge: str) -> api.DeviceCode:
+        if not self._offer.get("has_client_secret"):
+            return self._client.start_device(code_challenge)
+        body = api.DeviceLogin(csr=self._csr, code_challenge=code_challenge)
+        return self._send(api.start_device_login(body=body))
+
+    def redeem(self, grant: Mapping[str, str]) -> api.LoginEnrolment | str:
+        """Return the manager's reply, or the provider's word for why there is none yet."""
+        if self._offer.get("has_client_secret"):
+            body = api.CodeLogin(
+                csr=self._csr,
+                code=grant.get("code") or grant["device_code"],
+                code_verifier=grant["code_verifier"],
+                port=urlsplit(grant.get("redirect_uri", "")).port,
+            )
+            progress = self._send(api.redeem_login_code(body=body))
+            return progress["enrolment"] or progress["state"]
+        tokens = self._client.ask(grant)
+        if tokens.is_unfinished:
+            return tokens.error
+        check_tokens(tokens)
+        access_token = tokens.access_token if self._offer.get("reads_userinfo") else ""
+        login = api.Login(id_token=tokens.id_token, csr=self._csr, access_token=access_token)
+        return self._send(api.log_in(body=login.without_defaults()))
+
+    def _send(self, request: ApiRequest[R]) -> R:
+        for _ in range(TRIES):
+            try:
+                return self._cluster.send(request)
+            except OutcomeUnknown:
+                continue
+            except PayloadTooLarge:
+                raise InvalidRequest(
+                    "the ID token is too large, usually because of many groups; have the provider "
+                    "send only those that are assigned to this client"
+                ) from None
+        raise OutcomeUnknown(
+            "the manager's response was lost; run `strongroom operator login` again"
+        )
+
+
+def _opener(*, opens: bool) -> Callable[[str], None]:
+    """Return what shows the provider's page."""
+
+    def open_page(address: str) -> None:
+        if opens:
+            # Some browsers keep their caller until they end.
+            Thread(target=webbrowser.open, args=(address,), daemon=True).start()
+            warn("sign on in the browser; if it shows no page, open this address on this machine:")
+        else:
+            warn("open this address in a browser on this machine:")
+        say(address)
+
+    return open_page
+
+
+def _show_code(address: str, code: str) -> None:
+    warn("open this address in any browser, and enter the code:")
+    say(f"{address}  {code}")

@@ -1,0 +1,228 @@
+"""Checks the people who sign on at an OpenID Connect provider, and has them admitted.
+
+With a public client, a person's machine gets the tokens and sends them here. With a client secret,
+it sends the code, and the manager gets the tokens. Anybody can send a code, so the manager is no
+general relay: it builds each request to the provider itself, makes only a few at a time, and
+returns no token, only a certificate for the key that the sign-on was started with.
+"""
+
+import asyncio
+import hashlib
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeVar
+
+import msgspec
+
+from strongroom.cluster.control.callers import anonymous
+from strongroom.cluster.control.issuing import Request
+from strongroom.cluster.control.operations.enrolment import same_join
+from strongroom.cluster.control.policy import Action, Resource
+from strongroom.cluster.control.requests import Requests, reason_of
+from strongroom.cluster.features.sign_on.admission import Admission, check_requirements, get_sign_on
+from strongroom.cluster.features.sign_on.claims import (
+    IdToken,
+    is_issued_with,
+    lacks_claims,
+    read_person,
+    with_userinfo,
+)
+from strongroom.cluster.features.sign_on.client import (
+    LOOPBACK,
+    PATH,
+    Client,
+    TokenAnswer,
+    check_tokens,
+    code_grant,
+    device_grant,
+    refusal,
+)
+from strongroom.cluster.features.sign_on.provider import Web
+from strongroom.cluster.features.sign_on.provider_keys import ProviderKeys
+from strongroom.cluster.protocol.api import sign_on as api
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    InvalidRequest,
+    PermissionDenied,
+    Unavailable,
+)
+from strongroom.cluster.protocol.ids import TokenId
+from strongroom.cluster.store.records import Kind, SignOnRecord
+from strongroom.cluster.store.view import Stored
+
+CALLS_AT_ONCE: Final = 4
+"""Calls to the provider have threads of their own, so that they delay no other work."""
+LONGEST_WAIT_S: Final = 25.0
+"""For a call, with its wait for a thread; less than a command waits for the manager."""
+
+T = TypeVar("T")
+
+
+class Logins:
+    """Sign-ons at the provider, on one manager."""
+
+    def __init__(self, requests: Requests, admission: Admission) -> None:
+        self._requests = requests
+        self._admission = admission
+        self._keys = ProviderKeys(requests.clock)
+        self._threads = ThreadPoolExecutor(CALLS_AT_ONCE, "provider")
+
+    async def check_provider(self, sign_on: SignOnRecord) -> None:
+        """Raise InvalidRequest if the provider is not reached, or refuses the client secret."""
+        try:
+            await self._keys.current(sign_on)
+            if sign_on.client_secret:
+                # A provider checks the client before the code, which here is none.
+                client = await self._client(sign_on, "")
+                grant = code_grant("none", _redirect_uri(sign_on.port), "0" * 43)
+                answer = await self._call(lambda: client.ask(grant))
+                if answer.error in {"invalid_client", "unauthorized_client"}:
+                    raise refusal(answer.error, answer.error_description)
+        except Unavailable as error:
+            # A wrong address, more often than an outage: other managers need not be asked too.
+            raise InvalidRequest(error.message) from None
+
+    async def login(self, peer_ip: str, body: api.Login) -> api.LoginEnrolment:
+        """Give a certificate to the person whom an ID token names.
+
+        A repeated request gets the same reply. Raises PermissionDenied with the reason, which the
+        audit has too, NotFound without a provider, and Unavailable if it does not respond.
+        """
+        tokens = TokenAnswer(id_token=body.id_token, access_token=body.access_token)
+        return await self._admit(self._get(has_secret=False), tokens, Request.of(body.csr), peer_ip)
+
+    async def start_device(self, body: api.DeviceLogin) -> api.DeviceCode:
+        """Get a device code with the client secret."""
+        sign_on = self._get(has_secret=True, for_device=True).record
+        client = await self._client(sign_on, Request.of(body.csr).digest)
+        return await self._call(lambda: client.start_device(body.code_challenge))
+
+    async def redeem(self, peer_ip: str, body: api.CodeLogin) -> api.LoginProgress:
+        """Exchange a code with the client secret, and admit the person; errors as for `login`."""
+        request, is_device = Request.of(body.csr), body.port is None
+        stored = self._get(has_secret=True, for_device=is_device)
+        proof = hashlib.sha256(f"{body.code} {body.code_verifier}".encode()).hexdigest()
+        # The provider takes a code once, so it cannot be asked again after a lost response.
+        if (earlier := self._find_reply(TokenId(proof), request)) is not None:
+            return {"state": "signed_on", "enrolment": earlier}
+        if body.port is None:
+            grant = device_grant(body.code, body.code_verifier)
+        else:
+            grant = code_grant(body.code, _redirect_uri(body.port), body.code_verifier)
+        client = await self._client(stored.record, request.digest)
+        tokens = await self._call(lambda: client.ask(grant))
+        if is_device and tokens.is_unfinished:
+            return {"state": tokens.error, "enrolment": None}
+        try:
+            check_tokens(tokens)
+        except ClusterError:
+            self._note_refusal(peer_ip, "the provider refused the code")
+            raise
+        enrolment = await self._admit(stored, tokens, request, peer_ip, proof)
+        return {"state": "signed_on", "enrolment": enrolment}
+
+    def _get(self, *, has_secret: bool, for_device: bool = False) -> Stored[SignOnRecord]:
+        stored = get_sign_on(self._requests.store.view)
+        if stored.record.directory is not None:
+            raise InvalidRequest(
+                "people sign on at a directory here; run `strongroom operator login --user NAME`"
+            )
+        if bool(stored.record.client_secret) != has_secret:
+            raise InvalidRequest(
+                f"the cluster has {'no' if has_secret else 'a'} client secret for the provider; "
+                "run `strongroom operator login` again, with the release that the managers run"
+            )
+        if for_device and not stored.record.device_codes:
+            raise PermissionDenied(api.NO_DEVICE_CODES)
+        return stored
+
+    def _find_reply(self, proof: TokenId, request: Request) -> api.LoginEnrolment | None:
+        now = self._requests.clock.now()
+        for stored in self._requests.store.view.operators.values():
+            earlier = stored.record.enrolment
+            if stored.record.person and earlier and same_join(earlier, proof, request, now):
+                reply: api.LoginEnrolment = msgspec.json.decode(earlier.reply)
+                return reply
+        return None
+
+    async def _admit(
+        self,
+        stored: Stored[SignOnRecord],
+        tokens: TokenAnswer,
+        request: Request,
+        peer_ip: str,
+        proof: str = "",
+    ) -> api.LoginEnrolment:
+        """`proof` identifies a repeated request, if the ID token does not."""
+        try:
+            token = await self._keys.read(tokens.id_token, stored.record, request.digest)
+            token, warning = await self._complete(token, tokens.access_token, stored.record)
+            who = read_person(token._replace(digest=proof or token.digest), stored.record)
+        except PermissionDenied as error:
+            self._note_refusal(peer_ip, reason_of(error))
+            raise
+        reply = await self._admission.certify(stored, who, request, peer_ip)
+        return {**reply, "warning": warning} if warning else reply
+
+    async def _complete(
+        self, token: IdToken, access_token: str, sign_on: SignOnRecord
+    ) -> tuple[IdToken, str]:
+        """Return the token with the claims of userinfo, and a warning if they are missing."""
+        if not access_token or not lacks_claims(token, sign_on):
+            return token, ""
+        client = await self._client(sign_on, "")
+        if not client.provider.userinfo_endpoint:
+            return token, ""
+        if not is_issued_with(token, access_token):
+            return token, "userinfo was not read: the access token does not match the ID token"
+        try:
+            userinfo = await self._call(lambda: client.fetch_userinfo(access_token))
+        except ClusterError as error:
+            # It may be on a host that managers never had to reach. The ID token alone gives no
+            # more rights, so it serves unless it would be refused for what it lacks.
+            if not _suffices(token, sign_on):
+                raise
+            return token, f"userinfo was not read, so groups may be missing: {error.message}"
+        return with_userinfo(token, userinfo), ""
+
+    async def _client(self, sign_on: SignOnRecord, nonce: str) -> Client:
+        return Client(
+            web=Web(sign_on.authorities, self._requests.clock),
+            provider=await self._keys.describe(sign_on),
+            client_id=sign_on.client_id,
+            claims=list_claims(sign_on),
+            nonce=nonce,
+            scopes=sign_on.scopes,
+            secret=sign_on.client_secret,
+        )
+
+    async def _call(self, call: Callable[[], T]) -> T:
+        try:
+            async with asyncio.timeout(LONGEST_WAIT_S):
+                return await asyncio.get_running_loop().run_in_executor(self._threads, call)
+        except TimeoutError:
+            raise Unavailable(
+                "too many sign-ons wait for the identity provider; try again later"
+            ) from None
+
+    def _note_refusal(self, peer_ip: str, reason: str) -> None:
+        resource = Resource(Kind.OPERATOR.value)
+        self._requests.note_refusal(anonymous(peer_ip), Action.OPERATOR_LOGIN, resource, reason)
+
+
+def list_claims(sign_on: SignOnRecord) -> list[str]:
+    """Return the claims to request."""
+    needs_email = sign_on.required_domains and sign_on.name_claim != "email"
+    return [sign_on.name_claim, sign_on.groups_claim, *(["email"] if needs_email else [])]
+
+
+def _suffices(token: IdToken, sign_on: SignOnRecord) -> bool:
+    try:
+        check_requirements(sign_on, read_person(token, sign_on))
+    except PermissionDenied:
+        return False
+    return True
+
+
+def _redirect_uri(port: int) -> str:
+    return f"http://{LOOPBACK}{f':{port}' if port else ''}{PATH}"

@@ -1,0 +1,230 @@
+"""What admins decide about single sign-on: the provider, and who may return or is handed over.
+
+Whoever was removed here stays out until an admin admits them. Source: ADR 0025.
+"""
+
+import re
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.control.issuing import (
+    Issuer,
+    active_managers,
+    trust_bundle,
+)
+from strongroom.cluster.control.operations.operators import operator_admission
+from strongroom.cluster.control.policy import Action, Principal, Resource
+from strongroom.cluster.control.requests import (
+    Decision,
+    RequestContext,
+    Requests,
+    Result,
+)
+from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.leftovers import choose_creator, retain_departure
+from strongroom.cluster.features.sign_on.admission import Admission, get_sign_on
+from strongroom.cluster.features.sign_on.changes import hand_over, list_demotions, list_warnings
+from strongroom.cluster.features.sign_on.login_address import LoginAddress
+from strongroom.cluster.features.sign_on.logins import Logins, list_claims
+from strongroom.cluster.features.sign_on.provider import https_target, tls_context
+from strongroom.cluster.protocol.api import sign_on as api
+from strongroom.cluster.protocol.errors import (
+    Conflict,
+    InvalidRequest,
+    NotFound,
+)
+from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.records import (
+    SIGN_ON_ID,
+    WAITING_SIGN_ON_ID,
+    Kind,
+    SignOnRecord,
+)
+from strongroom.cluster.store.records.codec import encode, find_newer_field
+from strongroom.cluster.store.records.directory import Directory
+from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
+from strongroom.cluster.store.view import View
+
+SHORTEST_TTL_S: Final = 300.0
+LONGEST_TTL_S: Final = 24 * 3600.0
+DEMOTIONS_PER_WRITE: Final = 10
+"""Few, because the record of a person with many groups is large."""
+_SCOPE: Final = re.compile(r"[!#-\[\]-~]{1,200}")
+_DOMAIN: Final = re.compile(r"[a-z0-9-]+(\.[a-z0-9-]+)*")
+_SECRET: Final = re.compile(r"[ -~]{0,4096}")
+_RESOURCE: Final = Resource(Kind.SIGN_ON.value)
+
+
+class SignOn:
+    """The connection to the provider, and the operators who sign on there."""
+
+    def __init__(self, requests: Requests, issuer: Issuer) -> None:
+        self._requests = requests
+        self.logins = Logins(requests, Admission(requests, issuer))
+
+    async def set(
+        self, context: RequestContext, sign_on: SignOnRecord
+    ) -> Result[api.SignOnSettings]:
+        """Connect a provider, or replace the present one, if this manager reaches it."""
+        self._requests.check(context.principal, Action.SIGN_ON_SET, _RESOURCE)
+        known = self._requests.answered(context)
+        if known is not None:
+            return known
+        _check(sign_on)
+        await self.logins.check_provider(sign_on)
+        return await self.store(context, sign_on)
+
+    async def store(
+        self, context: RequestContext, sign_on: SignOnRecord
+    ) -> Result[api.SignOnSettings]:
+        """Put checked settings in force, those of a provider or of a directory."""
+
+        def decide(view: View) -> Decision[api.SignOnSettings]:
+            require_format(view, FORMAT_2, "single sign-on")
+            if (newer := find_newer_field(sign_on.kind, encode(sign_on), view.format)) is not None:
+                require_format(view, newer[1], f"the setting `{newer[0].partition('.')[2]}`")
+            before = view.sign_on.get(SIGN_ON_ID)
+            creator = choose_creator(view, context.principal.name)
+            after = msgspec.structs.replace(sign_on, created_by=creator)
+            steps: list[Step] = [Create(after) if before is None else Replace(before, after)]
+            if (waiting := view.sign_on.get(WAITING_SIGN_ON_ID)) is not None:
+                steps.append(Remove(waiting))
+            steps += list_demotions(view, after)[:DEMOTIONS_PER_WRITE]
+            warnings = list_warnings(view, None if before is None else before.record, after)
+            return Decision(steps, {**_settings_response(view, after), "warnings": warnings})
+
+        result = await self._requests.run_once(context, Action.SIGN_ON_SET, _RESOURCE, decide)
+        await self._finish_demotions(context.principal)
+        return result
+
+    async def _finish_demotions(self, principal: Principal) -> None:
+        """Demote those who did not fit into one transaction, or who signed on just before it."""
+
+        def decide(view: View) -> Decision[dict[str, bool]]:
+            stored = view.sign_on.get(SIGN_ON_ID)
+            if stored is None or not (steps := list_demotions(view, stored.record)):
+                return Decision((), {"is_done": True})
+            return Decision([Require(stored), *steps[:DEMOTIONS_PER_WRITE]], {"is_done": False})
+
+        progress = {"is_done": False}
+        while not progress["is_done"]:
+            progress = await self._requests.admit(principal, Action.SIGN_ON_SET, _RESOURCE, decide)
+
+    async def remove(self, context: RequestContext) -> Result[api.RemovedSignOn]:
+        """Disconnect the provider: nobody signs on any more. Certificates stay valid."""
+
+        def decide(view: View) -> Decision[api.RemovedSignOn]:
+            stored = view.sign_on.get(WAITING_SIGN_ON_ID) or get_sign_on(view)
+            return Decision([Remove(stored)], {"issuer": stored.record.issuer})
+
+        return await self._requests.run_once(context, Action.SIGN_ON_REMOVE, _RESOURCE, decide)
+
+    def show(self, principal: Principal) -> api.SignOnSettings:
+        """Return the settings, and the addresses at which people sign on. Raises NotFound."""
+        self._requests.check(principal, Action.SIGN_ON_READ, _RESOURCE)
+        view = self._requests.store.view
+        return _settings_response(view, get_sign_on(view).record)
+
+    def offer(self) -> api.LoginOffer:
+        """Return what a machine needs to sign on; anybody may know it. Raises NotFound."""
+        sign_on = get_sign_on(self._requests.store.view).record
+        return {
+            "issuer": sign_on.issuer,
+            "client_id": sign_on.client_id,
+            "claims": list_claims(sign_on),
+            # Only managers connect to a directory.
+            "authorities": "" if sign_on.directory else sign_on.authorities,
+            "device_codes": sign_on.device_codes,
+            "port": sign_on.port,
+            "scopes": list(sign_on.scopes),
+            "has_client_secret": bool(sign_on.client_secret),
+            "reads_userinfo": True,
+            "takes_passwords": sign_on.directory is not None,
+        }
+
+    async def admit(
+        self, context: RequestContext, name: str, *, subject: str = ""
+    ) -> Result[api.AdmittedOperator]:
+        """Let a removed operator sign on again, and give up their name until then.
+
+        After a restore, a person retains their record, so that nobody else gets their name and the
+        memberships that are admitted for it. An operator who is not removed is handed over.
+        """
+
+        def decide(view: View) -> Decision[api.AdmittedOperator]:
+            stored = view.operators.get(name)
+            if stored is None:
+                raise NotFound(
+                    f"no operator {name[:64]!r} was removed; give the name that `strongroom "
+                    "operator login` showed them"
+                )
+            if stored.record.removed_at is None:
+                return hand_over(view, stored, subject)
+            if subject:
+                raise Conflict(
+                    f"operator {name} is removed or suspended; admit them without --subject first"
+                )
+            if stored.record.waits and (stored.record.person or stored.record.serials):
+                return Decision(operator_admission(view, stored), {"name": name})
+            retained = retain_departure(view, name, self._requests.clock.now_s())
+            return Decision([Remove(stored), *retained], {"name": name})
+
+        resource = Resource(Kind.OPERATOR.value, name[:64])
+        return await self._requests.run_once(context, Action.OPERATOR_ADMIT, resource, decide)
+
+
+def check_ttl(ttl_s: float) -> None:
+    """Raise InvalidRequest for a life that certificates from a sign-on may not have."""
+    if not SHORTEST_TTL_S <= ttl_s <= LONGEST_TTL_S:
+        raise InvalidRequest("the certificate of a person who signs on lives 5 minutes to 24 hours")
+
+
+def _check(sign_on: SignOnRecord) -> None:
+    https_target(sign_on.issuer)
+    tls_context(sign_on.authorities)
+    check_ttl(sign_on.ttl_s)
+    texts = (sign_on.client_id, sign_on.name_claim, sign_on.groups_claim, sign_on.admin_group)
+    needed = (*texts[:3], *sign_on.required_groups)
+    if not all(needed) or not all(text.isprintable() for text in (*texts, *needed)):
+        raise InvalidRequest("client id, claims and groups are printable text, and not empty")
+    if not all(_SCOPE.fullmatch(scope) for scope in sign_on.scopes):
+        raise InvalidRequest("a scope is one word in ASCII; repeat --scope for each")
+    if not all(_DOMAIN.fullmatch(domain) for domain in sign_on.required_domains):
+        raise InvalidRequest("a domain reads example.org; repeat --require-domain for each")
+    if not _SECRET.fullmatch(sign_on.client_secret):
+        raise InvalidRequest("a client secret is one line of ASCII; check the file")
+
+
+def _settings_response(view: View, sign_on: SignOnRecord) -> api.SignOnSettings:
+    digest = trust_bundle(view).root_digest()
+    managers = active_managers(view)
+    return {
+        "issuer": sign_on.issuer,
+        "client_id": sign_on.client_id,
+        "name_claim": sign_on.name_claim,
+        "groups_claim": sign_on.groups_claim,
+        "admin_group": sign_on.admin_group,
+        "ttl_s": sign_on.ttl_s,
+        "authorities": sign_on.authorities,
+        "device_codes": sign_on.device_codes,
+        "port": sign_on.port,
+        "scopes": list(sign_on.scopes),
+        "has_client_secret": bool(sign_on.client_secret),
+        "required_groups": list(sign_on.required_groups),
+        "required_domains": list(sign_on.required_domains),
+        "directory": None if sign_on.directory is None else _directory_response(sign_on.directory),
+        "login": [str(LoginAddress(manager.join_address, digest)) for manager in managers],
+    }
+
+
+def _directory_response(directory: Directory) -> api.DirectorySettings:
+    return {
+        "urls": list(directory.urls),
+        "preset": directory.preset,
+        "base": directory.base,
+        "group_base": directory.group_base,
+        "name_attribute": directory.name_attribute,
+        "reader": directory.reader,
+        "max_failures": directory.max_failures,
+    }

@@ -1,0 +1,174 @@
+"""Calls the identity provider over HTTPS: directly, or through the proxy of the environment.
+
+Each answer has a limit of size and time, and no redirect is followed. Errors never contain what was
+sent or received, except the reason that a provider gives for people. Blocking. Source: OpenID
+Connect Discovery 1.0, RFC 6749.
+"""
+
+import re
+import socket
+import ssl
+from collections.abc import Mapping
+from typing import Final, TypeVar
+from urllib.parse import urlencode, urlsplit
+
+import msgspec
+
+from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Unavailable
+from strongroom.cluster.protocol.https_client import (
+    CONNECT_TIMEOUT_S,
+    Deadline,
+    LineStream,
+    cause_of,
+    connect_any,
+    exchange_over,
+)
+from strongroom.cluster.protocol.undecodable import UNDECODABLE
+from strongroom.cluster.system import Clock
+
+ANSWER_BYTES: Final = 256 * 1024
+TIMEOUT_S: Final = 10.0
+_HTTPS_PORT: Final = 443
+_OK: Final = 200
+_WELL_KNOWN: Final = "/.well-known/openid-configuration"
+_TEXT: Final = re.compile(r"[!-~]{1,500}")
+
+T = TypeVar("T")
+
+
+class Provider(msgspec.Struct, frozen=True):
+    """What a provider says of itself; only the fields that are used."""
+
+    issuer: str
+    authorization_endpoint: str
+    token_endpoint: str
+    jwks_uri: str
+    device_authorization_endpoint: str = ""
+    userinfo_endpoint: str = ""
+    token_endpoint_auth_methods_supported: tuple[str, ...] = ()
+    scopes_supported: tuple[str, ...] = ()
+    claims_parameter_supported: bool = False
+
+
+class Web:
+    """Requests to a provider's servers."""
+
+    def __init__(self, authorities: str, clock: Clock) -> None:
+        """`authorities`: PEM certificates that prove the servers; "": those of the system."""
+        self._authorities = authorities
+        self._clock = clock
+
+    def find(self, issuer: str) -> Provider:
+        """Return the provider's description. Raises InvalidRequest for another issuer's."""
+        found = self.get(issuer.rstrip("/") + _WELL_KNOWN, Provider)
+        if found.issuer != issuer:
+            # Its ID tokens would be refused; and another issuer must not pass for this one.
+            named = f"; it calls itself {found.issuer}" if _TEXT.fullmatch(found.issuer) else ""
+            raise InvalidRequest(f"{issuer} is not the issuer's exact name{named}")
+        for url in (found.authorization_endpoint, found.token_endpoint, found.jwks_uri):
+            https_target(url)
+        return found
+
+    def get(self, url: str, shape: type[T], headers: Mapping[str, str] | None = None) -> T:
+        """Return the document at an address."""
+        status, body = self._call("GET", url, None, headers or {})
+        if status != _OK:
+            advice = "the client's scopes" if headers else "the issuer's URL"
+            raise Unavailable(f"the provider answers {url} with status {status}; check {advice}")
+        return _read(body, shape)
+
+    def post(
+        self,
+        url: str,
+        fields: Mapping[str, str],
+        shape: type[T],
+        headers: Mapping[str, str] | None = None,
+    ) -> T:
+        """Send a form, and return the answer, whatever its status."""
+        headers = {"content-type": "application/x-www-form-urlencoded", **(headers or {})}
+        return _read(self._call("POST", url, urlencode(fields).encode(), headers)[1], shape)
+
+    def _call(
+        self, method: str, url: str, body: bytes | None, headers: Mapping[str, str]
+    ) -> tuple[int, bytes]:
+        address, host, path = https_target(url)
+        # Some providers' firewalls refuse requests without a user agent.
+        headers = {"host": host, "user-agent": "strongroom", **headers}
+        wait = Deadline(TIMEOUT_S, self._clock.monotonic_s)
+        reasons: list[str] = []
+        try:
+            with self._connect(address, wait, reasons) as connection:
+                answer = exchange_over(connection, method, path, headers, body, wait)
+                return answer.status, _limited(answer)
+        except TimeoutError:
+            reasons.append(f"{host}: no answer in time")
+        except ClusterError as error:
+            reasons.append(cause_of(error))
+        raise Unavailable(
+            f"the identity provider does not answer ({', '.join(reasons)}); try again later, or "
+            "check the URL and --ca-file of `strongroom sign-on set`"
+        )
+
+    def _connect(self, address: str, wait: Deadline, reasons: list[str]) -> socket.socket:
+        """Return a connection; add to `reasons` why the proxy gave none."""
+        # urllib takes memory, which managers without single sign-on do not need.
+        from strongroom.cluster.features.sign_on.proxy import find_proxy, open_tunnel
+
+        context = tls_context(self._authorities)
+        if proxy := find_proxy(address):
+            try:
+                return open_tunnel(proxy, address, context, CONNECT_TIMEOUT_S)
+            except Unavailable as error:
+                # A proxy that is set for the internet often cannot reach a provider in the house.
+                reasons.append(f"through HTTPS_PROXY: {error.message}")
+        return connect_any([address], context, None, wait)[0]
+
+
+def https_target(url: str) -> tuple[str, str, str]:
+    """Return `HOST:PORT`, the Host header and the path of an https URL, or raise InvalidRequest."""
+    try:
+        parts = urlsplit(url)
+        port = parts.port
+    except ValueError:
+        parts, port = urlsplit(""), None
+    if (
+        parts.scheme != "https"
+        or not parts.hostname
+        or parts.username is not None
+        or parts.fragment
+        or port == 0
+        or not _TEXT.fullmatch(url)
+    ):
+        raise InvalidRequest("a provider's address reads https://HOST[:PORT]/PATH")
+    name = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
+    path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    # Some providers take their own name from this header, where the usual port would be wrong.
+    host = name if port in {None, _HTTPS_PORT} else f"{name}:{port}"
+    return f"{name}:{port or _HTTPS_PORT}", host, path
+
+
+def tls_context(authorities: str) -> ssl.SSLContext:
+    """Return a context that checks names and certificates. Raises InvalidRequest."""
+    try:
+        return ssl.create_default_context(cadata=authorities or None)
+    except (ssl.SSLError, ValueError):
+        raise InvalidRequest("the provider's authorities are no PEM certificates") from None
+
+
+def _limited(answer: LineStream) -> bytes:
+    body = bytearray()
+    for chunk in answer.chunks():
+        body += chunk
+        if len(body) > ANSWER_BYTES:
+            raise Unavailable("its answer is too large")
+    return bytes(body)
+
+
+def _read(body: bytes, shape: type[T]) -> T:
+    try:
+        return msgspec.json.decode(body, type=shape)
+    except UNDECODABLE:
+        raise Unavailable(
+            "the provider's answer cannot be read; check that the issuer's URL leads to an OpenID "
+            "Connect provider"
+        ) from None

@@ -1,0 +1,98 @@
+"""The provider's description and the keys of its ID tokens, as one manager knows them.
+
+They are fetched in a thread, one fetch at a time, and seldom: whoever sends tokens with invented
+keys must not make a manager call the provider each time, nor hold up its other work.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from strongroom.cluster.features.sign_on.claims import IdToken
+from strongroom.cluster.features.sign_on.provider import Provider, Web
+from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied, Unavailable
+from strongroom.cluster.store.records import SignOnRecord
+from strongroom.cluster.system import Clock
+
+if TYPE_CHECKING:
+    from joserfc.jwk import KeySet
+
+KEPT_S: Final = 3600.0
+"""A key that the provider withdraws is accepted for so long."""
+PAUSE_S: Final = 10.0
+"""The least time between two fetches, also after one that failed."""
+
+
+class _Document(msgspec.Struct, frozen=True):
+    """A provider's keys (RFC 7517)."""
+
+    keys: Sequence[Mapping[str, object]]
+
+
+class ProviderKeys:
+    """Reads ID tokens with the provider's current keys."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._fetching = asyncio.Lock()
+        self._of = ("", "")
+        """The issuer and the authorities that the rest is about."""
+        self._known: tuple[Provider, KeySet] | None = None
+        self._failure = ""
+        self._fetched_s = 0.0
+
+    async def read(self, id_token: str, sign_on: SignOnRecord, key_digest: str) -> IdToken:
+        """Return a checked token. Raises PermissionDenied, and Unavailable without the provider."""
+        # joserfc takes memory, which managers without single sign-on do not need.
+        from strongroom.cluster.features.sign_on.id_token import (
+            UnknownKey,
+            read_id_token,
+        )
+
+        for oldest_s in (KEPT_S, PAUSE_S):
+            keys = await self.current(sign_on, oldest_s)
+            try:
+                return read_id_token(id_token, keys, sign_on, key_digest, self._clock.now_s())
+            except UnknownKey:
+                continue
+        raise PermissionDenied(
+            "the ID token is signed by a key that the provider does not publish; run `strongroom "
+            "operator login` again in a few seconds"
+        )
+
+    async def current(self, sign_on: SignOnRecord, oldest_s: float = 0.0) -> "KeySet":
+        """Return the keys, fetched again if they are older. Raises Unavailable."""
+        return (await self._get(sign_on, oldest_s))[1]
+
+    async def describe(self, sign_on: SignOnRecord) -> Provider:
+        """Return the provider's description. Raises Unavailable."""
+        return (await self._get(sign_on, KEPT_S))[0]
+
+    async def _get(self, sign_on: SignOnRecord, oldest_s: float) -> "tuple[Provider, KeySet]":
+        of = (sign_on.issuer, sign_on.authorities)
+        async with self._fetching:
+            age_s = self._clock.monotonic_s() - self._fetched_s
+            if self._of != of or age_s >= (oldest_s if self._known else min(oldest_s, PAUSE_S)):
+                await self._fetch(of)
+            if self._known is None:
+                raise Unavailable(self._failure)
+            return self._known
+
+    async def _fetch(self, of: tuple[str, str]) -> None:
+        known, failure = None, ""
+        try:
+            known = await asyncio.to_thread(_fetched, *of, self._clock)
+        except ClusterError as error:
+            failure = error.message
+        self._of, self._known, self._failure = of, known, failure
+        self._fetched_s = self._clock.monotonic_s()
+
+
+def _fetched(issuer: str, authorities: str, clock: Clock) -> "tuple[Provider, KeySet]":
+    from strongroom.cluster.features.sign_on.id_token import read_keys  # as above
+
+    web = Web(authorities, clock)
+    provider = web.find(issuer)
+    return provider, read_keys(web.get(provider.jwks_uri, _Document).keys)

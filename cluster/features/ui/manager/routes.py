@@ -1,0 +1,42 @@
+"""`/v1/search` finds secrets, configs, services and nodes; `/v1/topology` shows the nodes."""
+
+from collections.abc import Sequence
+
+from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.api.router import Router
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.features.ui.manager.search import Query, Search
+from strongroom.cluster.features.ui.manager.topology import TopologyReader
+from strongroom.cluster.protocol.api import search as api
+from strongroom.cluster.protocol.api.topology import show_topology
+
+
+def search_routes(edge: Edge, requests: Requests) -> Router:
+    """Return the route of the search."""
+    router, search = Router(edge), Search(requests)
+
+    @router.read(api.search_objects)
+    async def search_objects(
+        principal: Principal,
+        *,
+        kind: api.SearchKind = "secret",
+        contains: str = "",
+        label: Sequence[str] = (),
+        attention: bool = False,
+        sort: api.SearchOrder = "name",
+        reverse: bool = False,
+        skip: int = 0,
+        limit: int = api.MAX_RESULTS,
+    ) -> api.SearchResult:
+        query = Query(contains, label, attention, sort, reverse, skip, limit)
+        return search.find(principal, kind, query)
+
+    return router
+
+
+def topology_routes(edge: Edge, requests: Requests) -> Router:
+    """Return the route of the picture's data."""
+    router = Router(edge)
+    router.bind_read(show_topology, TopologyReader(requests).read)
+    return router

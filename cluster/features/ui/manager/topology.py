@@ -1,0 +1,263 @@
+"""Describes the cluster for its picture.
+
+The picture names the manager that each node is connected to, and the newest version of each secret
+that was sent to it. A small cluster is described node by node, a large one by groups of nodes, so
+that a response has the same size for ten nodes and for thousands. Where a list is cut, what fails
+is never left out for what works. No response has a field that could hold a secret value.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from strongroom.cluster.control.policy import Action, Principal, Resource
+from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.control.rules.placement import short_of_tasks
+from strongroom.cluster.control.rules.receipts import EVICTED, node_state
+from strongroom.cluster.control.rules.responses import failure_of, notification_failure_of
+from strongroom.cluster.protocol.api.topology import (
+    FailingTask,
+    NewestChange,
+    NodeGroup,
+    PlacedService,
+    SecretSpread,
+    Topology,
+    TopologyNode,
+)
+from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
+from strongroom.cluster.store.records import (
+    Kind,
+    NodeRecord,
+    NodeState,
+    ReceiptRecord,
+    RolloutKind,
+    TaskStatusRecord,
+    task_id,
+)
+from strongroom.cluster.store.view import View
+from strongroom.cluster.system import iso_time
+
+DETAILED: Final = 12
+"""The most nodes that are described one by one."""
+SERVICES: Final = 4
+"""Services of each node, unless the request gives a number; the others are counted."""
+MOST_SECRETS: Final = 4
+"""Secrets and configs of each service, those sent last; the others are counted."""
+EVICTED_S: Final = 600.0
+"""How long an evicted node is described as one."""
+NAMED: Final = 12
+"""The most names of services that wait, of tasks that fail, and of nodes without a connection."""
+
+
+class TopologyReader:
+    """Shows the nodes to those who may see what was sent to them."""
+
+    def __init__(self, requests: Requests) -> None:
+        self._requests = requests
+
+    def read(
+        self, principal: Principal, *, services: int | None = None, secret: str = ""
+    ) -> Topology:
+        """Return the nodes with what was last sent to them, or groups of nodes."""
+        self._requests.check(principal, Action.NODE_EXPOSURE, Resource(Kind.NODE.value))
+        return topology(self._requests.store.view, self._requests.clock.now_s(), services, secret)
+
+
+def topology(view: View, now_s: float, services: int | None = None, secret: str = "") -> Topology:
+    """Return the nodes one by one, or in groups by the manager that they are connected to.
+
+    `services`: the most of each node. `secret`: the name of one that is never left out.
+    """
+    nodes = sorted(
+        (
+            stored.record
+            for stored in view.nodes.values()
+            if stored.record.revoked_at is None or now_s - stored.record.revoked_at < EVICTED_S
+        ),
+        key=lambda node: (node.name, node.id),
+    )
+    found = view.secret_by_name(secret) if secret else None
+    chosen = SecretId(found.record.id) if found is not None else None
+    result: Topology
+    if len(nodes) <= DETAILED:
+        most = SERVICES if services is None else services
+        result = {"found": len(nodes), "nodes": [_node(view, one, most, chosen) for one in nodes]}
+    else:
+        result = _groups(view, [node for node in nodes if node.revoked_at is None], chosen)
+    short = (one.record for one in view.services.intact() if short_of_tasks(view, one.record))
+    if waiting := sorted(service.name for service in short):
+        result["waiting"], result["waiting_found"] = waiting[:NAMED], len(waiting)
+    if secret:
+        result["chosen"] = None if chosen is None else _spread_of(view, chosen)
+    return result
+
+
+def _spread_of(view: View, secret_id: SecretId) -> SecretSpread:
+    held = [one.record for one in view.receipts_of_secret(secret_id) if not one.record.dropped_at]
+    return {
+        "nodes": len({one.node_id for one in held}),
+        "services": len({one.service_id for one in held}),
+    }
+
+
+def _failure(status: TaskStatusRecord) -> str:
+    return failure_of(status) or notification_failure_of(status)
+
+
+def _manager(view: View, manager_id: str) -> str | None:
+    stored = view.managers.get(manager_id)
+    return stored.record.name if stored is not None else None
+
+
+# --- node by node ---------------------------------------------------------------------------------
+
+
+def _node(view: View, node: NodeRecord, most: int, chosen: SecretId | None) -> TopologyNode:
+    node_id = NodeId(node.id)
+    state = node_state(view, node_id)
+    status = view.node_statuses.get(node_id)
+    names = _service_names(view, node_id, evicted=state == EVICTED)
+    errors = {
+        service_id: _failure(found.record)
+        for service_id in (names if state != EVICTED else ())
+        if (found := view.task_statuses.get_intact(task_id(service_id, node_id))) is not None
+    }
+    of_chosen = (one.record for one in view.receipts_of_secret(chosen)) if chosen else ()
+    holders = {one.service_id for one in of_chosen if one.node_id == node_id and not one.dropped_at}
+    ordered = sorted(names, key=lambda one: (not errors.get(one), one not in holders, names[one]))
+    services = [_service(view, node_id, one, names[one], chosen) for one in ordered[:most]]
+    for service, service_id in zip(services, ordered, strict=False):
+        if error := errors.get(service_id):
+            service["error"] = error
+    since = node.revoked_at if state == EVICTED else status.record.since if status else None
+    connected = status is not None and state == NodeState.READY
+    return {
+        "name": node.name,
+        "state": state,
+        "since": iso_time(since),
+        "manager": _manager(view, status.record.manager_id) if status and connected else None,
+        "services": services,
+        "more": len(ordered) - len(services),
+    }
+
+
+def _service_names(view: View, node_id: NodeId, *, evicted: bool) -> dict[ServiceId, str]:
+    """Return the services of a node; of an evicted one those whose secrets it may still have."""
+    if evicted:
+        held = (one.record for one in view.receipts_of_node(node_id))
+        return {one.service_id: one.service_name for one in held if not one.dropped_at}
+    found = (view.services.get(one.record.service_id) for one in view.tasks_of_node(node_id))
+    return {ServiceId(one.record.id): one.record.name for one in found if one is not None}
+
+
+def _service(
+    view: View, node_id: NodeId, service_id: ServiceId, name: str, chosen: SecretId | None
+) -> PlacedService:
+    newest: dict[SecretId, ReceiptRecord] = {}
+    for stored in view.receipts_of_task(service_id, node_id):
+        receipt = stored.record
+        before = newest.get(receipt.secret_id)
+        if receipt.dropped_at is None and (before is None or _order(before) < _order(receipt)):
+            newest[receipt.secret_id] = receipt
+    ranked = sorted(newest.values(), key=lambda one: (one.secret_id == chosen, _order(one)))
+    latest = ranked[-MOST_SECRETS:]
+    return {
+        "name": name,
+        "secrets": [
+            {
+                "name": receipt.secret_name,
+                "config": receipt.config,
+                "version": receipt.version,
+                "sent_at": iso_time(receipt.issued_at),
+                "sent_by": _manager(view, receipt.issued_by),
+                "confirmed": receipt.acked_at is not None,
+            }
+            for receipt in sorted(latest, key=lambda one: (one.secret_name, one.config))
+        ],
+        "more": len(newest) - len(latest),
+    }
+
+
+def _order(receipt: ReceiptRecord) -> tuple[float, int]:
+    return receipt.issued_at, receipt.version
+
+
+# --- in groups ------------------------------------------------------------------------------------
+
+
+def _groups(view: View, nodes: list[NodeRecord], chosen: SecretId | None) -> Topology:
+    connected: defaultdict[str, list[NodeId]] = defaultdict(list)
+    away = []
+    for node in nodes:
+        status = view.node_statuses.get(node.id)
+        if status is not None and status.record.state is NodeState.READY:
+            connected[status.record.manager_id].append(NodeId(node.id))
+        else:
+            away.append(node.name)
+    change, wanted, reached = _change(view, chosen)
+    groups: list[NodeGroup] = [
+        {
+            "manager": _manager(view, manager_id),
+            "nodes": len(ids),
+            "wanted": len(wanted.intersection(ids)),
+            "reached": len(reached.intersection(ids)),
+        }
+        for manager_id, ids in sorted(connected.items())
+    ]
+    failing = _failing_tasks(view)
+    named = list(islice(failing, NAMED))
+    return {
+        "found": len(nodes),
+        "nodes": [],
+        "groups": groups,
+        "away": away[:NAMED],
+        "away_found": len(away),
+        "change": change,
+        "failing": named,
+        "failing_found": len(named) + sum(1 for _ in failing),
+    }
+
+
+def _failing_tasks(view: View) -> Iterator[FailingTask]:
+    for status in view.task_statuses.intact():
+        error = _failure(status.record)
+        if error and (task := view.tasks.get(status.record.id)) is not None:
+            service = view.services.get(task.record.service_id)
+            node = view.nodes.get(task.record.node_id)
+            if service is not None and node is not None:
+                yield {"service": service.record.name, "node": node.record.name, "error": error}
+
+
+def _change(
+    view: View, chosen: SecretId | None
+) -> tuple[NewestChange | None, set[NodeId], set[NodeId]]:
+    """Return the chosen secret's primary version, or else the version that was added last; the
+    nodes that it is for; and those of them that confirmed it."""
+    if chosen is not None:
+        secret = view.secrets[chosen].record
+        secret_id, name, version = chosen, secret.name, int(secret.primary.number)
+    else:
+        rollouts = (one.record for one in view.rollouts.values())
+        rotations = [one for one in rollouts if one.what is RolloutKind.ROTATE]
+        last = max(rotations, key=lambda one: (one.started_at, one.id), default=None)
+        if last is None or last.secret_id is None or last.version is None:
+            return None, set(), set()
+        secret_id, name, version = last.secret_id, last.name, last.version
+    wanted = {
+        task.record.node_id
+        for service in view.services_referring_to(secret_id)
+        for task in view.tasks_of_service(ServiceId(service.record.id))
+    }
+    reached = wanted & {
+        one.record.node_id
+        for one in view.receipts_of_secret(secret_id)
+        if one.record.version == version and one.record.acked_at and not one.record.dropped_at
+    }
+    change: NewestChange = {
+        "secret": name,
+        "version": version,
+        "wanted": len(wanted),
+        "reached": len(reached),
+    }
+    return change, wanted, reached

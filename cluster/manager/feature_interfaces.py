@@ -1,0 +1,101 @@
+"""What a feature can add to a manager, and what it gets for that. `features.py` lists them."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Self, TypeVar, cast
+
+from strongroom.cluster.api.edge import Edge
+from strongroom.cluster.api.manager_interfaces import StatusSource
+from strongroom.cluster.api.request_log import RequestCounters
+from strongroom.cluster.api.router import Router
+from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.manager.duties import Duty, Writability
+from strongroom.cluster.manager.status import FindingSource
+from strongroom.cluster.manager.use_cases import UseCases
+from strongroom.cluster.protocol.admin import State
+from strongroom.cluster.system import Clock
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class ManagerParts:
+    """The parts of an unlocked manager from which a feature builds its routes."""
+
+    cases: UseCases
+    status: StatusSource
+    local_edge: Edge
+    """For routes on the admin socket, in place of `cases.edge`."""
+    _created: dict[object, object] = field(default_factory=dict)
+
+    def create_once(self, create: Callable[[Self], T]) -> T:
+        """Return the result of `create`, the same one for all callers on this manager."""
+        if create not in self._created:
+            self._created[create] = create(self)
+        return cast("T", self._created[create])
+
+
+@dataclass(frozen=True, slots=True)
+class Routers:
+    """A feature's routers for port 7443, for port 7444, and for root on the admin socket."""
+
+    api: Sequence[Router]
+    join: Sequence[Router] = ()
+    local: Sequence[Router] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class FeatureRoutes:
+    """A feature's routes, whose code is imported at the first request for one of their paths."""
+
+    load: Callable[[ManagerParts], Routers]
+    paths: str
+    """A regular expression that matches the start of each path."""
+    join_paths: str = ""
+    """The same for port 7444; empty if there are none."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MonitoredParts:
+    """The parts of an unlocked manager that a monitor reads."""
+
+    cases: UseCases
+    engine: Engine
+    writability: Writability
+    certificate_end_s: Callable[[], float]
+    audit_links: Callable[[], int]
+
+
+@dataclass
+class Monitor:
+    """Measures a manager from its start. This class measures nothing; a feature extends it."""
+
+    clock: Clock
+    get_state: Callable[[], State]
+    health: Callable[[], tuple[bool, str]]
+    counters: RequestCounters = field(default_factory=RequestCounters)
+
+    def measure(self, engine: Engine) -> Engine:
+        """Return the engine that the store should use in place of this one."""
+        return engine
+
+    def follow(self, parts: MonitoredParts) -> None:
+        """Observe a manager that is about to serve."""
+
+    def create_routes(self, _cases: UseCases, /) -> Router:
+        """Return the routes that give the measurements to operators."""
+        return Router()
+
+    def create_loopback_routes(self) -> Router:
+        """Return the routes that give them to anybody on this machine."""
+        return Router()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Features:
+    """All that the features add to a manager."""
+
+    routes: Sequence[FeatureRoutes] = ()
+    duties: Mapping[str, Duty] = field(default_factory=dict)
+    findings: Sequence[FindingSource] = ()
+    monitor: type[Monitor] = Monitor

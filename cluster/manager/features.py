@@ -1,0 +1,31 @@
+"""The fixed list of the manager's features: the only module of its core that names one.
+
+To delete a feature, remove its folder and every line here that has its name.
+"""
+
+from typing import Final
+
+from strongroom.cluster.features.docker_api import manager as docker_api
+from strongroom.cluster.features.events import manager as events
+from strongroom.cluster.features.imports import manager as imports
+from strongroom.cluster.features.metrics import manager as metrics
+from strongroom.cluster.features.service_logs import manager as service_logs
+from strongroom.cluster.features.sign_on import manager as sign_on
+from strongroom.cluster.features.ui import manager as ui
+from strongroom.cluster.features.vault_api import manager as vault_api
+from strongroom.cluster.manager.feature_interfaces import Features
+
+FEATURES: Final = Features(
+    routes=[
+        docker_api.ROUTES,
+        events.ROUTES,
+        imports.ROUTES,
+        service_logs.ROUTES,
+        sign_on.ROUTES,
+        ui.ROUTES,
+        vault_api.ROUTES,
+    ],
+    duties={"directory": sign_on.check_directory},
+    findings=sign_on.FINDINGS,
+    monitor=metrics.PrometheusMonitor,
+)

@@ -1,1 +1,0 @@
-"""Single sign-on: operators prove who they are at an identity provider (OpenID Connect)."""

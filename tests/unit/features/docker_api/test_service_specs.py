@@ -1,0 +1,88 @@
+"""Docker's spec of a service, laid over the present one."""
+
+import json
+
+import pytest
+
+from strongroom.cluster.api.bodies import body_fields, convert_body, decode_body
+from strongroom.cluster.features.docker_api.service_specs import changed_spec, show_spec
+from strongroom.cluster.protocol.api.docker import DockerServiceUpdate
+from strongroom.cluster.protocol.api.service_specs import ServiceDraft
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+DB = {
+    "source": "db", "target": "pw", "uid": None, "gid": 20_009, "mode": "0400", "version": 3,
+    "on_lease_loss": "wipe", "lease_s": 60.0, "previous": False, "config": False,
+}  # fmt: skip
+PRESENT = {
+    "references": [{**DB, "source": "site", "target": "site", "config": True}, DB],
+    "constraints": ["node.name!=b", "node.name!=a"], "placement_prefs": ["spread=node.labels.z"],
+    "replicas": 2, "global": False, "uid": 20_001, "gid": 20_002, "account": "postgres",
+    "labels": {"a": "b"}, "on_change": {"signal": "HUP"}, "health": {"process": True},
+    "update": {
+        "parallelism": 2, "delay_s": 0.1, "canary": 1, "monitor_s": 7.0, "patience_s": 9.0,
+        "on_failure": "rollback",
+    },
+    "certificate": True, "logs": True,
+}  # fmt: skip
+IDS = {("db", False): "1", ("site", True): "2", ("new", False): "3"}
+
+
+def shown():
+    return json.loads(json.dumps(show_spec("web", PRESENT, IDS)))
+
+
+def changed(spec):
+    body = decode_body(json.dumps(spec).encode(), DockerServiceUpdate)
+    draft, warnings = changed_spec(PRESENT, body, lambda *key: IDS.get(key))
+    return draft.to_json(), warnings
+
+
+def with_secret(**fields):
+    spec = shown()
+    spec["TaskTemplate"]["ContainerSpec"]["Secrets"] = [{"SecretName": "new", **fields}]
+    return spec
+
+
+def test_a_spec_that_is_sent_back_changes_no_field():
+    assert {name.rstrip("_") for name in body_fields(ServiceDraft)} == {"name", *PRESENT}
+    expected = convert_body({**PRESENT, "name": "web"}, ServiceDraft).to_json()
+    assert changed(shown()) == (expected, [])
+
+
+def test_a_swapped_secret_keeps_the_files_protection_and_not_the_pin():
+    file = {"Name": "pw", "UID": "0", "GID": "0", "Mode": 0o444}
+    draft, warnings = changed(with_secret(File=file))
+    assert draft["references"][1] == {**DB, "source": "new", "version": "primary"}
+    assert warnings == ["pw has mode 0400 instead of Docker's default 0444"]
+
+
+def test_an_owner_and_a_mode_that_are_named_are_taken():
+    draft, _ = changed(with_secret(File={"Name": "x", "UID": "20005", "Mode": 0o444}))
+    assert [draft["references"][1][key] for key in ("uid", "gid", "mode")] == [20_005, None, "0444"]
+
+
+def test_fields_are_read_in_any_case():
+    assert changed({**shown(), "Mode": {"replicated": {"replicas": 0}}})[0]["replicas"] == 0
+
+
+@pytest.mark.parametrize(
+    ("spec", "advice"),
+    [
+        ({**shown(), "Mode": {"Global": {}}}, "mode cannot be changed"),
+        ({**shown(), "Mode": {"GlobalJob": {}}}, "Mode.GlobalJob cannot be set"),
+        ({**shown(), "Networks": [{"Target": "n"}]}, "Networks cannot be set"),
+        ({**shown(), "TaskTemplate": {}}, "lacks the field `ContainerSpec`"),
+        (
+            {**shown(), "TaskTemplate": {"ContainerSpec": {"Env": ["A=c4n4ry"]}}},
+            "Env cannot be set",
+        ),
+        ({**shown(), "TaskTemplate": {"ContainerSpec": {"Secrets": [[]]}}}, "not valid"),
+        (with_secret(SecretID="9"), "another id"),
+        (with_secret(File={"UID": "postgres"}), "is a number"),
+    ],
+)
+def test_what_has_no_meaning_is_refused(spec, advice):
+    with pytest.raises(InvalidRequest, match=advice) as refusal:
+        changed(spec)
+    assert "c4n4ry" not in refusal.value.message

@@ -1,0 +1,16 @@
+import pytest
+
+from tests.support.directory import running_slapd
+from tests.unit.features.sign_on.ldap.scene import scene_with
+
+
+@pytest.fixture
+def slapd(tmp_path):
+    with running_slapd(tmp_path / "slapd") as server:
+        yield server
+
+
+@pytest.fixture
+async def scene(slapd, tmp_path, seed):
+    async with scene_with(slapd, tmp_path, seed) as scene:
+        yield scene
