@@ -205,7 +205,7 @@ def address_key(peer: object) -> str:
 
 
 class Listener(uvicorn.Server):
-    """Serves one application: `serve(sockets=[...])` runs it, `should_exit = True` stops it."""
+    """Serves one application: `serve(sockets=[...])` runs it, `stop()` ends it."""
 
     def __init__(
         self, config: uvicorn.Config, count_refused: CountRefused = ignore_refusal
@@ -213,9 +213,22 @@ class Listener(uvicorn.Server):
         """`count_refused`: called for each refused connection."""
         super().__init__(config)
         self._count_refused = count_refused
+        self._stopped = asyncio.Event()
+
+    def stop(self) -> None:
+        """Have `serve` complete the open requests and return."""
+        self.should_exit = True
+        self._stopped.set()
+
+    async def main_loop(self) -> None:
+        """Renew the `Date` header each second. uvicorn's own loop polls ten times as often."""
+        while not await self.on_tick(counter=0):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(1):
+                    await self._stopped.wait()
 
     async def serve(self, sockets: list[socket.socket] | None = None) -> None:
-        """Serve until `should_exit`; when cancelled, close all sockets and connections at once."""
+        """Serve until `stop`; when cancelled, close all sockets and connections at once."""
         try:
             await super().serve(sockets)
         except asyncio.CancelledError:

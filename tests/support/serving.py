@@ -106,6 +106,6 @@ def serving(
     try:
         yield Serving(port, registry, loop, refused)
     finally:
-        listener.should_exit = True
+        loop.call_soon_threadsafe(listener.stop)
         ended.join(30)
         loop.close()
