@@ -23,9 +23,8 @@ from strongroom.cluster.control.rules.restored import (
 )
 from strongroom.cluster.control.rules.rotation import open_rotation
 from strongroom.cluster.dispatcher.lost_reports import LostReports
-from strongroom.cluster.hook import postgresql
+from strongroom.cluster.hook.database import RoleServer, describe_stray_role
 from strongroom.cluster.hook.directory import HookDirectory
-from strongroom.cluster.hook.server import Server
 from strongroom.cluster.protocol.api import lost as api
 from strongroom.cluster.protocol.errors import Conflict, HookFailed, NotFound, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, VersionNumber
@@ -72,7 +71,7 @@ class LostCredentials:
         hook = Resource("hook", row["hook"])
         await self._requests.run_once(context, Action.HOOK_USE, hook, decide)
         server = self._hooks.find_role_servers()[row["hook"]]
-        sessions = await postgresql.revoke_version_role(server, role, TIMEOUT_S)
+        sessions = await server.revoke_role(role, TIMEOUT_S)
         await self._record_revocation(context.principal, row)
         if all(one is row or one["secret"] != row["secret"] for one in rows):
             await self._settle(context.principal, row["secret"])
@@ -89,12 +88,12 @@ class LostCredentials:
                 detail = f"not checked: {error.message}"
                 yield {"secret": secret, "hook": hook, "credential": "", "detail": detail}
 
-    async def _inspect(self, hook: str, server: Server) -> tuple[api.LostCredential, ...]:
+    async def _inspect(self, hook: str, server: RoleServer) -> tuple[api.LostCredential, ...]:
         def row(role: str, detail: str) -> api.LostCredential:
             return {"secret": server.secret, "hook": hook, "credential": role, "detail": detail}
 
         try:
-            roles = await postgresql.list_version_roles(server, TIMEOUT_S)
+            roles = await server.list_roles(TIMEOUT_S)
         except HookFailed as error:
             return (row("", f"not checked: {error.message}"),)
         # After the server's list, and up to date: a rotation stores its value before its role.
@@ -107,7 +106,7 @@ class LostCredentials:
             if role not in stored
         )
 
-    def _find_stored_roles(self, server: Server) -> Iterator[str]:
+    def _find_stored_roles(self, server: RoleServer) -> Iterator[str]:
         """Yield the roles of all stored values, also of other secrets for the same account."""
         store = self._requests.store
         for other in self._hooks.find_role_servers().values():
@@ -122,7 +121,7 @@ class LostCredentials:
             for number in numbers:
                 with suppress(VersionNotFound):
                     value = store.open_value(secret_id, VersionNumber(number))
-                    yield postgresql.find_role(server, value)
+                    yield server.find_role(value)
                     value.wipe()
 
     def _find_obstacle(self, view: View, name: str) -> str:
@@ -147,7 +146,7 @@ class LostCredentials:
     async def _record_revocation(self, principal: Principal, row: api.LostCredential) -> None:
         """Remove a revoked role from the other passwords that `status` reports for its secret."""
         role, hook = row["credential"], Resource("hook", row["hook"])
-        note = postgresql.describe_stray_role(role)
+        note = describe_stray_role(role)
 
         def decide(view: View) -> Write | None:
             stored = view.secret_by_name(row["secret"])

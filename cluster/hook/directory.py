@@ -16,12 +16,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
-from strongroom.cluster.hook import mariadb, postgresql, redis
 from strongroom.cluster.hook.contract import Credential, HookAction, HookCall, HookResult
+from strongroom.cluster.hook.database import DatabaseHook, DatabaseHookReader, RoleServer
 from strongroom.cluster.hook.description import read_fields
 from strongroom.cluster.hook.endpoint import Endpoint, post, read_endpoint
 from strongroom.cluster.hook.program import check_directory, check_owned, run_program
-from strongroom.cluster.hook.server import ONE_ROLE, Server, read_server
 from strongroom.cluster.protocol.errors import HookFailed, InvalidName
 from strongroom.cluster.protocol.ids import VersionNumber, check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -33,12 +32,6 @@ _FIRST_LINE_BYTES: Final = 256
 
 HookKind = Literal["program", "description"]
 _HTTPS: Final = "https"
-_SERVERS: Final = {
-    "postgresql": postgresql,
-    ONE_ROLE: postgresql,
-    "mariadb": mariadb,
-    "redis": redis,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,31 +50,46 @@ class HookDirectory:
     path: Path | None = None
     timeout_s: float = 30.0
     """Timeout of one call."""
+    read_database_hook: DatabaseHookReader | None = None
+    """Without it, a description of a database server is not usable."""
 
     def check(self, name: str, secret: str = "") -> None:
         """Raise HookFailed with the reason unless there is a usable hook with this name, for
         `secret` if given."""
         found = self._find(name)
-        described = read_description(found.path) if found.kind == "description" else None
-        if secret and isinstance(described, Server):
+        described = self.read_description(found.path) if found.kind == "description" else None
+        if secret and isinstance(described, DatabaseHook):
             _check_secret(name, described, secret)
 
     def find_secret(self, name: str) -> str:
         """Return the secret that a database hook is for; "" for other hooks and unusable ones."""
         with suppress(HookFailed):
             found = self._find(name)
-            described = read_description(found.path) if found.kind == "description" else None
-            if isinstance(described, Server):
+            described = self.read_description(found.path) if found.kind == "description" else None
+            if isinstance(described, DatabaseHook):
                 return described.secret
         return ""
 
-    def find_role_servers(self) -> dict[str, Server]:
+    def find_role_servers(self) -> dict[str, RoleServer]:
         """Return, by name, the usable hooks that create a PostgreSQL role for each version."""
         names: list[str] = []
         with suppress(HookFailed):  # the directory is not installed yet
             names = [name for name, kind, bad in self.listed() if kind == "postgresql" and not bad]
-        described = {name: read_description(self._find(name).path) for name in names}
-        return {name: one for name, one in described.items() if isinstance(one, Server)}
+        described = {name: self.read_description(self._find(name).path) for name in names}
+        return {
+            name: hook.role_server
+            for name, hook in described.items()
+            if isinstance(hook, DatabaseHook) and hook.role_server is not None
+        }
+
+    def read_description(self, description: Path) -> Endpoint | DatabaseHook:
+        """Return what a description names. Raises HookFailed."""
+        fields = read_fields(description)
+        if "type" not in fields:
+            return read_endpoint(description)
+        if self.read_database_hook is None:
+            raise HookFailed("this manager has no hooks for databases; use a program as the hook")
+        return self.read_database_hook(description, fields)
 
     async def call(self, name: str, call: HookCall) -> HookResult:
         """Call a hook, and end it after `timeout_s`. Raises HookFailed."""
@@ -89,12 +97,12 @@ class HookDirectory:
         if found.kind == "program":
             await run_program(found.path, call.encode(), self.timeout_s)
             return HookResult()
-        described = read_description(found.path)
+        described = self.read_description(found.path)
         if isinstance(described, Endpoint):
             await post(described, call, self.timeout_s)
             return HookResult()
         _check_secret(name, described, call.secret)
-        return await self._limit(_SERVERS[described.type].change(described, call, self.timeout_s))
+        return await self._limit(described.change(call, self.timeout_s))
 
     async def test(
         self, name: str, operation: str, secret: str, current: Credential | None = None
@@ -106,14 +114,14 @@ class HookDirectory:
         action has nothing that it could put into use.
         """
         found = self._find(name)
-        described = read_description(found.path) if found.kind == "description" else None
-        if isinstance(described, Server):
+        described = self.read_description(found.path) if found.kind == "description" else None
+        if isinstance(described, DatabaseHook):
             # The id of a test is random, and only its first characters are used in names.
             made = Credential(VersionNumber(0), SecretBytes(operation.encode()))
             if current is None:
                 current = Credential(VersionNumber(0), None)
             call = HookCall(operation, HookAction.TEST, described.secret, made, current)
-            return await self._limit(_SERVERS[described.type].test(described, call, self.timeout_s))
+            return await self._limit(described.test(call, self.timeout_s))
         new, previous = Credential(VersionNumber(2), None), Credential(VersionNumber(1), None)
         try:
             return await self.call(
@@ -179,16 +187,10 @@ class HookDirectory:
         return FoundHook(name, "program" if present[0] == program else "description", present[0])
 
 
-def read_description(description: Path) -> Endpoint | Server:
-    """Return what a description names. Raises HookFailed."""
-    fields = read_fields(description)
-    return read_server(description, fields) if "type" in fields else read_endpoint(description)
-
-
-def _check_secret(name: str, server: Server, secret: str) -> None:
+def _check_secret(name: str, hook: DatabaseHook, secret: str) -> None:
     """Raise HookFailed if an account would get another secret's value."""
-    if secret != server.secret:
-        raise HookFailed(f"hook {name!r} is for secret {server.secret!r} only, see {name}.toml")
+    if secret != hook.secret:
+        raise HookFailed(f"hook {name!r} is for secret {hook.secret!r} only, see {name}.toml")
 
 
 def _kind_shown(found: FoundHook) -> str:

@@ -9,6 +9,7 @@ from strongroom.cluster.api.manager_interfaces import StatusSource
 from strongroom.cluster.api.request_log import RequestCounters
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.hook.database import DatabaseHookReader
 from strongroom.cluster.manager.duties import Duty, Writability
 from strongroom.cluster.manager.status import FindingSource
 from strongroom.cluster.manager.use_cases import UseCases
@@ -96,6 +97,9 @@ class Features:
     """All that the features add to a manager."""
 
     routes: Sequence[FeatureRoutes] = ()
+    admin_routes: Sequence[Callable[[Callable[[], UseCases]], Router]] = ()
+    """Routes below /admin. Each gets a function that raises while the manager is locked."""
     duties: Mapping[str, Duty] = field(default_factory=dict)
     findings: Sequence[FindingSource] = ()
     monitor: type[Monitor] = Monitor
+    read_database_hook: DatabaseHookReader | None = None

@@ -6,7 +6,9 @@ To delete a feature, remove its folder and every line here that has its name.
 from typing import Final
 
 from strongroom.cluster.features.docker_api import manager as docker_api
+from strongroom.cluster.features.doctor import manager as doctor
 from strongroom.cluster.features.events import manager as events
+from strongroom.cluster.features.hook_programs import manager as hook_programs
 from strongroom.cluster.features.imports import manager as imports
 from strongroom.cluster.features.metrics import manager as metrics
 from strongroom.cluster.features.service_logs import manager as service_logs
@@ -25,7 +27,9 @@ FEATURES: Final = Features(
         ui.ROUTES,
         vault_api.ROUTES,
     ],
+    admin_routes=[doctor.create_routes],
     duties={"directory": sign_on.check_directory},
     findings=sign_on.FINDINGS,
     monitor=metrics.PrometheusMonitor,
+    read_database_hook=hook_programs.read_database_hook,
 )

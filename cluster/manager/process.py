@@ -33,6 +33,7 @@ from strongroom.cluster.config import Config, supervisor
 from strongroom.cluster.logs import configure_logs
 from strongroom.cluster.manager import routes_admin
 from strongroom.cluster.manager.applications import create_loopback_api
+from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.unlocking import unlock_by_itself
 from strongroom.cluster.protocol import memory
@@ -149,7 +150,7 @@ def _admin(life: Lifecycle) -> tuple[Listener, socket.socket]:
     app = application(
         "Strongroom admin socket",
         routes_admin.routes(life),
-        routes_admin.doctor_routes(lambda: life.serving().member_checks()),
+        *(create(lambda: life.serving().cases) for create in FEATURES.admin_routes),
         routes_audit.archive_routes(lambda: life.serving().archives),
     )
     served = with_cluster(app, lambda: life.serving().local_api)

@@ -4,7 +4,6 @@ It is a unix socket with mode 0600 in a directory with mode 0700. A locked manag
 else. Source: ADR 0010.
 """
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from fastapi import Request
@@ -12,7 +11,6 @@ from starlette.responses import Response
 
 from strongroom.cluster.api.router import Lines, Router
 from strongroom.cluster.api.routes_backup_files import send_file
-from strongroom.cluster.doctor.members import MemberChecks
 from strongroom.cluster.manager.received_backup import RestoreSize
 from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.api import backup_files
@@ -24,22 +22,6 @@ if TYPE_CHECKING:
 
 
 _FAILED: Final = "admin.failed"
-
-
-def doctor_routes(members: Callable[[], MemberChecks]) -> Router:
-    """Return the route for `strongroom doctor`; `members` raises while the manager is locked."""
-    router = Router()
-
-    @router.public(api.check_members)
-    async def check_members(_request: Request) -> api.MemberCheckList:
-        checks = await members().run()
-        return {
-            "checks": [
-                {"name": one.name, "strength": one.strength, "detail": one.detail} for one in checks
-            ]
-        }
-
-    return router
 
 
 def routes(admin: "Lifecycle") -> Router:

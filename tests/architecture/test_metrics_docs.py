@@ -12,7 +12,7 @@ from prometheus_client.core import Metric
 from strongroom.agent.counters import AgentState, Counters
 from strongroom.agent.features.metrics import exposition
 from strongroom.cluster.api.refused import Refused
-from strongroom.cluster.doctor.members import AUTHORITY_SOON_S, DAY_S
+from strongroom.cluster.features.doctor.manager.members import AUTHORITY_SOON_S, DAY_S
 from strongroom.cluster.features.metrics import counters as metrics
 from strongroom.cluster.features.metrics import gauges
 from strongroom.cluster.protocol.admin import State

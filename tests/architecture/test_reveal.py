@@ -43,11 +43,15 @@ MAY_REVEAL = {
     "cluster/dispatcher/template_support.py": "reads which formats a template's text uses",
     "cluster/manager/engine_start.py": "signs the engine's certificate",
     "cluster/hook/contract.py": "puts a new value into the message to the hook that takes it over",
-    "cluster/hook/mariadb_client.py": "logs the hook in, by a file in memory",
-    "cluster/hook/postgresql_client.py": "logs the hook in, by a file in memory",
-    "cluster/hook/redis.py": "tells the hook's own password from the account's others",
-    "cluster/hook/redis_client.py": "logs the hook in",
-    "cluster/hook/server.py": "derives from a new password what a database stores of it",
+    "cluster/features/hook_programs/mariadb_client.py": "logs the hook in, by a file in memory",
+    "cluster/features/hook_programs/postgresql_client.py": "logs the hook in, by a file in memory",
+    "cluster/features/hook_programs/redis.py": (
+        "tells the hook's own password from the account's others"
+    ),
+    "cluster/features/hook_programs/redis_client.py": "logs the hook in",
+    "cluster/features/hook_programs/server.py": (
+        "derives from a new password what a database stores of it"
+    ),
     "cluster/manager/joining.py": (
         "opens what a joining manager was given, and keeps it in the seal file"
     ),

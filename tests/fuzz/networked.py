@@ -23,10 +23,14 @@ from strongroom.agent.workload import call, requests
 from strongroom.cluster.api.bodies import decode_body
 from strongroom.cluster.features.docker_api.filters import Filters
 from strongroom.cluster.features.docker_api.service_specs import changed_spec
+from strongroom.cluster.features.hook_programs.mariadb_account import (
+    format_rules,
+    parse_definition,
+    parse_privileges,
+)
 from strongroom.cluster.features.sign_on import claims, flows, provider, proxy
 from strongroom.cluster.features.sign_on.id_token import UnknownKey, read_id_token, read_keys
 from strongroom.cluster.features.sign_on.login_address import LoginAddress
-from strongroom.cluster.hook.mariadb_account import format_rules, parse_definition, parse_privileges
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.csr import OldLeaf, check_received
 from strongroom.cluster.pki.join_token import JoinToken

@@ -27,7 +27,9 @@ from strongroom.cluster.client import context_files
 from strongroom.cluster.client.context_files import Settings
 from strongroom.cluster.client.output import ExitCode
 from strongroom.cluster.control.rules.parked_rights import ParkedKeys, decode_parked
-from strongroom.cluster.hook.directory import read_description
+from strongroom.cluster.features.hook_programs.manager import read_database_hook
+from strongroom.cluster.features.hook_programs.server import PORTS
+from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import OpenFailed
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
@@ -302,8 +304,11 @@ TARGETS: Final = (
         words=_TOML_WORDS,
     ),
     Target(
-        "hook-description", on_file(read_description), (_HOOK_TOML, _SERVER_TOML),
-        words=_TOML_WORDS,
+        "hook-description",
+        on_file(HookDirectory(read_database_hook=read_database_hook).read_description),
+        (_HOOK_TOML, _SERVER_TOML),
+        # The reader imports `server` at first use, which would be too late to instrument it.
+        words=(*_TOML_WORDS, *(name.encode() for name in PORTS)),
     ),
     Target(
         "volumes", _volumes, (b'[{"name":"shop_c4n4ry77","service":"db","uid":999,"mode":288}]',)

@@ -54,7 +54,9 @@ WITHOUT: Final = {
     "cluster/control/operations/managers.py::Managers.join": STORE,
     "cluster/control/operations/operators.py::Operators.enrol": STORE,
     "cluster/control/requests.py::_replay": STORE,
-    "cluster/doctor/members.py::MemberChecks._certificate_end": "the chain was checked by TLS",
+    "cluster/features/doctor/manager/members.py::MemberChecks._certificate_end": (
+        "the chain was checked by TLS"
+    ),
     "cluster/features/doctor/machine.py::_admins": "fields that `context` took",
     "cluster/pki/generated_keys.py::derive_pem_public_key": "generated here",
     "cluster/pki/generated_keys.py::derive_ssh_public_key": "generated here",

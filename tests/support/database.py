@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.cluster.features.hook_programs.manager import read_database_hook
 from strongroom.cluster.hook.contract import Credential, HookAction, HookCall, HookResult
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.ids import VersionNumber
@@ -32,7 +33,7 @@ def describe(directory: Path, **fields: str) -> HookDirectory:
     (directory / "db.toml").write_text("\n".join(lines))
     (directory / "db.password").write_text(f"{MANAGERS}\n")
     (directory / "db.password").chmod(0o600)
-    return HookDirectory(directory, timeout_s=60.0)
+    return HookDirectory(directory, timeout_s=60.0, read_database_hook=read_database_hook)
 
 
 def version(number: int, value: str) -> Credential:

@@ -9,16 +9,9 @@ import re
 from dataclasses import dataclass, replace
 from typing import Final
 
-from strongroom.cluster.hook import postgresql_client
-from strongroom.cluster.hook import postgresql_statements as sql
-from strongroom.cluster.hook.contract import (
-    Credential,
-    CredentialRefused,
-    HookAction,
-    HookCall,
-    HookResult,
-)
-from strongroom.cluster.hook.login import (
+from strongroom.cluster.features.hook_programs import postgresql_client
+from strongroom.cluster.features.hook_programs import postgresql_statements as sql
+from strongroom.cluster.features.hook_programs.login import (
     NO_CREDENTIAL,
     Login,
     Outcome,
@@ -27,7 +20,7 @@ from strongroom.cluster.hook.login import (
     judge_revoked_login,
     not_checked,
 )
-from strongroom.cluster.hook.server import (
+from strongroom.cluster.features.hook_programs.server import (
     GENERATED,
     MANUAL,
     ONE_ROLE,
@@ -36,6 +29,14 @@ from strongroom.cluster.hook.server import (
     revoked_password,
     text_of,
 )
+from strongroom.cluster.hook.contract import (
+    Credential,
+    CredentialRefused,
+    HookAction,
+    HookCall,
+    HookResult,
+)
+from strongroom.cluster.hook.database import describe_stray_role
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.postgresql_login import ROLE_SUFFIX_SIZE
@@ -108,32 +109,33 @@ async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
         await found.commit(sql.DROP_ROLE.format(role=role))
 
 
-async def list_version_roles(server: Server, timeout_s: float) -> list[str]:
-    """Return the roles of versions that can log in; changes nothing. Raises HookFailed."""
-    roles = (await _inspect(server, timeout_s)).version_roles
-    # The server chose these names, and one may be put into a statement.
-    return [role for role in roles if _ROLE_NAME.fullmatch(role)]
+class VersionRoles:
+    """The `RoleServer` of a hook of type `postgresql`."""
 
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self.secret = server.secret
+        self.account = server.account
 
-async def revoke_version_role(server: Server, role: str, timeout_s: float) -> int:
-    """Revoke one of `list_version_roles`, and return its open sessions. Raises HookFailed."""
-    found = await _inspect(server, timeout_s)
-    await found.commit(sql.REMOVE_ROLE.format(account=server.account, role=role))
-    after = await _inspect(server, timeout_s)
-    if role in after.version_roles:
-        raise HookFailed(f'role {role} can still log in; run `ALTER ROLE "{role}" NOLOGIN`')
-    return after.sessions.get(role, 0)
+    async def list_roles(self, timeout_s: float) -> list[str]:
+        """Return the roles of versions that can log in; changes nothing. Raises HookFailed."""
+        roles = (await _inspect(self._server, timeout_s)).version_roles
+        # The server chose these names, and one may be put into a statement.
+        return [role for role in roles if _ROLE_NAME.fullmatch(role)]
 
+    async def revoke_role(self, role: str, timeout_s: float) -> int:
+        """Revoke one of `list_roles`, and return its open sessions. Raises HookFailed."""
+        found = await _inspect(self._server, timeout_s)
+        await found.commit(sql.REMOVE_ROLE.format(account=self.account, role=role))
+        after = await _inspect(self._server, timeout_s)
+        if role in after.version_roles:
+            raise HookFailed(f'role {role} can still log in; run `ALTER ROLE "{role}" NOLOGIN`')
+        return after.sessions.get(role, 0)
 
-def describe_stray_role(role: str) -> str:
-    """Return the entry of `other_passwords` for a role that belongs to no active version."""
-    return f'role {role} belongs to no active version; `ALTER ROLE "{role}" NOLOGIN` disables it'
-
-
-def find_role(server: Server, value: SecretBytes) -> str:
-    """Return the name of a value's role, or "" if it names none."""
-    passwords = passwords_of([Credential(VersionNumber(0), value)])
-    return next((_role_of(server, password) for password in passwords), "")
+    def find_role(self, value: SecretBytes) -> str:
+        """Return the name of a value's role, or "" if it names none."""
+        passwords = passwords_of([Credential(VersionNumber(0), value)])
+        return next((_role_of(self._server, password) for password in passwords), "")
 
 
 async def _inspect(server: Server, timeout_s: float) -> _Inspection:

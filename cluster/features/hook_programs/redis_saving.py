@@ -15,8 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from strongroom.cluster.hook.contract import CredentialRefused
-from strongroom.cluster.hook.redis_client import (
+from strongroom.cluster.features.hook_programs.redis_client import (
     Command,
     ErrorResponse,
     attempt,
@@ -24,7 +23,8 @@ from strongroom.cluster.hook.redis_client import (
     fields_of,
     strings_of,
 )
-from strongroom.cluster.hook.server import MANUAL, Server
+from strongroom.cluster.features.hook_programs.server import MANUAL, Server
+from strongroom.cluster.hook.contract import CredentialRefused
 
 _ACL_SAVE: Final = ("ACL", "SAVE")
 _REWRITE: Final = ("CONFIG", "REWRITE")

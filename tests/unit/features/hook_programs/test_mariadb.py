@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.hook import mariadb_client
+from strongroom.cluster.features.hook_programs import mariadb_client
+from strongroom.cluster.features.hook_programs.server import read_server
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
-from strongroom.cluster.hook.directory import HookDirectory, read_description
+from strongroom.cluster.hook.description import read_fields
+from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.support.database import (
     MANAGERS,
@@ -226,7 +228,8 @@ async def test_plugin_that_sends_the_password_is_not_loaded_without_tls(
     assert await tell(hooks, HookAction.PREPARE, NEW, "first") == HookResult()
     with plugin(server, "auth_pam_v1"):
         run_as_root(server, "ALTER USER web@localhost IDENTIFIED VIA pam")
-        described = read_description(tmp_path / "hooks" / "db.toml")
+        description = tmp_path / "hooks" / "db.toml"
+        described = read_server(description, read_fields(description))
         login = await mariadb_client.log_in(described, NEW, "", 60)
         assert "Plugin dialog could not be loaded" in login.reason
 

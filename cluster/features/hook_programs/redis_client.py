@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from strongroom.cluster.hook.login import CLEARTEXT, Login, Outcome
-from strongroom.cluster.hook.server import MANUAL, Server
+from strongroom.cluster.features.hook_programs.login import CLEARTEXT, Login, Outcome
+from strongroom.cluster.features.hook_programs.server import MANUAL, Server
 from strongroom.cluster.protocol.errors import HookFailed
 
 _STRING_BYTES: Final = 16 * 1024 * 1024

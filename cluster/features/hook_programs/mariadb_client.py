@@ -3,9 +3,9 @@
 import re
 from typing import Final
 
-from strongroom.cluster.hook.login import Login, Outcome
+from strongroom.cluster.features.hook_programs.login import Login, Outcome
+from strongroom.cluster.features.hook_programs.server import Server, first_line
 from strongroom.cluster.hook.program import run_client
-from strongroom.cluster.hook.server import Server, first_line
 from strongroom.cluster.protocol.errors import HookFailed
 
 _ERROR: Final = re.compile(r"^ERROR (\d+) \(\w+\)( at line)?", re.MULTILINE)

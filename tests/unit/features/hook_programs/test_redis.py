@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.cluster.features.hook_programs.server import Server
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
 from strongroom.cluster.hook.directory import HookDirectory
-from strongroom.cluster.hook.server import Server
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.support.database import (
     MANAGERS,
@@ -289,7 +289,7 @@ async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResu
         return result, int(calls.partition(",")[0] or 0)
 
 
-@pytest.mark.control("T-113", without="cluster/hook/server.py::Server")
+@pytest.mark.control("T-113", without="cluster/features/hook_programs/server.py::Server")
 async def test_password_crosses_the_network_in_clear_only_with_permission(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

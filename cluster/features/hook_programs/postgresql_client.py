@@ -8,10 +8,10 @@ import re
 from pathlib import PurePath
 from typing import Final
 
+from strongroom.cluster.features.hook_programs.login import CLEARTEXT, Login, Outcome
+from strongroom.cluster.features.hook_programs.server import MANUAL, Server, first_line
 from strongroom.cluster.hook.contract import CredentialRefused
-from strongroom.cluster.hook.login import CLEARTEXT, Login, Outcome
 from strongroom.cluster.hook.program import run_client
-from strongroom.cluster.hook.server import MANUAL, Server, first_line
 from strongroom.cluster.protocol.errors import HookFailed
 
 ANY_PASSWORD: Final = Login(

@@ -8,7 +8,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from strongroom.cluster.doctor.members import DAY_S, MemberChecks, clock_check, expiry_check
+from strongroom.cluster.features.doctor.manager.members import (
+    DAY_S,
+    MemberChecks,
+    clock_check,
+    expiry_check,
+)
 from strongroom.cluster.protocol.checks import Check, Strength
 from strongroom.cluster.store.sealed_store import Create, Write
 from tests.support.clock import ManualClock

@@ -9,8 +9,7 @@ import hmac
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookCall, HookResult
-from strongroom.cluster.hook.login import (
+from strongroom.cluster.features.hook_programs.login import (
     CLEARTEXT,
     NO_CREDENTIAL,
     Login,
@@ -18,9 +17,15 @@ from strongroom.cluster.hook.login import (
     judge_revoked_login,
     not_checked,
 )
-from strongroom.cluster.hook.redis_client import attempt, execute, fields_of, log_in, strings_of
-from strongroom.cluster.hook.redis_saving import check_saving, save_users
-from strongroom.cluster.hook.server import (
+from strongroom.cluster.features.hook_programs.redis_client import (
+    attempt,
+    execute,
+    fields_of,
+    log_in,
+    strings_of,
+)
+from strongroom.cluster.features.hook_programs.redis_saving import check_saving, save_users
+from strongroom.cluster.features.hook_programs.server import (
     GENERATED,
     Server,
     explain_own_account,
@@ -28,6 +33,7 @@ from strongroom.cluster.hook.server import (
     revoked_password,
     text_of,
 )
+from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookCall, HookResult
 from strongroom.cluster.protocol.errors import HookFailed
 
 

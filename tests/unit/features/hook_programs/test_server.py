@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.support.database import describe
 
@@ -94,3 +95,9 @@ def test_files_of_descriptions_are_no_hooks(tmp_path: Path) -> None:
     assert listed["broken"] == ("https", "broken.toml is not TOML")
     assert "chmod 0755" in listed["forgotten"][1]
     assert listed.keys() == {"db", "broken", "forgotten"}
+
+
+def test_manager_without_this_feature_refuses_a_description(tmp_path):
+    assert problem(tmp_path) == ""
+    with pytest.raises(HookFailed):
+        HookDirectory(tmp_path / "hooks").check("db")

@@ -9,9 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from strongroom.cluster.hook import mariadb_client
-from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookCall, HookResult
-from strongroom.cluster.hook.login import (
+from strongroom.cluster.features.hook_programs import mariadb_client
+from strongroom.cluster.features.hook_programs.login import (
     NO_CREDENTIAL,
     Login,
     Outcome,
@@ -20,7 +19,7 @@ from strongroom.cluster.hook.login import (
     judge_revoked_login,
     not_checked,
 )
-from strongroom.cluster.hook.mariadb_account import (
+from strongroom.cluster.features.hook_programs.mariadb_account import (
     NATIVE,
     NO_PASSWORD,
     Account,
@@ -31,7 +30,7 @@ from strongroom.cluster.hook.mariadb_account import (
     quote_account,
     rule_of,
 )
-from strongroom.cluster.hook.server import (
+from strongroom.cluster.features.hook_programs.server import (
     GENERATED,
     Server,
     explain_own_account,
@@ -39,6 +38,7 @@ from strongroom.cluster.hook.server import (
     revoked_password,
     text_of,
 )
+from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookCall, HookResult
 from strongroom.cluster.protocol.errors import HookFailed
 
 _SETTINGS: Final = """SELECT '@user', CURRENT_USER();

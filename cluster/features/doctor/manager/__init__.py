@@ -1,0 +1,31 @@
+"""The route on the admin socket by which `strongroom doctor` gets a manager's checks."""
+
+from collections.abc import Callable
+
+from fastapi import Request
+
+from strongroom.cluster.api.router import Router
+from strongroom.cluster.control.issuing import get_cluster
+from strongroom.cluster.manager.use_cases import UseCases
+from strongroom.cluster.protocol.api import admin as api
+
+
+def create_routes(get_cases: Callable[[], UseCases]) -> Router:
+    """Return the route; `get_cases` raises while the manager is locked."""
+    router = Router()
+
+    @router.public(api.check_members)
+    async def check_members(_request: Request) -> api.MemberCheckList:
+        from strongroom.cluster.features.doctor.manager.members import MemberChecks
+
+        requests = get_cases().requests
+        view = requests.store.view
+        checks = await MemberChecks(view, get_cluster(view).trust_domain, requests.clock).run()
+        return {
+            "checks": [
+                {"name": check.name, "strength": check.strength, "detail": check.detail}
+                for check in checks
+            ]
+        }
+
+    return router
