@@ -3,9 +3,10 @@
 A handler has the signature of its operation, after one first parameter that says who is calling.
 mypy compares the two, so a handler cannot take or return another type than the declared one.
 
-Most handlers are the methods that do the work: `router.bind_write(api.remove_team, teams.remove)`.
-The decorators, such as `@router.write(...)`, are for a handler with work of its own at the edge: a
-long poll, a stream, headers, or a query to parse.
+Most handlers are the methods that do the work: `router.write(api.remove_team)(teams.remove)`. This
+takes two calls, because in one call mypy would widen the types until both arguments fit. The same
+expression decorates a function that has work of its own at the edge: a long poll, a stream,
+headers, or a query to parse.
 
 For each request FastAPI validates the path and the query. Then the caller is authenticated, the
 body is decoded, the handler runs, and its result is encoded.
@@ -55,10 +56,10 @@ Line_co = TypeVar("Line_co", covariant=True)
 Caller = TypeVar("Caller")
 Returned = TypeVar("Returned")
 
-Register: TypeAlias = Callable[[Callable[Concatenate[Caller, P], Awaitable[Returned]]], None]
-"""A decorator for a handler that takes `Caller` and the parameters `P`."""
-Reply: TypeAlias = R | Result[R] | Awaitable[R | Result[R]]
-"""What a bound method returns; it need not be a coroutine."""
+Register: TypeAlias = Callable[
+    [Callable[Concatenate[Caller, P], Returned | Awaitable[Returned]]], None
+]
+"""Registers a handler that takes `Caller` and the parameters `P`; it need not be a coroutine."""
 RequestHandler: TypeAlias = Callable[[Request], Coroutine[Any, Any, Response]]
 
 QUERY_FORMS: Final = 16
@@ -167,29 +168,6 @@ class Router(APIRouter):
         super().__init__(prefix=prefix, include_in_schema=in_schema, route_class=Route)
         self._edge = edge
 
-    def bind_read(
-        self, operation: Operation[P, R], method: Callable[Concatenate[Principal, P], Reply[R]]
-    ) -> None:
-        """Serve an operation by a method that gets the authenticated caller."""
-        self._register(operation, self._principal, self._edge)(method)
-
-    def bind_write(
-        self, operation: Operation[P, R], method: Callable[Concatenate[RequestContext, P], Reply[R]]
-    ) -> None:
-        """Serve an operation by a method that gets the caller and the request's id."""
-        self._register(operation, self._context, self._edge)(method)
-
-    def bind_public(self, operation: Operation[P, R], method: Callable[P, Reply[R]]) -> None:
-        """Serve an operation by a method that gets no caller; nobody is authenticated."""
-        self._register(operation, None, None)(method)
-
-    def bind_login(
-        self, operation: Operation[P, R], method: Callable[Concatenate[str, P], Reply[R]]
-    ) -> None:
-        """Serve an operation by a method that gets the client's IP address, and itself checks the
-        credential in the body."""
-        self._register(operation, _pass_address, None)(method)
-
     def read(self, operation: Operation[P, R]) -> Register[Principal, P, R | Result[R]]:
         """Register a handler that gets the authenticated caller."""
         return self._register(operation, self._principal, self._edge)
@@ -214,6 +192,17 @@ class Router(APIRouter):
         `head`: the route also takes HEAD, which some health checks send.
         """
         return self._register(operation, pass_request, None, head=head)
+
+    def anonymous(
+        self, operation: Operation[P, R]
+    ) -> Callable[[Callable[P, R | Awaitable[R]]], None]:
+        """Register a handler that gets no caller; nobody is authenticated."""
+        return self._register(operation, None, None)
+
+    def login(self, operation: Operation[P, R]) -> Register[str, P, R]:
+        """Register a handler that gets the client's IP address, and itself checks the credential
+        in the body."""
+        return self._register(operation, _pass_address, None)
 
     def stream(
         self, operation: Operation[P, Iterator[Line_co]]
@@ -301,8 +290,13 @@ async def pass_request(request: Request) -> Request:
     return request
 
 
-async def _pass_address(request: Request) -> str:
+def client_address(request: Request) -> str:
+    """Return the IP address from which a request came."""
     return request.client.host if request.client else ""
+
+
+async def _pass_address(request: Request) -> str:
+    return client_address(request)
 
 
 def _check_parameters(

@@ -67,10 +67,7 @@ def routes(edge: Edge, audit: AuditQuery) -> Router:
             principal, wanted, newest=order == "newest", cursor=cursor, limit=limit
         )
 
-    @router.read(api.verify_audit)
-    async def verify_audit(principal: Principal) -> api.AuditVerdict:
-        return await audit.verify(principal)
-
+    router.read(api.verify_audit)(audit.verify)
     return router
 
 

@@ -4,7 +4,6 @@ from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.backup.creating import RecoveryKeys
 from strongroom.cluster.control.operations.enrolment import Enrolment
-from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.protocol.api import enrolment as enrolment_api
 from strongroom.cluster.protocol.api import recovery_keys as api
@@ -17,22 +16,9 @@ def routes(
 ) -> Router:
     """Return the routes of backups."""
     router = Router(edge)
-
-    @router.read(api.list_recovery_keys)
-    async def list_recovery_keys(principal: Principal) -> api.RecoveryKeyList:
-        return {"recovery_keys": recovery_keys.list(principal)}
-
-    @router.write(api.create_recovery_key)
-    async def create_recovery_key(
-        context: RequestContext, *, body: api.RecoveryKeyDraft
-    ) -> Result[api.RecoveryKeyState]:
-        return await recovery_keys.create(context, body.public_key, body.proof_key)
-
-    @router.write(api.remove_recovery_key)
-    async def remove_recovery_key(
-        context: RequestContext, key_id: str
-    ) -> Result[api.RecoveryKeyId]:
-        return await recovery_keys.remove(context, key_id)
+    router.read(api.list_recovery_keys)(recovery_keys.list)
+    router.write(api.create_recovery_key)(recovery_keys.create)
+    router.write(api.remove_recovery_key)(recovery_keys.remove)
 
     @router.write(enrolment_api.admit_node)
     async def admit_node(

@@ -12,7 +12,6 @@ from strongroom.cluster.api.router import Router, Stream
 from strongroom.cluster.backup.creating import Backups, Base
 from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.control.fair_slots import FairSlots
-from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.protocol.api import backup_files as api
 from strongroom.cluster.protocol.api.declaration import BYTES_TYPE
 from strongroom.cluster.protocol.errors import ClusterError
@@ -55,22 +54,14 @@ def backup_routes(edge: Edge, backups: Backups) -> Router:
 
         return Stream(_log_failure(parts), BYTES_TYPE, end)
 
-    @router.read(api.record_stored_backup)
-    async def record_stored_backup(
-        principal: Principal, *, body: api.StoredBackup
-    ) -> api.BackupsDue:
-        return {"changed": await backups.record_stored(principal, body.keys)}
-
+    router.read(api.record_stored_backup)(backups.record_stored)
     return router
 
 
 def export_routes(edge: Edge, copies: ExportCopies) -> Router:
     """Return the routes by which other managers copy this one's audit exports."""
     router = Router(edge)
-
-    @router.read(api.list_audit_exports)
-    async def list_audit_exports(principal: Principal) -> api.AuditExportList:
-        return {"exports": await copies.list_for(principal)}
+    router.read(api.list_audit_exports)(copies.list_for)
 
     @router.file(api.get_audit_export)
     async def get_audit_export(request: Request, name: str) -> Response:

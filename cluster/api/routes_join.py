@@ -10,7 +10,7 @@ from typing import Final, Protocol
 
 from fastapi import Request
 
-from strongroom.cluster.api.router import Router
+from strongroom.cluster.api.router import Router, client_address
 from strongroom.cluster.control.issuing import bundle_response
 from strongroom.cluster.control.operations.enrolment import Enrolment
 from strongroom.cluster.control.operations.operators import Operators
@@ -20,7 +20,7 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol.api import enrolment as api
 from strongroom.cluster.protocol.api import health as health_api
-from strongroom.cluster.protocol.api.managers import EngineMembers, PromotedManager
+from strongroom.cluster.protocol.api.managers import EngineMembers, LearnerRequest, PromotedManager
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
 
 Health = Callable[[], tuple[bool, str]]
@@ -47,10 +47,10 @@ class Membership(Protocol):
         """
         ...
 
-    async def add_learner(self, principal: Principal, *, fresh: bool) -> EngineMembers:
+    async def add_learner(self, principal: Principal, body: LearnerRequest) -> EngineMembers:
         """Add the caller's engine member as a learner; return `initial_cluster` and `added`.
 
-        `fresh`: it has no data, even if the members know it already.
+        `body.fresh`: it has no data, even if the members know it already.
         """
         ...
 
@@ -73,19 +73,16 @@ def routes(
     async def read_trust_bundle(_request: Request) -> api.Bundle:
         return bundle_response(bundle())
 
-    @router.public(api.join_node)
-    async def join_node(request: Request, *, body: api.NodeJoinRequest) -> api.NodeEnrolment:
+    @router.login(api.join_node)
+    async def join_node(address: str, *, body: api.NodeJoinRequest) -> api.NodeEnrolment:
         token = JoinToken.parse(body.token)
-        return await enrolment.join_node(token, body.csr, body.name, client_address(request))
+        return await enrolment.join_node(token, body.csr, body.name, address)
 
-    @router.public(api.renew_expired_node)
-    async def renew_expired_node(request: Request, *, body: api.ReturnRequest) -> api.NodeEnrolment:
-        address = client_address(request)
+    @router.login(api.renew_expired_node)
+    async def renew_expired_node(address: str, *, body: api.ReturnRequest) -> api.NodeEnrolment:
         return await enrolment.return_node(body.certificate, body.csr, body.signature, address)
 
-    @router.public(api.enrol_operator)
-    async def enrol_operator(request: Request, *, body: api.EnrolRequest) -> api.OperatorEnrolment:
-        return await operators.enrol(JoinToken.parse(body.token), body.csr, client_address(request))
+    router.login(api.enrol_operator)(operators.enrol)
 
     @router.public(api.join_manager)
     async def join_manager(
@@ -114,8 +111,3 @@ def add_health(router: Router, health: Health) -> None:
 def _read_format(request: Request) -> int:
     text = request.headers.get(api.FORMAT_HEADER, "")
     return int(text) if text.isascii() and text.isdigit() and len(text) <= _DIGITS else FIRST_FORMAT
-
-
-def client_address(request: Request) -> str:
-    """Return the IP address from which a request came."""
-    return request.client.host if request.client else ""

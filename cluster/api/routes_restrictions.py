@@ -9,8 +9,8 @@ from strongroom.cluster.protocol.api import restrictions as api
 def routes(edge: Edge, restrictions: Restrictions) -> Router:
     """Return the routes that reserve a node and confine a secret."""
     router = Router(edge)
-    router.bind_read(api.preview_reservation, restrictions.preview_reservation)
-    router.bind_write(api.update_reservation, restrictions.reserve)
-    router.bind_read(api.preview_confinement, restrictions.preview_confinement)
-    router.bind_write(api.update_confinement, restrictions.confine)
+    router.read(api.preview_reservation)(restrictions.preview_reservation)
+    router.write(api.update_reservation)(restrictions.reserve)
+    router.read(api.preview_confinement)(restrictions.preview_confinement)
+    router.write(api.update_confinement)(restrictions.confine)
     return router

@@ -19,8 +19,7 @@ from strongroom.cluster.control.rules.rollouts import PolicyChange
 from strongroom.cluster.protocol.api import configs as configs_api
 from strongroom.cluster.protocol.api import hooks, rotations
 from strongroom.cluster.protocol.api import secrets as api
-from strongroom.cluster.protocol.api.access import SecretAccess, list_secret_access
-from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
+from strongroom.cluster.protocol.api.access import list_secret_access
 from strongroom.cluster.protocol.api.rollouts import FailureActionName
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -67,13 +66,8 @@ def routes(edge: Edge, secrets: Secrets) -> Router:
         # Each entry is the cached JSON of a `Secret`, which the encoder copies.
         return {"secrets": cast("list[api.Secret]", page.entries), **page.continuation()}
 
-    @router.read(api.inspect_secret)
-    async def inspect_secret(principal: Principal, name: str) -> api.Secret:
-        return secrets.inspect(principal, name)
-
-    @router.read(list_secret_access)
-    async def list_access(principal: Principal, name: str) -> SecretAccess:
-        return secrets.access(principal, name)
+    router.read(api.inspect_secret)(secrets.inspect)
+    router.read(list_secret_access)(secrets.access)
 
     @router.write(api.rotate_secret)
     async def rotate_secret(
@@ -98,47 +92,18 @@ def routes(edge: Edge, secrets: Secrets) -> Router:
         change = PolicyChange(parallelism, delay_s, canary, monitor_s, patience_s, action)
         return await secrets.rotate(context, name, body, terms, change)
 
-    @router.write(api.label_secret)
-    async def label_secret(
-        context: RequestContext, name: str, *, body: LabelChange
-    ) -> Result[LabelsChanged]:
-        return await secrets.set_labels(
-            context, name, body.add, body.remove, keep_services=body.keep_services
-        )
-
-    @router.write(api.remove_secret)
-    async def remove_secret(context: RequestContext, name: str) -> Result[api.SecretRemoved]:
-        return await secrets.remove(context, name)
-
+    router.write(api.label_secret)(secrets.set_labels)
+    router.write(api.remove_secret)(secrets.remove)
     return router
 
 
 def version_routes(edge: Edge, versions: SecretVersions) -> Router:
     """Return the routes on versions."""
     router = Router(edge)
-
-    @router.read(api.list_versions)
-    async def list_versions(principal: Principal, name: str) -> api.VersionList:
-        return versions.list(principal, name)
-
-    @router.write(api.roll_back_secret)
-    async def roll_back_secret(
-        context: RequestContext, name: str, *, body: api.Rollback
-    ) -> Result[api.SecretRolledBack]:
-        return await versions.rollback(context, name, body.version)
-
-    @router.write(api.prune_secret)
-    async def prune_secret(
-        context: RequestContext, name: str, *, body: api.Prune
-    ) -> Result[api.SecretPruned]:
-        return await versions.prune(context, name, body.keep)
-
-    @router.write(api.update_secret)
-    async def update_secret(
-        context: RequestContext, name: str, *, body: api.VersionTerms
-    ) -> Result[api.SecretUpdated]:
-        return await versions.update(context, name, body)
-
+    router.read(api.list_versions)(versions.list)
+    router.write(api.roll_back_secret)(versions.rollback)
+    router.write(api.prune_secret)(versions.prune)
+    router.write(api.update_secret)(versions.update)
     return router
 
 
@@ -158,17 +123,8 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
             context, name, body.labels, value, body.terms, public_key, confine=body.confine
         )
 
-    @router.write(rotations.schedule_secret)
-    async def schedule_secret(
-        context: RequestContext, name: str, *, body: rotations.ScheduleDraft
-    ) -> Result[rotations.ScheduleChanged]:
-        return await scheduled.set_schedule(context, name, body)
-
-    @router.write(rotations.unschedule_secret)
-    async def unschedule_secret(
-        context: RequestContext, name: str, *, hook: bool = False
-    ) -> Result[rotations.ScheduleChanged]:
-        return await scheduled.remove_schedule(context, name, with_hook=hook)
+    router.write(rotations.schedule_secret)(scheduled.set_schedule)
+    router.write(rotations.unschedule_secret)(scheduled.remove_schedule)
 
     @router.write(rotations.start_rotation)
     async def start_rotation(
@@ -188,28 +144,10 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
                 wait,
             )
 
-    @router.write(rotations.cancel_rotation)
-    async def cancel_rotation(
-        context: RequestContext, name: str
-    ) -> Result[rotations.RotationCancelled]:
-        return await scheduled.give_up(context, name)
-
-    @router.write(rotations.abandon_revocation)
-    async def abandon_revocation(
-        context: RequestContext, name: str, version: int
-    ) -> Result[rotations.RevocationAbandoned]:
-        return await scheduled.abandon_revocation(context, name, version)
-
-    @router.read(hooks.list_hooks)
-    async def list_hooks(principal: Principal) -> hooks.HookList:
-        return {"hooks": scheduled.hooks(principal)}
-
-    @router.write(hooks.run_hook_test)
-    async def run_hook_test(
-        context: RequestContext, name: str, *, secret: str = ""
-    ) -> Result[hooks.HookTested]:
-        return await scheduled.test_hook(context, name, secret)
-
+    router.write(rotations.cancel_rotation)(scheduled.give_up)
+    router.write(rotations.abandon_revocation)(scheduled.abandon_revocation)
+    router.read(hooks.list_hooks)(scheduled.hooks)
+    router.write(hooks.run_hook_test)(scheduled.test_hook)
     return router
 
 
@@ -248,26 +186,8 @@ def config_routes(edge: Edge, configs: Configs) -> Router:
         page = configs.list(principal, Paging(limit, after), labels=label, prefix=prefix)
         return {"configs": page.entries, **page.continuation()}
 
-    @router.read(configs_api.inspect_config)
-    async def inspect_config(principal: Principal, name: str) -> configs_api.Config:
-        return configs.inspect(principal, name)
-
-    @router.read(configs_api.read_config)
-    async def read_config(principal: Principal, name: str) -> configs_api.ConfigContent:
-        return await configs.read(principal, name)
-
-    @router.write(configs_api.label_config)
-    async def label_config(
-        context: RequestContext, name: str, *, body: LabelChange
-    ) -> Result[LabelsChanged]:
-        return await configs.set_labels(
-            context, name, body.add, body.remove, keep_services=body.keep_services
-        )
-
-    @router.write(configs_api.remove_config)
-    async def remove_config(
-        context: RequestContext, name: str
-    ) -> Result[configs_api.ConfigWritten]:
-        return await configs.remove(context, name)
-
+    router.read(configs_api.inspect_config)(configs.inspect)
+    router.read(configs_api.read_config)(configs.read)
+    router.write(configs_api.label_config)(configs.set_labels)
+    router.write(configs_api.remove_config)(configs.remove)
     return router

@@ -13,8 +13,6 @@ from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.protocol.api import rollouts as rollouts_api
 from strongroom.cluster.protocol.api import services as api
-from strongroom.cluster.protocol.api.service_specs import ServiceDraft
-from strongroom.cluster.protocol.service_ids import IdRange
 
 PAUSE_PER_TASK_S: Final = 1e-4
 """Pause per task between two reads of a long poll: about six times what the read takes."""
@@ -23,12 +21,7 @@ PAUSE_PER_TASK_S: Final = 1e-4
 def routes(edge: Edge, services: Services) -> Router:
     """Return the routes on services."""
     router = Router(edge)
-
-    @router.write(api.create_service)
-    async def create_service(
-        context: RequestContext, *, body: ServiceDraft
-    ) -> Result[api.ServiceChanged]:
-        return await services.create(context, body)
+    router.write(api.create_service)(services.create)
 
     @router.read(api.list_services)
     async def list_services(
@@ -37,9 +30,7 @@ def routes(edge: Edge, services: Services) -> Router:
         page = services.list(principal, Paging(limit, after))
         return {"services": page.entries, **page.continuation()}
 
-    @router.read(api.inspect_service)
-    async def inspect_service(principal: Principal, name: str) -> api.Service:
-        return services.inspect(principal, name)
+    router.read(api.inspect_service)(services.inspect)
 
     @router.write(api.update_service)
     async def update_service(
@@ -49,56 +40,20 @@ def routes(edge: Edge, services: Services) -> Router:
             context, name, body.spec, body.expected_spec_number, skip_same=skip_same
         )
 
-    @router.write(api.roll_back_service)
-    async def roll_back_service(context: RequestContext, name: str) -> Result[api.ServiceChanged]:
-        return await services.rollback(context, name)
-
-    @router.write(api.remove_service)
-    async def remove_service(
-        context: RequestContext, name: str, *, keep_name: bool = True
-    ) -> Result[api.ServiceRemoved]:
-        return await services.remove(context, name, keep_name=keep_name)
-
-    @router.read(api.list_tasks)
-    async def list_tasks(principal: Principal, name: str) -> api.TaskList:
-        return {
-            "tasks": services.tasks(principal, name),
-            "ended": services.ended_tasks(principal, name),
-            "waiting": services.waiting(principal, name),
-            "held": services.held_containers(principal, name),
-        }
-
-    @router.read(api.show_service_ids)
-    async def show_service_ids(principal: Principal) -> api.ServiceIds:
-        return services.ids.show(principal)
-
-    @router.write(api.change_service_ids)
-    async def change_service_ids(
-        context: RequestContext, *, body: api.ServiceIdsChange
-    ) -> Result[api.ServiceIds]:
-        return await services.ids.change(context, IdRange(body.first, body.last))
-
-    @router.read(api.list_service_names)
-    async def list_service_names(
-        principal: Principal, *, limit: int | None = None, after: str = ""
-    ) -> api.ReservedNameList:
-        page = services.names.list(principal, Paging(limit, after))
-        return {"names": page.entries, **page.continuation()}
-
-    @router.write(api.release_service_name)
-    async def release_service_name(context: RequestContext, name: str) -> Result[api.NameReleased]:
-        return await services.names.give_up(context, name)
-
+    router.write(api.roll_back_service)(services.rollback)
+    router.write(api.remove_service)(services.remove)
+    router.read(api.list_tasks)(services.list_tasks)
+    router.read(api.show_service_ids)(services.ids.show)
+    router.write(api.change_service_ids)(services.ids.change)
+    router.read(api.list_service_names)(services.names.list)
+    router.write(api.release_service_name)(services.names.give_up)
     return router
 
 
 def rollout_routes(edge: Edge, rollouts: RolloutStatus, actions: RolloutActions) -> Router:
     """Return the routes on rollouts."""
     router = Router(edge)
-
-    @router.read(rollouts_api.list_rollouts)
-    async def list_rollouts(principal: Principal) -> rollouts_api.RolloutList:
-        return {"rollouts": rollouts.list(principal)}
+    router.read(rollouts_api.list_rollouts)(rollouts.list)
 
     @router.read(rollouts_api.inspect_rollout)
     async def inspect_rollout(
@@ -124,24 +79,9 @@ def rollout_routes(edge: Edge, rollouts: RolloutStatus, actions: RolloutActions)
                 _rest_s,
             )
 
-    @router.write(rollouts_api.pause_rollout)
-    async def pause_rollout(
-        context: RequestContext, rollout_id: str
-    ) -> Result[rollouts_api.RolloutChanged]:
-        return await actions.pause(context, rollout_id)
-
-    @router.write(rollouts_api.resume_rollout)
-    async def resume_rollout(
-        context: RequestContext, rollout_id: str
-    ) -> Result[rollouts_api.RolloutChanged]:
-        return await actions.resume(context, rollout_id)
-
-    @router.write(rollouts_api.roll_back_rollout)
-    async def roll_back_rollout(
-        context: RequestContext, rollout_id: str
-    ) -> Result[rollouts_api.RolloutChanged]:
-        return await actions.rollback(context, rollout_id)
-
+    router.write(rollouts_api.pause_rollout)(actions.pause)
+    router.write(rollouts_api.resume_rollout)(actions.resume)
+    router.write(rollouts_api.roll_back_rollout)(actions.rollback)
     return router
 
 

@@ -36,7 +36,8 @@ from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.parked_rights import collect_recovery_keys
 from strongroom.cluster.control.rules.root_key import expose_root_key
 from strongroom.cluster.control.rules.waiting_rights import remove_recovery_key
-from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyId, RecoveryKeyState
+from strongroom.cluster.protocol.api import recovery_keys as api
+from strongroom.cluster.protocol.api.backup_files import BackupsDue, StoredBackup
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -217,15 +218,16 @@ class Backups:
         log.warning("backup.without_quorum", caller=LOCAL_ROOT.name)
         return await self._start(self._requests.clock.now_s(), None, is_confirmed=False)
 
-    async def record_stored(self, principal: Principal, keys: str) -> list[str]:
+    async def record_stored(self, principal: Principal, body: StoredBackup) -> BackupsDue:
         """Record that the caller has stored a backup with this digest of keys.
 
         Returns the types of keys for which a backup is still due. Raises PermissionDenied.
         """
         entry = self._requests.check(principal, Action.BACKUP_CREATE, _STORE)
         store = self._requests.store
-        await due.record_backup(store, keys, (msgspec.structs.replace(entry, detail="stored"),))
-        return due.list_changed_keys(store)
+        stored = msgspec.structs.replace(entry, detail="stored")
+        await due.record_backup(store, body.keys, (stored,))
+        return {"changed": due.list_changed_keys(store)}
 
     def _check_base(self, base: Base) -> None:
         if base.revision.incarnation != self._requests.store.incarnation:
@@ -380,19 +382,19 @@ class RecoveryKeys:
         self._requests = requests
 
     async def create(
-        self, context: RequestContext, public_key: bytes, proof_key: bytes
-    ) -> Result[RecoveryKeyState]:
+        self, context: RequestContext, body: api.RecoveryKeyDraft
+    ) -> Result[api.RecoveryKeyState]:
         """Store a key that opens all later backups.
 
         Raises InvalidRequest for invalid keys, and Conflict for too many or before the upgrade is
         finished.
         """
-        check_public_key(public_key)
-        if len(proof_key) != aead.KEY_SIZE:
+        check_public_key(body.public_key)
+        if len(body.proof_key) != aead.KEY_SIZE:
             raise InvalidRequest("the proof key has 32 bytes")
-        key_id = recovery_key_id(public_key)
+        key_id = recovery_key_id(body.public_key)
 
-        def decide(view: View) -> Decision[RecoveryKeyState]:
+        def decide(view: View) -> Decision[api.RecoveryKeyState]:
             require_format(view, FORMAT_2, "a recovery key")
             keys = collect_recovery_keys(view)
             if key_id in keys:
@@ -400,8 +402,8 @@ class RecoveryKeys:
             check_room_for_recovery_key(len(keys))
             record = RecoveryKeyRecord(
                 id=key_id,
-                public_key=public_key,
-                proof_key=proof_key,
+                public_key=body.public_key,
+                proof_key=body.proof_key,
                 created_at=self._requests.clock.now_s(),
                 created_by=context.principal.name,
             )
@@ -410,17 +412,18 @@ class RecoveryKeys:
         resource = Resource(Kind.RECOVERY_KEY.value, key_id)
         return await self._requests.run_once(context, Action.RECOVERY_KEY_CREATE, resource, decide)
 
-    def list(self, principal: Principal) -> list[RecoveryKeyState]:
+    def list(self, principal: Principal) -> api.RecoveryKeyList:
         """Return every recovery key that is in force, oldest first."""
         self._requests.check(principal, Action.RECOVERY_KEY_LIST, Resource(Kind.RECOVERY_KEY.value))
         records = [stored.record for stored in self._requests.store.view.recovery_keys.values()]
         records.sort(key=lambda record: record.created_at)
-        return [_recovery_key_response(record) for record in records if not record.waiting]
+        keys = [_recovery_key_response(record) for record in records if not record.waiting]
+        return {"recovery_keys": keys}
 
-    async def remove(self, context: RequestContext, key_id: str) -> Result[RecoveryKeyId]:
+    async def remove(self, context: RequestContext, key_id: str) -> Result[api.RecoveryKeyId]:
         """Remove a key: it does not open later backups. Raises NotFound."""
 
-        def decide(view: View) -> Decision[RecoveryKeyId]:
+        def decide(view: View) -> Decision[api.RecoveryKeyId]:
             if view.recovery_keys.get(key_id) is None and key_id not in collect_recovery_keys(view):
                 raise NotFound("there is no such recovery key; see `strongroom backup key ls`")
             steps = [*remove_recovery_key(view, key_id), *expose_root_key(view)]
@@ -430,7 +433,7 @@ class RecoveryKeys:
         return await self._requests.run_once(context, Action.RECOVERY_KEY_REMOVE, resource, decide)
 
 
-def _recovery_key_response(record: RecoveryKeyRecord) -> RecoveryKeyState:
+def _recovery_key_response(record: RecoveryKeyRecord) -> api.RecoveryKeyState:
     return {
         "id": record.id,
         "created_at": iso_time(record.created_at),

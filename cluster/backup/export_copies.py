@@ -82,12 +82,14 @@ class ExportCopies:
     """Files of other managers, by address, that are not fetched again."""
     _fetching: asyncio.Task[None] | None = field(default=None, init=False)
 
-    async def list_for(self, principal: Principal) -> list[api.AuditExport]:
+    async def list_for(self, principal: Principal) -> api.AuditExportList:
         """Return the exports, for another manager. Raises PermissionDenied."""
-        return [
-            {"name": one.name, "size": one.size, "modified_at": one.modified_at}
-            for one in await self._list_for(principal)
-        ]
+        return {
+            "exports": [
+                {"name": one.name, "size": one.size, "modified_at": one.modified_at}
+                for one in await self._list_for(principal)
+            ]
+        }
 
     async def read_for(self, principal: Principal, name: str) -> AsyncGenerator[bytes, None]:
         """Return an export in parts, for another manager. Raises PermissionDenied, NotFound."""

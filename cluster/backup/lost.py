@@ -95,21 +95,21 @@ class LostVersions:
                 failed[secret_id] = error.message
         return self._describe(_rows(view, reports, started, failed))
 
-    async def discard(self, principal: Principal, chosen: api.Discard) -> api.Discarded:
+    async def discard(self, context: RequestContext, body: api.Discard) -> api.Discarded:
         """Let nodes drop the chosen versions. Raises InvalidRequest, and NotFound for a name that
         is not listed; then nothing is discarded."""
-        self._requests.check(principal, Action.NODE_ADMIT, _NODES)
-        if chosen.all == bool(chosen.secrets):
+        self._requests.check(context.principal, Action.NODE_ADMIT, _NODES)
+        if body.all == bool(body.secrets):
             raise InvalidRequest("name the secrets to discard, or choose all")
         view = self._requests.store.view
-        node_id = get_node(view, chosen.node).record.id if chosen.node else ""
+        node_id = get_node(view, body.node).record.id if body.node else ""
         reports = [one for one in self._reports.collect() if node_id in {"", one.node.id}]
-        wanted = {name.lower() for name in chosen.secrets}
+        wanted = {name.lower() for name in body.secrets}
         if wanted - {word for one in reports for word in _words_for(view, one)}:
             raise NotFound("one of these names is not listed; see `strongroom backup lost`")
-        reports = [one for one in reports if chosen.all or wanted & _words_for(view, one)]
+        reports = [one for one in reports if body.all or wanted & _words_for(view, one)]
         rows = _rows(view, reports)
-        await self.record_discards(principal, reports)
+        await self.record_discards(context.principal, reports)
         return {"discarded": rows, "lost": _rows(view, self._reports.collect())}
 
     async def record_discards(self, principal: Principal, reports: Sequence[Report]) -> None:

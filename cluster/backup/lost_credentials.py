@@ -56,8 +56,9 @@ class LostCredentials:
         found = await asyncio.gather(*(self._inspect(*one) for one in servers.items()))
         return {"credentials": [*(row for rows in found for row in rows), *self._find_unusable()]}
 
-    async def revoke(self, context: RequestContext, role: str) -> api.LostCredential:
+    async def revoke(self, context: RequestContext, body: api.Revocation) -> api.LostCredential:
         """Revoke one of the listed roles. Raises NotFound, Conflict and HookFailed."""
+        role = body.credential
         rows = (await self.list(context.principal))["credentials"]
         row = next((one for one in rows if role and one["credential"] == role), None)
         if row is None:

@@ -164,7 +164,9 @@ class ManagerAdmission:
                 f"then join again with the same token; see {UPGRADE_PAGE}"
             )
 
-    async def add_learner(self, principal: Principal, *, fresh: bool) -> api.EngineMembers:
+    async def add_learner(
+        self, principal: Principal, body: api.LearnerRequest
+    ) -> api.EngineMembers:
         """Add the caller's member as a learner and return the members as `initial_cluster`.
 
         `fresh`: the caller has no engine data. A learner that had started before is then removed
@@ -184,7 +186,7 @@ class ManagerAdmission:
                     await self.engine.membership.remove_member(member.member_id)
             members = await self.engine.membership.members()
             own = next((m for m in members if m.peer_address == joiner.peer_address), None)
-            if own is not None and own.name and fresh:
+            if own is not None and own.name and body.fresh:
                 if not own.is_learner:
                     raise Conflict(
                         "this manager's member is a voter and its data are gone; remove the "
@@ -247,7 +249,7 @@ class NoAdmission:
         """Refuse."""
         raise _sqlite_alone()
 
-    async def add_learner(self, principal: Principal, *, fresh: bool) -> NoReturn:  # noqa: ARG002  # signature of the Protocol
+    async def add_learner(self, principal: Principal, body: api.LearnerRequest) -> NoReturn:  # noqa: ARG002  # signature of the Protocol
         """Refuse."""
         raise _sqlite_alone()
 

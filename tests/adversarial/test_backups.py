@@ -14,6 +14,7 @@ from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.backup.reading import OpenBackup, read_cover
 from strongroom.cluster.control import requests
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     HookFailed,
@@ -66,7 +67,7 @@ async def test_backup_operator_reads_names_without_the_policy(
     with pytest.raises(PermissionDenied):
         recovery_keys.list(cron)
     monkeypatch.setattr(requests, "authorize", allow)
-    assert recovery_keys.list(cron) == []
+    assert recovery_keys.list(cron)["recovery_keys"] == []
 
 
 def joined(parts: Iterator[Part]) -> bytes:
@@ -194,4 +195,6 @@ async def test_key_without_use_is_refused(lab: BackupLab) -> None:
     """No backup could be sealed to a point of low order."""
     for public_key in (bytes(32), b"short"):
         with pytest.raises(InvalidRequest):
-            await lab.recovery_keys.create(lab.context(), public_key, bytes(32))
+            await lab.recovery_keys.create(
+                lab.context(), RecoveryKeyDraft(public_key=public_key, proof_key=bytes(32))
+            )

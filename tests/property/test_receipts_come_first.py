@@ -16,6 +16,8 @@ from hypothesis import strategies as st
 
 from strongroom.cluster.control.operations.exposure import node_exposure
 from strongroom.cluster.control.rules.receipts import held_versions, is_live, version_of
+from strongroom.cluster.protocol.api.exposure import Eviction
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records import Availability
@@ -31,16 +33,14 @@ async def rotate(world: World, name: str) -> None:
 async def move(world: World, name: str, to: Availability) -> None:
     """Drain a node or take it back; what an evicted one is told is an error."""
     try:
-        await world.lab.nodes.update(
-            world.lab.context(), name, add_labels={}, remove_labels=(), availability=to
-        )
+        await world.lab.nodes.update(world.lab.context(), name, NodeChange(availability=to.value))
     except ClusterError:
         return
     await world.lab.settle(world.lab.duty())
 
 
 async def evict(world: World, name: str) -> None:
-    await world.lab.evictions.evict(world.lab.context(), name, rotate=True)
+    await world.lab.evictions.evict(world.lab.context(), name, Eviction(rotate=True))
 
 
 def doings() -> dict[str, Doing]:

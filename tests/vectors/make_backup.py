@@ -17,6 +17,7 @@ from strongroom.cluster.backup.reading import digest_of, read_cover
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.admin import InitRequest
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
@@ -43,7 +44,10 @@ async def make(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
         await maker.fill()
         key = RecoveryKey.generate(entropy)
         requests = manager.cases.requests
-        await RecoveryKeys(requests).create(maker.context(), key.public_key, key.proof_key.reveal())
+        await RecoveryKeys(requests).create(
+            maker.context(),
+            RecoveryKeyDraft(public_key=key.public_key, proof_key=key.proof_key.reveal()),
+        )
         backups = manager.applications.backups
         ada = maker.context().principal
         whole = b"".join([part async for part in await backups.create(ada)])

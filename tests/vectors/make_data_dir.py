@@ -13,7 +13,7 @@ import sys
 import tempfile
 import zipfile
 from collections.abc import AsyncIterator
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +28,9 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import InitRequest
+from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
+from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import (
     ManagerId,
@@ -45,7 +47,6 @@ from strongroom.cluster.store.records import Kind as RecordKind
 from strongroom.cluster.store.records import (
     NodeState,
     NodeStatusRecord,
-    OperatorRole,
     ReceiptRecord,
     Record,
     RotationRecord,
@@ -53,7 +54,6 @@ from strongroom.cluster.store.records import (
     TaskRecord,
     TaskState,
     TaskStatusRecord,
-    TokenRole,
     receipt_id,
     task_id,
 )
@@ -105,9 +105,9 @@ class Maker:
         references = (ReferenceDraft(source="db"), ReferenceDraft(source="app.toml", config=True))
         draft = ServiceDraft(name="web", references=references)
         await cases.services.create(self.context(), draft)
-        await cases.operators.add(self.context(), "eve", OperatorRole.AUDITOR, {})
+        await cases.operators.add(self.context(), OperatorDraft(name="eve", role="auditor"))
         token = await cases.tokens.create(
-            self.context(), TokenRole.WORKER, timedelta(hours=1), uses=2
+            self.context(), TokenDraft(role="worker", ttl_s=3600, uses=2)
         )
         text = str(token.body["token"])
         csr = make_csr(new_key())

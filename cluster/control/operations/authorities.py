@@ -4,7 +4,6 @@
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -75,26 +74,26 @@ class Authorities:
         resource = Resource(Kind.AUTHORITY.value, role[:64])
         return await self._requests.run_once(context, Action.AUTHORITY_ROTATE, resource, decide)
 
-    async def list(self, principal: Principal) -> list[api.AuthorityState]:
+    async def list(self, principal: Principal) -> api.AuthorityList:
         """Return the authorities, without their keys, and what the rotation of one waits for."""
         self._requests.check(principal, Action.AUTHORITY_LIST, Resource(Kind.AUTHORITY.value))
         alive = live_managers(await self._requests.store.engine.holders())
         view = self._requests.store.view
-        return [
-            {**_authority_response(stored.record), **self._rotation(view, stored.record, alive)}
-            for role in _ROLES
-            for stored in authorities_of(view, role)
-        ]
+        return {
+            "authorities": [
+                {**_authority_response(stored.record), **self._rotation(view, stored.record, alive)}
+                for role in _ROLES
+                for stored in authorities_of(view, role)
+            ]
+        }
 
-    def anchors(self, principal: Principal) -> Sequence[str]:
+    def anchors(self, principal: Principal) -> api.AnchorList:
         """Return the trusted control authorities as self-signed certificates, in PEM."""
         self._requests.check(principal, Action.STATUS_READ, Resource(Kind.AUTHORITY.value))
         found = authorities_of(self._requests.store.view, "control")
         keys = (Authority.from_der(one.record.certificate, one.record.private_key) for one in found)
-        return [
-            trust_anchor(authority, self._entropy).public_bytes(Encoding.PEM).decode()
-            for authority in keys
-        ]
+        anchors = (trust_anchor(authority, self._entropy) for authority in keys)
+        return {"anchors": [anchor.public_bytes(Encoding.PEM).decode() for anchor in anchors]}
 
     def _rotation(
         self, view: View, record: AuthorityRecord, alive: frozenset[str]

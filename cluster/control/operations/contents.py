@@ -4,7 +4,7 @@
 a secret, nor the other way round.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
@@ -24,7 +24,7 @@ from strongroom.cluster.control.rules.holders import (
     removal_obstacle,
 )
 from strongroom.cluster.control.rules.retention import value_removals
-from strongroom.cluster.protocol.api.labels import LabelsChanged
+from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -110,21 +110,19 @@ class Contents(Generic[R, Metadata]):
         self,
         context: RequestContext,
         name: str,
-        add: Mapping[str, str],
-        remove: Collection[str],
+        body: LabelChange,
         *,
-        keep_services: bool = False,
         only_if: Callable[[Mapping[str, str]], None] = lambda _labels: None,
     ) -> Result[LabelsChanged]:
         """Change the labels; a deployer cannot remove the labels of their own scope.
 
-        `keep_services`: services whose deployers lose access still get it. Without it, such a
+        `body.keep_services`: services whose deployers lose access still get it. Without it, such a
         change raises Conflict. `only_if` is given the present labels, and may raise.
         """
 
         def resources(view: View) -> Sequence[Resource]:
             before = self._kind.resource(view, name)
-            after = changed_labels(before.labels, add, remove)
+            after = changed_labels(before.labels, body.add, body.remove)
             if is_handed_back(view, context.principal, before.labels, after):
                 return [before]
             return [before, Resource(before.kind, name, after, is_outcome=True)]
@@ -132,9 +130,9 @@ class Contents(Generic[R, Metadata]):
         def decide(view: View) -> Decision[LabelsChanged]:
             stored = self._kind.get(view, name)
             only_if(stored.record.labels)
-            labels = changed_labels(stored.record.labels, add, remove)
+            labels = changed_labels(stored.record.labels, body.add, body.remove)
             # A team whose services kept what it hands back would have it outside its project.
-            if not keep_services or is_handed_back(
+            if not body.keep_services or is_handed_back(
                 view, context.principal, stored.record.labels, labels
             ):
                 check_label_change(view, context.principal, stored.record, labels)
@@ -142,7 +140,7 @@ class Contents(Generic[R, Metadata]):
                 stored.record, labels=labels, updated_at=self._requests.clock.now_s()
             )
             response: LabelsChanged = {"name": name, "labels": labels}
-            if absent := without_labels(stored.record.labels, remove)[1]:
+            if absent := without_labels(stored.record.labels, body.remove)[1]:
                 response["absent_labels"] = absent
             return Decision([Replace(stored, after)], response)
 

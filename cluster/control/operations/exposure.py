@@ -89,12 +89,15 @@ class Exposure:
         principal: Principal,
         name: str,
         version: int | None = None,
-        page: NodePage | None = None,
+        *,
+        nodes: int | None = None,
+        nodes_after: str = "",
+        node: str = "",
     ) -> api.SecretExposure:
         """Return where a secret's versions are or were: each receipt, and counts by version.
 
-        `name`: a name, also of a removed secret, or an id. `page`: only the receipts of these
-        nodes. Raises SecretNotFound.
+        `name`: a name, also of a removed secret, or an id. With `nodes`, only the receipts of a
+        `NodePage` of that length. Raises SecretNotFound.
         """
         view = self._requests.store.view
         self._requests.check(principal, Action.SECRET_WHERE, SECRETS.resource(view, name))
@@ -109,8 +112,8 @@ class Exposure:
         counted = _counted(secret, receipts)
         found_name = secret.name if secret is not None else receipts_name(receipts, name)
         paged: api.NodePaging = {}
-        if page is not None:
-            names, paged = page.of(receipts)
+        if nodes is not None:
+            names, paged = NodePage(nodes, nodes_after, node).of(receipts)
             receipts = [one for one in receipts if one.node_name in names]
         return {
             "id": secret_id,
@@ -127,38 +130,38 @@ class Exposure:
     def matrix(
         self,
         principal: Principal,
-        paging: Paging,
         *,
+        limit: int = 20,
+        after: str = "",
         prefix: str = "",
         contains: str = "",
-        labels: Sequence[str] = (),
-        only_delivered: bool = False,
+        label: Sequence[str] = (),
+        delivered: bool = False,
         node: str = "",
         nodes_after: str = "",
     ) -> api.DeliveryMatrix:
         """Return a page of secrets, with their receipts for a page of the nodes that had any of
         them.
 
-        `prefix` and `contains`: of the secrets' names; `labels`: filters `KEY` or `KEY=VALUE`;
+        `prefix` and `contains`: of the secrets' names; `label`: filters `KEY` or `KEY=VALUE`;
         `node`: a part of the nodes' names; `nodes_after`: the last node of the page before.
         Raises InvalidRequest for an invalid page.
         """
         self._requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
         view = self._requests.store.view
         part = contains.lower()
+        paging = Paging(limit, after)
         paging.check()
-        if only_delivered:
+        if delivered:
             sent = frozenset(one.record.secret_id for one in view.receipts.values())
             candidates = iter(sorted(view.secrets.pick(sent), key=lambda one: one.record.name))
         else:
-            candidates = view.secrets.by_name(paging.after, prefix, scopes_of(principal))
+            candidates = view.secrets.by_name(after, prefix, scopes_of(principal))
 
         def is_wanted(secret: SecretRecord) -> bool:
             name = secret.name
-            is_named = name > paging.after and name.startswith(prefix) and part in name.lower()
-            return (
-                is_named and carries(secret.labels, labels) and in_reach(principal, secret.labels)
-            )
+            is_named = name > after and name.startswith(prefix) and part in name.lower()
+            return is_named and carries(secret.labels, label) and in_reach(principal, secret.labels)
 
         wanted = (one for one in candidates if is_wanted(one.record))
         page = page_through(wanted, paging, lambda stored: _without_receipts(stored.record))

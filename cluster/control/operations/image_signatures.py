@@ -83,7 +83,7 @@ class ImageSignatures:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def add(self, context: RequestContext, document: str) -> Result[api.Signature]:
+    async def add(self, context: RequestContext, body: api.SignatureDraft) -> Result[api.Signature]:
         """Verify a signature with the caller's keys, and let it count for their teams.
 
         Raises MalformedSignature, ForeignSignature and PermissionDenied, which are audited.
@@ -94,7 +94,7 @@ class ImageSignatures:
         if (result := self._requests.answered(context)) is not None:
             return result
         require_format(self._requests.store.view, FORMAT_3, "a signature")
-        verified = self._verify(principal, document)
+        verified = self._verify(principal, body.document)
         signature_id = derive_id(verified.key.fingerprint, *verified.digests)
 
         def decide(view: View) -> Decision[api.Signature]:
@@ -139,10 +139,10 @@ class ImageSignatures:
         )
 
     async def withdraw(
-        self, context: RequestContext, ids: Sequence[str]
+        self, context: RequestContext, body: api.Withdrawal
     ) -> Result[api.SignatureList]:
         """Withdraw signatures, by the ids of a preview. Raises NotFound, PermissionDenied."""
-        wanted = sorted(set(ids))
+        wanted = sorted(set(body.ids))
         if not 0 < len(wanted) <= WITHDRAWALS_PER_WRITE:
             raise InvalidRequest(
                 f"a withdrawal takes 1 to {WITHDRAWALS_PER_WRITE} ids of a preview"
@@ -176,13 +176,14 @@ class ImageSignatures:
 
         return await self._requests.run_once(context, Action.IMAGE_WITHDRAW, resources, decide)
 
-    def preview(self, principal: Principal, selection: Selection) -> api.WithdrawalPreview:
+    def preview(self, principal: Principal, body: api.SignatureSelection) -> api.WithdrawalPreview:
         """Return the selected signatures that the caller may withdraw, and what that would take
         from services. Raises NotFound if there are none."""
         own = operator_name(principal)
         self._requests.check(
             principal, Action.IMAGE_WITHDRAW, Resource(_SIGNATURES.kind, owner=own)
         )
+        selection = Selection(tuple(body.digests), tuple(body.ids), body.signer, body.key)
         _check_selection(selection)
         if selection == Selection():
             raise InvalidRequest("name the signatures by digest, id, signer or key")
@@ -207,55 +208,59 @@ class ImageSignatures:
             **preview_withdrawal(view, principal, chosen.keys()),
         }
 
-    def check(
-        self, principal: Principal, digests: Sequence[str], service_name: str
-    ) -> api.ImageCheckResult:
+    def check(self, principal: Principal, body: api.ImageCheck) -> api.ImageCheckResult:
         """Return who signed one of an image's digests, and whether a service would admit it.
 
-        `service_name`: "" for no service. Raises ServiceNotFound.
+        Raises ServiceNotFound.
         """
         self._requests.check(principal, Action.IMAGE_LIST, _SIGNATURES)
-        selection = Selection(digests)
+        selection = Selection(body.digests)
         _check_selection(selection)
-        if not digests:
+        if not body.digests:
             raise InvalidRequest("name at least one digest of the image")
         view = self._requests.store.view
         found = [s for s in _all_signatures(view) if s.counts and selection.matches(s)]
         signed = {team for signature in found for team in signature.teams}
         verdict: api.Admission | None = None
-        if service_name:
-            resource = service_resource(view, service_name)
+        if body.service:
+            resource = service_resource(view, body.service)
             self._requests.check(principal, Action.SERVICE_INSPECT, resource)
-            required = required_teams(view, get_service(view, service_name).record)
+            required = required_teams(view, get_service(view, body.service).record)
             missing = [team for team in required if team not in signed]
             verdict = {
-                "name": service_name,
+                "name": body.service,
                 "required": list(required),
                 "missing": missing,
                 "admitted": not missing,
             }
         teams = visible_teams(view, principal, with_designated=True)
         return {
-            "digests": list(digests),
+            "digests": list(body.digests),
             "signatures": _visible_responses(view, principal, found, teams),
             "teams": sorted(signed if teams is None else signed & teams),
             "service": verdict,
         }
 
     def list(
-        self, principal: Principal, selection: Selection, *, with_withdrawn: bool = False
-    ) -> list[api.Signature]:
+        self,
+        principal: Principal,
+        *,
+        digest: Sequence[str] = (),
+        signer: str = "",
+        withdrawn: bool = False,
+    ) -> api.SignatureList:
         """Return the selected signatures that the caller may see, newest first."""
         self._requests.check(principal, Action.IMAGE_LIST, _SIGNATURES)
+        selection = Selection(digest, signer=signer)
         _check_selection(selection)
         view = self._requests.store.view
         found = [
             one
             for one in _all_signatures(view)
-            if (with_withdrawn or one.withdrawn_at is None) and selection.matches(one)
+            if (withdrawn or one.withdrawn_at is None) and selection.matches(one)
         ]
         teams = visible_teams(view, principal, with_designated=bool(selection.digests))
-        return _visible_responses(view, principal, found, teams)
+        return {"signatures": _visible_responses(view, principal, found, teams)}
 
 
 def _acceptance(

@@ -91,7 +91,9 @@ class RootKey:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def rotate(self, context: RequestContext, *, again: bool) -> Result[api.RootKeyRotation]:
+    async def rotate(
+        self, context: RequestContext, *, again: bool = False
+    ) -> Result[api.RootKeyRotation]:
         """Start to replace the root key. `started` is False if this is under way, or
         repeats the last rotation and is not wanted `again`.
 
@@ -220,9 +222,10 @@ class UnlockKeys:
         self._requests = requests
 
     async def add(
-        self, context: RequestContext, name: str, half: UnlockKeyHalf
+        self, context: RequestContext, name: str, body: api.UnlockKeyDraft
     ) -> Result[api.ChangedUnlockKey]:
         """Add a key. Raises AlreadyExists for a known name or key, Conflict for too many."""
+        half = UnlockKeyHalf(body.public_key, body.verifier)
         check_name(name)
         half.check()
 
@@ -238,9 +241,10 @@ class UnlockKeys:
         return await self._change(context, Action.UNLOCK_KEY_ADD, name, change, half, status=201)
 
     async def rotate(
-        self, context: RequestContext, name: str, half: UnlockKeyHalf
+        self, context: RequestContext, name: str, body: api.UnlockKeyDraft
     ) -> Result[api.ChangedUnlockKey]:
         """Replace the key of this name by another one. Raises NotFound, AlreadyExists."""
+        half = UnlockKeyHalf(body.public_key, body.verifier)
         half.check()
 
         def change(keys: tuple[UnlockKeyEntry, ...]) -> tuple[UnlockKeyEntry, ...]:
@@ -273,9 +277,10 @@ class UnlockKeys:
         self._requests.check(principal, Action.UNLOCK_KEY_LIST, Resource(_KIND))
         return described(self._requests.store.view)
 
-    def verify(self, principal: Principal, half: UnlockKeyHalf) -> api.UnlockKeyVerdict:
+    def verify(self, principal: Principal, body: api.UnlockKeyDraft) -> api.UnlockKeyVerdict:
         """Return which key this is, from what its owner derives from it; `valid`: whether the
         cluster has it."""
+        half = UnlockKeyHalf(body.public_key, body.verifier)
         self._requests.check(principal, Action.UNLOCK_KEY_VERIFY, Resource(_KIND))
         view = self._requests.store.view
         known = next((row for row in _rows(view) if row["id"] == half.id), None)

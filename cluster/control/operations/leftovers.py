@@ -1,6 +1,5 @@
 """Lists and accepts what removed operators made; `control.rules.leftovers` finds it."""
 
-from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -31,20 +30,23 @@ class Leftovers:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    def list(self, principal: Principal, name: str) -> api.LeftoverList:
-        """Return the leftovers that no admin has accepted; with `name`, those of one operator."""
+    def list(self, principal: Principal, operator: str = "") -> api.LeftoverList:
+        """Return the leftovers that no admin has accepted; with `operator`, only theirs."""
         self._requests.check(principal, Action.OPERATOR_LIST, Resource(Kind.OPERATOR.value))
         view, now_s = self._requests.store.view, self._requests.clock.now_s()
         view.departures.check()
         caller = get_operator_name(principal.name)
-        if not name:
+        if not operator:
             return {"leftovers": list_leftovers(view, now_s, caller)}
-        return {"leftovers": find_leftovers(view, _require_departure(view, name), now_s, caller)}
+        return {
+            "leftovers": find_leftovers(view, _require_departure(view, operator), now_s, caller)
+        }
 
     async def accept(
-        self, context: RequestContext, name: str, ids: Sequence[str]
+        self, context: RequestContext, body: api.LeftoverChoice
     ) -> Result[api.AcceptedLeftovers]:
         """Accept some leftovers of an operator, or without `ids` all. Raises NotFound."""
+        name, ids = body.operator, body.ids
 
         def decide(view: View) -> Decision[api.AcceptedLeftovers]:
             require_format(view, FORMAT_3, "accepting what a removed operator made")

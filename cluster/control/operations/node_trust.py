@@ -9,7 +9,6 @@ Whoever has the token can become the node and receive its secrets. So it works o
 day, and a newer token for the node replaces it. Source: docs/how-to/node-trust.md.
 """
 
-from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
 
@@ -33,7 +32,7 @@ from strongroom.cluster.control.rules.leftovers import choose_creator
 from strongroom.cluster.control.rules.trust_tokens import TRUST_PREFIX, trusted_node_id
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api import tokens as api
-from strongroom.cluster.protocol.api.enrolment import TrustEnrolment
+from strongroom.cluster.protocol.api.enrolment import TrustEnrolment, TrustRequest
 from strongroom.cluster.protocol.api.tokens import OneTimeToken
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, TokenRefused
 from strongroom.cluster.store.records import JoinTokenRecord, Kind, NodeRecord, TokenRole
@@ -56,16 +55,15 @@ class NodeTrust:
         self._issuer = issuer
 
     async def create_token(
-        self, context: RequestContext, name: str, ttl_s: float, networks: Sequence[str] = ()
+        self, context: RequestContext, name: str, body: api.TrustTokenDraft
     ) -> Result[api.NewToken]:
         """Create the trust token of a node; only this response has its text.
 
-        `networks`: CIDR networks from which it may be used. Raises InvalidRequest, and NodeNotFound
-        also for an evicted node.
+        Raises InvalidRequest, and NodeNotFound also for an evicted node.
         """
 
         def decide(view: View) -> Decision[api.NewToken]:
-            if not 0 < ttl_s <= MAX_TTL.total_seconds():
+            if not 0 < body.ttl_s <= MAX_TTL.total_seconds():
                 raise InvalidRequest("a trust token is valid for at most 24 hours")
             node = get_node(view, name)
             token, record = new_token(
@@ -73,12 +71,12 @@ class NodeTrust:
                 self._entropy,
                 role=TokenRole.WORKER,
                 now=self._requests.clock.now(),
-                ttl=timedelta(seconds=ttl_s),
+                ttl=timedelta(seconds=body.ttl_s),
                 uses=1,
                 name=TRUST_PREFIX + node.record.id,
                 created_by=context.principal.name,
             )
-            record = msgspec.structs.replace(record, networks=check_networks(networks))
+            record = msgspec.structs.replace(record, networks=check_networks(body.networks))
             earlier = (one for one in view.join_tokens.values() if one.record.name == record.name)
             return Decision(
                 # The node is rewritten, so that of two concurrent requests one sees the other.
@@ -92,16 +90,15 @@ class NodeTrust:
         resource = Resource(Kind.NODE.value, name[:64])
         return await self._requests.run_once(context, Action.NODE_TRUST, resource, decide)
 
-    async def spend_token(
-        self, token: JoinToken, csr: bytes, node_id: str, peer_ip: str
-    ) -> TrustEnrolment:
+    async def spend_token(self, peer_ip: str, body: TrustRequest) -> TrustEnrolment:
         """Return the reply to a node that presents its trust token, with a new certificate.
 
         `node_id`: the node that the caller claims to be, so that a token on the wrong machine is
         not spent. A repeated request under the same key gets the same reply. Raises TokenRefused
         for a token that is unknown, spent, expired or of an evicted node, and PermissionDenied.
         """
-        request = Request.of(csr)
+        token, node_id = JoinToken.parse(body.token), body.node_id
+        request = Request.of(body.csr)
 
         def decide(view: View) -> Decision[TrustEnrolment]:
             now = self._requests.clock.now()

@@ -14,7 +14,7 @@ node reported after a restore (`rules.lost_exposure`).
 """
 
 import hashlib
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -23,7 +23,7 @@ import structlog
 
 from strongroom.cluster.control.operations.exposed_values import ExposedValues
 from strongroom.cluster.control.operations.scheduled import Scheduled
-from strongroom.cluster.control.pages import WHOLE, Page, Paging, page_of
+from strongroom.cluster.control.pages import Paging, page_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import (
     Decision,
@@ -56,7 +56,7 @@ from strongroom.cluster.control.rules.restored import may_lack_receipts
 from strongroom.cluster.control.rules.task_history import Ending, history_steps
 from strongroom.cluster.control.rules.versions import with_overlaps_ended
 from strongroom.cluster.protocol.api import nodes as api
-from strongroom.cluster.protocol.api.exposure import EvictionReport, SecretOutcome
+from strongroom.cluster.protocol.api.exposure import Eviction, EvictionReport, SecretOutcome
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, NodeNotFound
 from strongroom.cluster.protocol.ids import (
     ID_SIZE,
@@ -111,16 +111,15 @@ class Nodes:
         self,
         context: RequestContext,
         name: str,
+        body: api.NodeChange,
         *,
-        add_labels: Mapping[str, str],
-        remove_labels: Collection[str] = (),
-        availability: Availability | None = None,
         only_if: Callable[[NodeRecord], None] = lambda _node: None,
     ) -> Result[api.NodeUpdated]:
         """Change a node's labels and availability; draining it moves its tasks.
 
         `only_if` is given the present record, and may raise.
         """
+        availability = Availability(body.availability) if body.availability else None
         by = context.principal.name
 
         def decide(view: View) -> Decision[api.NodeUpdated]:
@@ -128,7 +127,7 @@ class Nodes:
             only_if(stored.record)
             after = msgspec.structs.replace(
                 stored.record,
-                labels=changed_labels(stored.record.labels, add_labels, remove_labels),
+                labels=changed_labels(stored.record.labels, body.add_labels, body.remove_labels),
                 availability=availability or stored.record.availability,
                 availability_by=by if availability is not None else stored.record.availability_by,
             )
@@ -138,7 +137,7 @@ class Nodes:
                 "labels": after.labels,
                 "availability": after.availability.value,
             }
-            if absent := without_labels(stored.record.labels, remove_labels)[1]:
+            if absent := without_labels(stored.record.labels, body.remove_labels)[1]:
                 response["absent_labels"] = absent
             return Decision([Replace(stored, after)], response)
 
@@ -177,21 +176,23 @@ class Nodes:
 
         return await self._requests.run_once(context, Action.NODE_REMOVE, _resource(name), decide)
 
-    def list(self, principal: Principal, paging: Paging = WHOLE, part: str = "") -> Page[api.Node]:
+    def list(
+        self, principal: Principal, *, limit: int | None = None, after: str = "", name: str = ""
+    ) -> api.NodeList:
         """Return the nodes that are not removed, by name, or a page of them.
 
-        `part`: of their names.
-        Raises the errors of `Secrets.list`.
+        `name`: a part of their names. Raises the errors of `Secrets.list`.
         """
         self._requests.check(principal, Action.NODE_LIST, Resource(Kind.NODE.value))
         view = self._requests.store.view
-        return page_of(
+        page = page_of(
             view.nodes,
-            paging,
+            Paging(limit, after),
             "",
-            lambda node: node.revoked_at is None and part in node.name,
+            lambda node: node.revoked_at is None and name in node.name,
             lambda stored: node_response(view, stored.record),
         )
+        return {"nodes": page.entries, **page.continuation()}
 
 
 def get_node(view: View, name: str) -> Stored[NodeRecord]:
@@ -259,9 +260,9 @@ class Evictions:
         self._reported = reported
 
     async def evict(
-        self, context: RequestContext, name: str, *, rotate: bool
+        self, context: RequestContext, name: str, body: Eviction
     ) -> Result[EvictionReport]:
-        """Evict a node; with `rotate`, mark or rotate each live version that it held.
+        """Evict a node; with `body.rotate`, mark or rotate each live version that it held.
 
         Returns a report. For a node that is evicted already, does what is left. Raises
         NodeNotFound and the store's errors: committed steps stay, and a repeated call continues.
@@ -270,14 +271,14 @@ class Evictions:
         try:
             while unstored_receipts(self._requests.store.view, node_id, self._reported):
                 await self._store_reported(node_id)
-            report = await self._rotate_held(context, node_id) if rotate else []
-            body = self._body(node_id, report)
+            report = await self._rotate_held(context, node_id) if body.rotate else []
+            response = self._body(node_id, report)
         except IntegrityError as error:
             raise IntegrityError(
                 f"node {name[:64]} is evicted, but its secrets are not known: {error.message}"
             ) from error
-        damaged = damaged_kinds(self._requests.store.view) if rotate else []
-        return Result(200, {**body, "damaged": damaged} if damaged else body)
+        damaged = damaged_kinds(self._requests.store.view) if body.rotate else []
+        return Result(200, {**response, "damaged": damaged} if damaged else response)
 
     async def _rotate_held(self, context: RequestContext, node_id: NodeId) -> list[SecretOutcome]:
         """Mark and rotate what an evicted node held; return each secret's outcome."""

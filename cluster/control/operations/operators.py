@@ -38,7 +38,7 @@ from strongroom.cluster.control.rules.leftovers import (
 from strongroom.cluster.control.rules.root_key import expose_root_key
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api import operators as api
-from strongroom.cluster.protocol.api.enrolment import OperatorEnrolment
+from strongroom.cluster.protocol.api.enrolment import EnrolRequest, OperatorEnrolment
 from strongroom.cluster.protocol.api.tokens import OneTimeToken
 from strongroom.cluster.protocol.errors import (
     Conflict,
@@ -79,22 +79,16 @@ class Operators:
         self._issuer = issuer
 
     async def add(
-        self,
-        context: RequestContext,
-        name: str,
-        role: OperatorRole,
-        labels: Mapping[str, str],
-        ttl: timedelta = ENROLMENT_TTL,
+        self, context: RequestContext, body: api.OperatorDraft
     ) -> Result[api.NewOperator]:
         """Add an operator and return their one-time enrolment token, shown only in this response.
 
-        `labels`: a deployer's scope, which is required; other roles have none.
+        `body.labels`: a deployer's scope, which is required; other roles have none.
         """
+        name, role = body.name, OperatorRole(body.role)
         check_name(name)
-        scope = check_labels(labels)
+        scope = check_labels(body.labels)
         _check_scope(role, scope)
-        if not timedelta(0) < ttl <= timedelta(days=1):
-            raise InvalidRequest("an operator's token is valid for at most 24 hours")
 
         def decide(view: View) -> Decision[api.NewOperator]:
             check_name_free(view, Kind.OPERATOR, name)
@@ -106,7 +100,7 @@ class Operators:
                 self._entropy,
                 role=TokenRole.OPERATOR,
                 now=now,
-                ttl=ttl,
+                ttl=ENROLMENT_TTL,
                 uses=1,
                 name=name,
                 created_by=context.principal.name,
@@ -186,16 +180,18 @@ class Operators:
         removed["more_leftovers"] = len(leftovers[MAX_LISTED:])
         removed["unknown_origin"] = [n for n in removed["unknown_origin"] if n not in creators]
 
-    def list(self, principal: Principal) -> list[api.Operator]:
+    def list(self, principal: Principal) -> api.OperatorList:
         """Return every operator that is not removed, by name."""
         self._requests.check(principal, Action.OPERATOR_LIST, Resource(Kind.OPERATOR.value))
         records = [stored.record for stored in self._requests.store.view.operators.values()]
         live = (record for record in records if record.removed_at is None)
-        return [_operator_response(record) for record in sorted(live, key=lambda record: record.id)]
+        by_name = sorted(live, key=lambda record: record.id)
+        return {"operators": [_operator_response(record) for record in by_name]}
 
-    async def enrol(self, token: JoinToken, csr: bytes, peer_ip: str) -> OperatorEnrolment:
+    async def enrol(self, peer_ip: str, body: EnrolRequest) -> OperatorEnrolment:
         """Give an operator their first certificate for a one-time token. Raises TokenRefused."""
-        request = Request.of(csr)
+        token = JoinToken.parse(body.token)
+        request = Request.of(body.csr)
 
         def decide(view: View) -> Decision[OperatorEnrolment]:
             admitted = find_token(view, token, TokenRole.OPERATOR)
@@ -214,11 +210,11 @@ class Operators:
             anonymous(peer_ip), Action.OPERATOR_ENROL, resource, decide
         )
 
-    async def renew(self, principal: Principal, csr: bytes) -> OperatorEnrolment:
+    async def renew(self, principal: Principal, body: api.SigningRequest) -> OperatorEnrolment:
         """Give an operator their next certificate; the current one has authenticated them."""
         if principal.identity is None:
             raise Unauthenticated
-        return await self._renew(principal, principal.identity.subject, csr)
+        return await self._renew(principal, principal.identity.subject, body.csr)
 
     async def renew_as_root(self, name: str, csr: bytes) -> OperatorEnrolment:
         """Give an operator a certificate at the request of local root. Raises NotFound."""

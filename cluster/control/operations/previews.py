@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Availability, NodeRecord, SecretRecord, ServiceRecord
+from strongroom.cluster.store.records import NodeRecord, SecretRecord, ServiceRecord
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import View
 
@@ -40,17 +40,11 @@ class Previews:
     services: Services
 
     async def preview_node(
-        self, context: RequestContext, name: str, change: NodeChange
+        self, context: RequestContext, name: str, body: NodeChange
     ) -> api.NodePreview:
         """Return a node as it would be, and the tasks that would lose their files there."""
         steps: list[Step] = []
-        await self.nodes.update(
-            dataclasses.replace(context, previewed=steps),
-            name,
-            add_labels=change.add_labels,
-            remove_labels=change.remove_labels,
-            availability=Availability(change.availability) if change.availability else None,
-        )
+        await self.nodes.update(dataclasses.replace(context, previewed=steps), name, body)
         view, node = self.requests.store.view, _find_written(steps, NodeRecord)
         leaving = [(service, node) for service in _excluded_services(view, node)]
         return {
@@ -61,36 +55,40 @@ class Previews:
             "needs_confirmation": False,
         }
 
-    async def check_secret(self, context: RequestContext, name: str, plan: api.SecretPlan) -> None:
+    async def check_secret(
+        self, context: RequestContext, name: str, body: api.SecretPlan
+    ) -> api.ValidPlan:
         """Validate a secret's terms and schedule as they will be together."""
         steps: list[Step] = []
         context = dataclasses.replace(context, previewed=steps)
-        if plan.is_new:
+        if body.is_new:
             value = SecretBytes(b"-")
             await self.secrets.create(
-                context, name, plan.labels, value, plan.terms, confine=plan.confine
+                context, name, body.labels, value, body.terms, confine=body.confine
             )
             secret = _find_written(steps, SecretRecord)
         else:
-            secret = self._apply_terms(context, name, plan)
-        if plan.abandoned_version is not None:
-            await self.scheduled.abandon_revocation(context, name, plan.abandoned_version)
-        if plan.ends_schedule:
+            secret = self._apply_terms(context, name, body)
+        if body.abandoned_version is not None:
+            await self.scheduled.abandon_revocation(context, name, body.abandoned_version)
+        if body.ends_schedule:
             await self.scheduled.remove_schedule(context, name)
-        elif plan.schedule is not None:
-            self.scheduled.check_schedule(context.principal, secret, plan.schedule)
+        elif body.schedule is not None:
+            self.scheduled.check_schedule(context.principal, secret, body.schedule)
+        return {"name": name}
 
     async def check_service(
-        self, context: RequestContext, name: str, plan: api.ServicePlan
-    ) -> None:
+        self, context: RequestContext, name: str, body: api.ServicePlan
+    ) -> api.ValidPlan:
         """Validate a spec."""
         context = dataclasses.replace(context, previewed=[])
-        if not plan.is_new:
-            await self.services.update(context, name, plan.spec, skip_same=True)
-        elif plan.spec.name == name:
-            await self.services.create(context, plan.spec)
+        if not body.is_new:
+            await self.services.update(context, name, body.spec, skip_same=True)
+        elif body.spec.name == name:
+            await self.services.create(context, body.spec)
         else:
             raise InvalidRequest("the spec names another service than the path; give one name")
+        return {"name": name}
 
     def _apply_terms(
         self, context: RequestContext, name: str, plan: api.SecretPlan

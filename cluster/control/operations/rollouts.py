@@ -199,7 +199,7 @@ class RolloutStatus:
             progress["left_behind"] = left_behind
         return progress
 
-    def list(self, principal: Principal) -> list[api.Rollout]:
+    def list(self, principal: Principal) -> api.RolloutList:
         """Return the rollouts in the caller's reach, the newest first, without their tasks."""
         self._requests.check(principal, Action.ROLLOUT_LIST, Resource("rollout"))
         view = self._requests.store.view
@@ -207,11 +207,12 @@ class RolloutStatus:
             view.rollouts.values(), key=lambda s: (s.record.started_at, s.record.id), reverse=True
         )
         now_s = self._requests.clock.now_s()
-        return [
+        rollouts = [
             _rollout_response(one, one.record, now_s, _visible_reason(view, principal, one.record))
             for one in stored
             if in_reach(principal, rollout_resource(view, one.record).labels)
         ]
+        return {"rollouts": rollouts}
 
 
 def rollout_resource(view: View, rollout: RolloutRecord) -> Resource:

@@ -46,7 +46,7 @@ from strongroom.cluster.control.rules.versions import check_terms, overlap_of
 from strongroom.cluster.hook.contract import OWN_HOOKS, Credential
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.api import rotations as api
-from strongroom.cluster.protocol.api.hooks import Hook, HookTarget, HookTested
+from strongroom.cluster.protocol.api.hooks import HookList, HookTarget, HookTested
 from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import Conflict, HookFailed, InvalidRequest, NotFound
@@ -126,19 +126,19 @@ class Scheduled:
         self._checked_schedule(self._requests.store.view, secret, body)
 
     async def remove_schedule(
-        self, context: RequestContext, name: str, *, with_hook: bool = False
+        self, context: RequestContext, name: str, *, hook: bool = False
     ) -> Result[api.ScheduleChanged]:
         """End a secret's schedule; a rotation that is under way continues.
 
-        The hook stays unless `with_hook`: a rotation without it would change the files but not the
-        credential at the third party.
+        The hook stays unless `hook` is set: a rotation without it would change the files but not
+        the credential at the third party.
         """
 
         def decide(view: View) -> Decision[api.ScheduleChanged]:
             stored = SECRETS.get(view, name)
             before, after = stored.record.schedule, None
             check_hook_right(context.principal, stored.record, self._requests.clock.now())
-            if before is not None and before.hook and not with_hook:
+            if before is not None and before.hook and not hook:
                 after = msgspec.structs.replace(before, every_s=0.0, next_at=None)
             record = msgspec.structs.replace(
                 stored.record, schedule=after, updated_at=self._requests.clock.now_s()
@@ -255,13 +255,15 @@ class Scheduled:
             **backlog_response(view, secret, self._requests.clock.now_s()),
         }
 
-    def hooks(self, principal: Principal) -> list[Hook]:
+    def hooks(self, principal: Principal) -> HookList:
         """Return the hooks of this manager: name, kind and problem."""
         self._requests.check(principal, Action.HOOK_LIST, Resource("hook"))
-        return [
-            {"name": name, "kind": kind, "problem": problem}
-            for name, kind, problem in self._hooks.listed()
-        ]
+        return {
+            "hooks": [
+                {"name": name, "kind": kind, "problem": problem}
+                for name, kind, problem in self._hooks.listed()
+            ]
+        }
 
     async def test_hook(
         self, context: RequestContext, name: str, secret: str = ""

@@ -162,9 +162,9 @@ class SecretVersions:
         self._exposed = ExposedValues(requests.store)
 
     async def rollback(
-        self, context: RequestContext, name: str, number: int | None = None
+        self, context: RequestContext, name: str, body: api.Rollback
     ) -> Result[api.SecretRolledBack]:
-        """Make version `number`, or the previous primary, primary again and start its rollout.
+        """Make `body.version`, or the previous primary, primary again and start its rollout.
 
         The version keeps its number. Raises SecretNotFound, VersionNotFound, and Conflict if the
         version is primary already or its value is destroyed.
@@ -173,7 +173,7 @@ class SecretVersions:
         def decide(view: View) -> Decision[api.SecretRolledBack]:
             stored = SECRETS.get(view, name)
             left = stored.record.primary.number
-            target = rollback_target(stored.record, number).number
+            target = rollback_target(stored.record, body.version).number
             if not hook_knows_version(view, stored.record, target):
                 check_hook_right(context.principal, stored.record, self._requests.clock.now())
             # No overlap: the old primary stays active only while the rollout needs it.
@@ -202,18 +202,18 @@ class SecretVersions:
         )
 
     async def update(
-        self, context: RequestContext, name: str, terms: VersionTerms
+        self, context: RequestContext, name: str, body: VersionTerms
     ) -> Result[api.SecretUpdated]:
         """Change how many versions a secret keeps, its overlap, or the expiry of its primary.
 
         Raises InvalidRequest if the terms contradict each other.
         """
-        check_terms(terms)
+        check_terms(body)
 
         def decide(view: View) -> Decision[api.SecretUpdated]:
             stored = SECRETS.get(view, name)
-            after = with_terms(view, stored.record, terms, self._requests.clock.now_s())
-            detail = "" if terms.owner_decides is None else f"owner decides: {after.owner_decides}"
+            after = with_terms(view, stored.record, body, self._requests.clock.now_s())
+            detail = "" if body.owner_decides is None else f"owner decides: {after.owner_decides}"
             return Decision([Replace(stored, after)], {"name": name}, detail=detail.lower())
 
         return await self._requests.run_once(
@@ -221,18 +221,18 @@ class SecretVersions:
         )
 
     async def prune(
-        self, context: RequestContext, name: str, keep: int | None = None
+        self, context: RequestContext, name: str, body: api.Prune
     ) -> Result[api.SecretPruned]:
         """Destroy the values of retired versions except the newest `keep`; None: the secret's own.
 
         Versions that may still be issued, that a rollout may return to, or whose revocation is owed
         keep their values.
         """
-        check_terms(VersionTerms(keep=keep))
+        check_terms(VersionTerms(keep=body.keep))
 
         def decide(view: View) -> Decision[api.SecretPruned]:
             stored = SECRETS.get(view, name)
-            after = retire_unneeded(view, stored.record, self._requests.clock.now_s(), keep)
+            after = retire_unneeded(view, stored.record, self._requests.clock.now_s(), body.keep)
             kept = [
                 version.number
                 for version in after.record.versions

@@ -144,16 +144,20 @@ class ServiceNames:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    def list(self, principal: Principal, paging: Paging = WHOLE) -> Page[api.ReservedName]:
+    def list(
+        self, principal: Principal, *, limit: int | None = None, after: str = ""
+    ) -> api.ReservedNameList:
         """Return the names that are reserved for the caller's labels, or a page of them."""
         self._requests.check(principal, Action.SERVICE_LIST, Resource(Kind.SERVICE.value))
+        paging = Paging(limit, after)
         paging.check()
         found = (
             stored
             for stored in self._requests.store.view.names_kept()
-            if stored.record.name > paging.after and in_reach(principal, _labels(stored.record))
+            if stored.record.name > after and in_reach(principal, _labels(stored.record))
         )
-        return page_through(found, paging, _reserved_name_response)
+        page = page_through(found, paging, _reserved_name_response)
+        return {"names": page.entries, **page.continuation()}
 
     async def give_up(self, context: RequestContext, name: str) -> Result[api.NameReleased]:
         """Free the name of a removed service for all operators. Raises NotFound, Conflict."""
@@ -203,11 +207,14 @@ class ServiceIds:
         self._requests.check(principal, Action.STATUS_READ, _CLUSTER)
         return _ids_response(range_of(self._requests.store.view))
 
-    async def change(self, context: RequestContext, ids: IdRange) -> Result[api.ServiceIds]:
+    async def change(
+        self, context: RequestContext, body: api.ServiceIdsChange
+    ) -> Result[api.ServiceIds]:
         """Change the range for new services; existing ones keep their ids.
 
         Raises Conflict until the upgrade is finished.
         """
+        ids = IdRange(body.first, body.last)
 
         def decide(view: View) -> Decision[api.ServiceIds]:
             if ids == range_of(view):
@@ -392,23 +399,18 @@ class Services:
             raise ServiceNotFound(held)
         return tasks_response(view, get_service(view, name).record)
 
-    def held_containers(self, principal: Principal, name: str) -> list[api.HeldContainer]:
-        """Return the containers that wait for a service's files, also on nodes without a task."""
+    def list_tasks(self, principal: Principal, name: str) -> api.TaskList:
+        """Return a service's tasks, those that ended recently, and what waits for a node or for
+        its files."""
+        tasks = self.tasks(principal, name)  # authorises the caller
         view = self._requests.store.view
-        self._requests.check(principal, Action.SERVICE_TASKS, service_resource(view, name))
-        return held_containers_response(view, name)
-
-    def ended_tasks(self, principal: Principal, name: str) -> list[api.Task]:
-        """Return a service's recently ended tasks with the reasons, newest first."""
-        view = self._requests.store.view
-        self._requests.check(principal, Action.SERVICE_TASKS, service_resource(view, name))
-        return ended_tasks_response(view, ServiceId(get_service(view, name).record.id))
-
-    def waiting(self, principal: Principal, name: str) -> str:
-        """Return why tasks of a service have no node; "" if all have one."""
-        view = self._requests.store.view
-        self._requests.check(principal, Action.SERVICE_TASKS, service_resource(view, name))
-        return shortage_reason(view, get_service(view, name).record)
+        service = get_service(view, name).record
+        return {
+            "tasks": tasks,
+            "ended": ended_tasks_response(view, ServiceId(service.id)),
+            "waiting": shortage_reason(view, service),
+            "held": held_containers_response(view, name),
+        }
 
     def list(
         self,

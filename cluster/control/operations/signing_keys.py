@@ -32,12 +32,14 @@ class SigningKeys:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def add(self, context: RequestContext, public_key: str) -> Result[api.SigningKey]:
+    async def add(
+        self, context: RequestContext, body: api.SigningKeyDraft
+    ) -> Result[api.SigningKey]:
         """Register a key for the caller. Raises MalformedSigningKey, AlreadyExists, Conflict."""
         name = operator_name(context.principal)
         unread = Resource(Kind.SIGNING_KEY.value, owner=name)
         self._requests.check(context.principal, Action.SIGNING_KEY_ADD, unread)
-        key = parse_signing_key(public_key)
+        key = parse_signing_key(body.public_key)
         key_id = derive_id(key.fingerprint)
 
         def decide(view: View) -> Decision[api.SigningKey]:
@@ -91,16 +93,17 @@ class SigningKeys:
 
         return await self._requests.run_once(context, Action.SIGNING_KEY_REMOVE, resources, decide)
 
-    def list(self, principal: Principal) -> list[api.SigningKey]:
+    def list(self, principal: Principal) -> api.SigningKeyList:
         """Return the caller's registered keys; for admins and auditors, those of all operators."""
         self._requests.check(principal, Action.SIGNING_KEY_LIST, Resource(Kind.SIGNING_KEY.value))
         keys = (stored.record for stored in self._requests.store.view.signing_keys.intact())
-        return [
+        visible = [
             _key_response(key)
             for key in sorted(keys, key=lambda key: (key.operator, key.created_at))
             if key.removed_at is None
             and (sees_all(principal) or key.operator == operator_name(principal))
         ]
+        return {"keys": visible}
 
 
 def check_room_for_signing_key(view: View, operator: str) -> None:

@@ -4,8 +4,6 @@ A policy is on a name. It can be set before the object exists, so that the objec
 it. It stays when the object is removed, so that creating the object again is no way around it.
 """
 
-from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
@@ -24,21 +22,6 @@ from strongroom.cluster.store.view import View
 MAX_POLICY_TEAMS: Final = 8
 
 
-@dataclass(frozen=True, slots=True)
-class PolicyChange:
-    """Teams to designate for a service or secret, and teams to take off its policy."""
-
-    kind: str
-    name: str
-    add: Sequence[str] = ()
-    remove: Sequence[str] = ()
-
-    @property
-    def resource(self) -> Resource:
-        """The service or secret, for the audit."""
-        return Resource(self.kind[:16], self.name[:64])
-
-
 class SigningPolicies:
     """Operations on signing policies."""
 
@@ -46,12 +29,12 @@ class SigningPolicies:
         self._requests = requests
 
     async def update(
-        self, context: RequestContext, change: PolicyChange
+        self, context: RequestContext, kind: str, name: str, body: api.SigningPolicyUpdate
     ) -> Result[api.ChangedSigningPolicy]:
         """Change a policy; one without teams is removed. Raises NotFound, InvalidRequest."""
 
         def decide(view: View) -> Decision[api.ChangedSigningPolicy]:
-            after, response = _changed(view, change)
+            after, response = _changed(view, kind, name, body)
             before = view.signing_policies.get(after.id)
             steps: list[Step] = []
             if before is None:
@@ -63,16 +46,18 @@ class SigningPolicies:
             )
 
         action = Action.SIGNING_POLICY_UPDATE
-        return await self._requests.run_once(context, action, change.resource, decide)
+        return await self._requests.run_once(context, action, _resource(kind, name), decide)
 
-    def preview(self, principal: Principal, change: PolicyChange) -> api.SigningPolicyPreview:
+    def preview(
+        self, principal: Principal, kind: str, name: str, body: api.SigningPolicyUpdate
+    ) -> api.SigningPolicyPreview:
         """Return the policy after a change, and what the change would take from services."""
-        self._requests.check(principal, Action.SIGNING_POLICY_UPDATE, change.resource)
+        self._requests.check(principal, Action.SIGNING_POLICY_UPDATE, _resource(kind, name))
         view = self._requests.store.view
-        after, response = _changed(view, change)
+        after, response = _changed(view, kind, name, body)
         return {**response, **preview_policy(view, after, set(_newly_designated(view, after)))}
 
-    def list(self, principal: Principal) -> list[api.SigningPolicy]:
+    def list(self, principal: Principal) -> api.SigningPolicyList:
         """Return the policies of what the caller may view, by kind and name."""
         resource = Resource(Kind.SIGNING_POLICY.value)
         self._requests.check(principal, Action.SIGNING_POLICY_LIST, resource)
@@ -81,16 +66,20 @@ class SigningPolicies:
         policies = sorted(
             (one.record for one in view.signing_policies.values()), key=lambda p: p.id
         )
-        return [
-            _policy_response(view, one) for one in policies if sees_policy(view, principal, one)
-        ]
+        visible = (policy for policy in policies if sees_policy(view, principal, policy))
+        return {"policies": [_policy_response(view, policy) for policy in visible]}
+
+
+def _resource(kind: str, name: str) -> Resource:
+    """Return the service or secret, for the audit."""
+    return Resource(kind[:16], name[:64])
 
 
 def _changed(
-    view: View, change: PolicyChange
+    view: View, kind: str, name: str, change: api.SigningPolicyUpdate
 ) -> tuple[SigningPolicyRecord, api.ChangedSigningPolicy]:
     """Return the policy after a change, and the response."""
-    policy_id = _check_change(change)
+    policy_id = _check_change(kind, name, change)
     stored = view.signing_policies.get(policy_id)
     before = {} if stored is None else stored.record.teams
     for team in change.add:
@@ -104,7 +93,7 @@ def _changed(
     }
     if len(teams) > MAX_POLICY_TEAMS:
         raise InvalidRequest(f"a policy takes at most {MAX_POLICY_TEAMS} teams")
-    after = SigningPolicyRecord(id=policy_id, name=change.name, teams=teams)
+    after = SigningPolicyRecord(id=policy_id, name=name, teams=teams)
     return after, {
         **_policy_response(view, after),
         "added": _newly_designated(view, after),
@@ -118,18 +107,18 @@ def _newly_designated(view: View, after: SigningPolicyRecord) -> list[str]:
     return [team for team, since in after.teams.items() if before.get(team) != since]
 
 
-def _check_change(change: PolicyChange) -> str:
+def _check_change(kind: str, name: str, change: api.SigningPolicyUpdate) -> str:
     """Return the policy's id. Raises InvalidRequest, InvalidName."""
-    if change.kind not in {Kind.SERVICE, Kind.SECRET}:
+    if kind not in {Kind.SERVICE, Kind.SECRET}:
         raise InvalidRequest("a signing policy is for a `service` or a `secret`")
-    (check_service_name if change.kind == Kind.SERVICE else check_name)(change.name)
+    (check_service_name if kind == Kind.SERVICE else check_name)(name)
     if max(len(change.add), len(change.remove)) > MAX_POLICY_TEAMS:
         raise InvalidRequest(f"a policy takes at most {MAX_POLICY_TEAMS} teams")
     for team in (*change.add, *change.remove):
         check_name(team)
     if not set(change.add).isdisjoint(change.remove):
         raise InvalidRequest("a team is both added and removed; name it once")
-    return name_id(Kind(change.kind), change.name)
+    return name_id(Kind(kind), name)
 
 
 def _policy_response(view: View, policy: SigningPolicyRecord) -> api.SigningPolicy:

@@ -27,8 +27,9 @@ from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.holders import check_team_change
 from strongroom.cluster.control.rules.parked_rights import drop_parked_memberships, park_memberships
 from strongroom.cluster.control.rules.remaining_reach import find_remaining_reach
-from strongroom.cluster.protocol.api.projects import Project, ProjectName
-from strongroom.cluster.protocol.api.teams import RemovedTeam, Team, TeamDetails, UpdatedTeam
+from strongroom.cluster.protocol.api import projects as project_api
+from strongroom.cluster.protocol.api import teams as api
+from strongroom.cluster.protocol.api.declaration import UNSET
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.labels import check_labels
@@ -68,12 +69,13 @@ class Teams:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
-    async def create(self, context: RequestContext, name: str, change: TeamChange) -> Result[Team]:
+    async def create(self, context: RequestContext, body: api.TeamDraft) -> Result[api.Team]:
         """Create a team. Raises AlreadyExists, and the errors of `update`."""
+        name = body.name
         check_name(name)
-        _check(change)
+        change = _checked_change(body)
 
-        def decide(view: View) -> Decision[Team]:
+        def decide(view: View) -> Decision[api.Team]:
             require_format(view, FORMAT_2, "a team")
             if any(name.lower() == known.lower() for known in view.teams):
                 raise AlreadyExists(f"there is already a team named {name!r} (case is ignored)")
@@ -86,19 +88,19 @@ class Teams:
         return await self._requests.run_once(context, Action.TEAM_CREATE, resource, decide)
 
     async def update(
-        self, context: RequestContext, name: str, change: TeamChange, *, keep_services: bool = False
-    ) -> Result[UpdatedTeam]:
+        self, context: RequestContext, name: str, body: api.TeamUpdate
+    ) -> Result[api.UpdatedTeam]:
         """Change a team's members, groups and grants.
 
-        `keep_services`: services keep secrets that nobody who controls them may use any more.
+        `body.keep_services`: services keep secrets that nobody who controls them may use any more.
         Without it, such a change raises Conflict. Raises NotFound, InvalidRequest.
         """
-        _check(change)
+        change = _checked_change(body)
 
-        def decide(view: View) -> Decision[UpdatedTeam]:
+        def decide(view: View) -> Decision[api.UpdatedTeam]:
             stored = _get(view, name)
             team = changed_team(view, stored.record, change)
-            if not keep_services:
+            if not body.keep_services:
                 check_team_change(view, stored.record, team)
             remaining = find_remaining_reach(view, stored.record, team)
             dropped = drop_parked_memberships(view, stored.record, change.members, change.groups)
@@ -110,15 +112,15 @@ class Teams:
 
     async def remove(
         self, context: RequestContext, name: str, *, keep_services: bool = False
-    ) -> Result[RemovedTeam]:
+    ) -> Result[api.RemovedTeam]:
         """Remove a team, with `keep_services` as in `update`. Raises NotFound, Conflict."""
 
-        def decide(view: View) -> Decision[RemovedTeam]:
+        def decide(view: View) -> Decision[api.RemovedTeam]:
             stored = _get(view, name)
             nothing = msgspec.structs.replace(stored.record, members={}, groups={}, grants={})
             if not keep_services:
                 check_team_change(view, stored.record, nothing)
-            removed: RemovedTeam = {"name": name}
+            removed: api.RemovedTeam = {"name": name}
             if remaining := find_remaining_reach(view, stored.record, nothing):
                 removed["still_reached"] = remaining["still_reached"]
                 removed["still_reached_more"] = remaining["still_reached_more"]
@@ -130,14 +132,15 @@ class Teams:
         resource = Resource(Kind.TEAM.value, name[:64])
         return await self._requests.run_once(context, Action.TEAM_REMOVE, resource, decide)
 
-    def list(self, principal: Principal) -> list[Team]:
+    def list(self, principal: Principal) -> api.TeamList:
         """Return all teams, or those that a deployer or member is in, by name."""
         self._requests.check(principal, Action.TEAM_LIST, Resource(Kind.TEAM.value))
         view = self._requests.store.view
         teams = view.teams.values() if sees_all(principal) else _own(view, principal)
-        return [_team_response(one.record) for one in sorted(teams, key=lambda one: one.record.id)]
+        by_name = sorted(teams, key=lambda stored: stored.record.id)
+        return {"teams": [_team_response(stored.record) for stored in by_name]}
 
-    def inspect(self, principal: Principal, name: str) -> TeamDetails:
+    def inspect(self, principal: Principal, name: str) -> api.TeamDetails:
         """Return a team, and `people`: the operators who are in it now, also through a group."""
         view = self._requests.store.view
         own = principal.identity is not None and name in {
@@ -168,8 +171,9 @@ def _get(view: View, name: str) -> Stored[TeamRecord]:
     return stored
 
 
-def _check(change: TeamChange) -> None:
-    """Raise InvalidRequest or InvalidName for what no team could have."""
+def _checked_change(body: api.TeamUpdate) -> TeamChange:
+    """Return the levels to set. Raises InvalidRequest or InvalidName for what no team can have."""
+    change = TeamChange(_levels(body.members), _levels(body.groups), _levels(body.grants))
     for name in change.members:
         check_name(name)
     for group in change.groups:
@@ -179,6 +183,11 @@ def _check(change: TeamChange) -> None:
         if "=" not in text:
             raise InvalidRequest("a grant is for a label KEY=VALUE")
         check_labels(dict([label_of(text)]))
+    return change
+
+
+def _levels(names: Mapping[str, api.LevelName]) -> Levels:
+    return {key: Level[name.upper()] for key, name in names.items()}
 
 
 def changed_team(view: View, team: TeamRecord, change: TeamChange) -> TeamRecord:
@@ -237,7 +246,7 @@ def without_member(view: View, name: str) -> list[Step]:
     return steps
 
 
-def _team_response(team: TeamRecord) -> Team:
+def _team_response(team: TeamRecord) -> api.Team:
     def texts(levels: Levels) -> dict[str, str]:
         return {key: str(level) for key, level in levels.items()}
 
@@ -257,22 +266,17 @@ class Projects:
         self._requests = requests
 
     async def create(
-        self,
-        context: RequestContext,
-        name: str,
-        label: Mapping[str, str],
-        limits: Limits,
-        *,
-        closed: bool | None = None,
-    ) -> Result[ProjectName]:
+        self, context: RequestContext, body: project_api.ProjectDraft
+    ) -> Result[project_api.ProjectName]:
         """Create a project for one label. Raises AlreadyExists if another has its name or label."""
+        name = body.name
         check_name(name)
-        _check_limits(limits)
-        if len(label) != 1:
+        limits = _checked_limits(body)
+        if len(body.label) != 1:
             raise InvalidRequest("a project is for exactly one label KEY=VALUE")
-        ((key, value),) = check_labels(label).items()
+        ((key, value),) = check_labels(body.label).items()
 
-        def decide(view: View) -> Decision[ProjectName]:
+        def decide(view: View) -> Decision[project_api.ProjectName]:
             require_format(view, FORMAT_2, "a project")
             if any(name.lower() == known.lower() for known in view.projects):
                 raise AlreadyExists(f"there is already a project named {name!r} (case is ignored)")
@@ -282,45 +286,46 @@ class Projects:
             project = ProjectRecord(
                 id=name, label=f"{key}={value}", created_at=self._requests.clock.now_s()
             )
-            project = _changed_project(view, project, limits, closed)
+            project = _changed_project(view, project, limits, body.closed)
             return Decision([Create(project)], {"name": name}, status=201)
 
         resource = Resource(Kind.PROJECT.value, name)
         return await self._requests.run_once(context, Action.PROJECT_CREATE, resource, decide)
 
     async def update(
-        self, context: RequestContext, name: str, limits: Limits, *, closed: bool | None = None
-    ) -> Result[Project]:
+        self, context: RequestContext, name: str, body: project_api.ProjectLimits
+    ) -> Result[project_api.Project]:
         """Change limits. One below the present use removes nothing, and refuses more."""
-        _check_limits(limits)
+        limits = _checked_limits(body)
 
-        def decide(view: View) -> Decision[Project]:
+        def decide(view: View) -> Decision[project_api.Project]:
             stored = _get_project(view, name)
-            after = _changed_project(view, stored.record, limits, closed)
+            after = _changed_project(view, stored.record, limits, body.closed)
             return Decision([Replace(stored, after)], _project_response(view, after))
 
         resource = Resource(Kind.PROJECT.value, name[:64])
         return await self._requests.run_once(context, Action.PROJECT_UPDATE, resource, decide)
 
-    async def remove(self, context: RequestContext, name: str) -> Result[ProjectName]:
+    async def remove(self, context: RequestContext, name: str) -> Result[project_api.ProjectName]:
         """Remove a project, and so its limits; what carries its label stays."""
 
-        def decide(view: View) -> Decision[ProjectName]:
+        def decide(view: View) -> Decision[project_api.ProjectName]:
             return Decision([Remove(_get_project(view, name))], {"name": name})
 
         resource = Resource(Kind.PROJECT.value, name[:64])
         return await self._requests.run_once(context, Action.PROJECT_REMOVE, resource, decide)
 
-    def list(self, principal: Principal) -> list[Project]:
+    def list(self, principal: Principal) -> project_api.ProjectList:
         """Return the projects whose label is in the caller's reach, with their use, by name."""
         self._requests.check(principal, Action.PROJECT_LIST, Resource(Kind.PROJECT.value))
         view = self._requests.store.view
         projects = (stored.record for stored in view.projects.values())
-        return [
+        visible = [
             _project_response(view, project)
             for project in sorted(projects, key=lambda project: project.id)
             if sees_project(principal, project)
         ]
+        return {"projects": visible}
 
 
 def _get_project(view: View, name: str) -> Stored[ProjectRecord]:
@@ -330,9 +335,12 @@ def _get_project(view: View, name: str) -> Stored[ProjectRecord]:
     return stored
 
 
-def _check_limits(limits: Limits) -> None:
+def _checked_limits(body: project_api.ProjectLimits) -> Limits:
+    fields = {"secrets": body.max_secrets, "bytes": body.max_bytes, "services": body.max_services}
+    limits = {what: limit for what, limit in fields.items() if limit is not UNSET}
     if any(limit is not None and not 0 <= limit <= MOST for limit in limits.values()):
         raise InvalidRequest("a limit is a whole number from 0, or none")
+    return limits
 
 
 def _changed_project(
@@ -345,7 +353,7 @@ def _changed_project(
     return msgspec.structs.replace(project, **{f"max_{what}": n for what, n in limits.items()})
 
 
-def _project_response(view: View, project: ProjectRecord) -> Project:
+def _project_response(view: View, project: ProjectRecord) -> project_api.Project:
     use = view.project_use.of(project)
     return {
         "name": project.id,

@@ -58,25 +58,14 @@ class Tokens:
         self._entropy = entropy
         self._admits_managers = admits_managers
 
-    async def create(
-        self,
-        context: RequestContext,
-        role: TokenRole,
-        ttl: timedelta,
-        *,
-        uses: int = 1,
-        name: str = "",
-        networks: Sequence[str] = (),
-        drained: bool = False,
-        reserved_for: Sequence[str] = (),
-    ) -> Result[api.NewToken]:
+    async def create(self, context: RequestContext, body: api.TokenDraft) -> Result[api.NewToken]:
         """Create a token for workers or managers; only this response has its text.
 
-        `name`: the only name that may join; `networks`: CIDR networks from which it may be used;
-        `drained`: its nodes get no tasks until an operator activates them; `reserved_for`: their
-        reservation. Raises InvalidRequest, and Conflict for a manager's token if the engine serves
-        only one manager.
+        `body.name`: the only name that may join; `body.networks`: CIDR networks from which it may
+        be used. Raises InvalidRequest, and Conflict for a manager's token if the engine serves only
+        one manager.
         """
+        role, ttl = TokenRole(body.role), timedelta(seconds=body.ttl_s)
         if role is TokenRole.OPERATOR:
             raise InvalidRequest("an operator's token comes from `strongroom operator add`")
         if role is TokenRole.MANAGER and not self._admits_managers:
@@ -84,18 +73,18 @@ class Tokens:
                 "the engine is sqlite, which serves one manager; run `strongroom store migrate "
                 "--to etcd` on it first"
             )
-        if drained and role is not TokenRole.WORKER:
+        if body.drained and role is not TokenRole.WORKER:
             raise InvalidRequest("only a worker token can admit drained nodes")
-        if reserved_for and role is not TokenRole.WORKER:
+        if body.reserved_for and role is not TokenRole.WORKER:
             raise InvalidRequest("only a worker token can admit reserved nodes")
-        labels = check_reservation(reserved_for)
-        _check_limits(role, ttl, uses)
-        checked = check_networks(networks)
-        if name:
-            check_name(name)
+        labels = check_reservation(body.reserved_for)
+        _check_limits(role, ttl, body.uses)
+        checked = check_networks(body.networks)
+        if body.name:
+            check_name(body.name)
 
         def decide(view: View) -> Decision[api.NewToken]:
-            if drained:
+            if body.drained:
                 require_format(view, FORMAT_2, "a token that admits drained nodes")
             if labels:
                 require_format(view, FORMAT_3, "a token that admits reserved nodes")
@@ -105,12 +94,12 @@ class Tokens:
                 role=role,
                 now=self._requests.clock.now(),
                 ttl=ttl,
-                uses=uses,
-                name=name,
+                uses=body.uses,
+                name=body.name,
                 created_by=context.principal.name,
             )
             record = msgspec.structs.replace(
-                record, networks=checked, drained=drained, reserved_for=labels
+                record, networks=checked, drained=body.drained, reserved_for=labels
             )
             response: api.NewToken = {**describe_token(view, record), "token": None}
             if tagged := tagged_services(view, labels):
@@ -138,17 +127,15 @@ class Tokens:
         resource = Resource(Kind.JOIN_TOKEN.value, token_id[:64])
         return await self._requests.run_once(context, Action.TOKEN_REMOVE, resource, decide)
 
-    def list(self, principal: Principal) -> list[api.Token]:
+    def list(self, principal: Principal) -> api.TokenList:
         """Return the tokens that are still valid, without their secrets."""
         self._requests.check(principal, Action.TOKEN_LIST, Resource(Kind.JOIN_TOKEN.value))
         now_s = self._requests.clock.now_s()
         view = self._requests.store.view
         records = [stored.record for stored in view.join_tokens.values()]
         live = (r for r in records if r.expires_at > now_s and r.uses_left > 0)
-        return [
-            describe_token(view, record)
-            for record in sorted(live, key=lambda r: (r.created_at, r.id))
-        ]
+        oldest_first = sorted(live, key=lambda r: (r.created_at, r.id))
+        return {"tokens": [describe_token(view, record) for record in oldest_first]}
 
 
 def new_token(

@@ -15,6 +15,7 @@ from strongroom.cluster.features.docker_api.router import (
     DockerRouter,
 )
 from strongroom.cluster.protocol.api import docker as api
+from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.errors import (
     ConfigInUse,
     InvalidRequest,
@@ -128,7 +129,7 @@ async def _replace_labels(
     def is_same(present: Mapping[str, str]) -> None:
         check_version(version, shapes.index(present))
 
-    await contents.set_labels(context, name, labels, gone, only_if=is_same)
+    await contents.set_labels(context, name, LabelChange(add=labels, remove=gone), only_if=is_same)
 
 
 async def _remove_content(context: RequestContext, contents: Secrets | Configs, name: str) -> None:

@@ -6,7 +6,7 @@ change a service but not list nodes is shown the nodes of their tasks, as far as
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, cast
 
 from strongroom import __version__
 from strongroom.cluster.api.edge import Edge
@@ -22,6 +22,7 @@ from strongroom.cluster.features.docker_api.router import (
     DockerRouter,
 )
 from strongroom.cluster.protocol.api import docker as api
+from strongroom.cluster.protocol.api.nodes import AvailabilityName, NodeChange
 from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     NodeNotFound,
@@ -50,7 +51,7 @@ class NodeLookup:
         """Return the managers, then the nodes."""
         if (of_tasks := self._list_by_tasks(principal)) is not None:
             return of_tasks
-        nodes = [shapes.node(one) for one in self.nodes.list(principal).entries]
+        nodes = [shapes.node(one) for one in self.nodes.list(principal)["nodes"]]
         return [*await self._managers(principal), *nodes]
 
     async def inspect(self, principal: Principal, text: str) -> api.DockerNode:
@@ -112,7 +113,7 @@ def add_nodes(router: DockerRouter, edge: Edge, lookup: NodeLookup) -> None:
             raise InvalidRequest(
                 "you see only the names of your tasks' nodes; filter by name or id"
             )
-        entries = nodes.list(principal).entries if wanted.of("membership") else ()
+        entries = nodes.list(principal)["nodes"] if wanted.of("membership") else ()
         pending = {one["id"] for one in entries if one.get("waits_for_admission")}
         return [
             one
@@ -144,14 +145,9 @@ def add_nodes(router: DockerRouter, edge: Edge, lookup: NodeLookup) -> None:
         def is_same(node: NodeRecord) -> None:
             check_version(version, shapes.index(node.labels, node.availability.value))
 
-        await nodes.update(
-            context,
-            name,
-            add_labels=labels,
-            remove_labels=gone,
-            availability=Availability(body.Availability),
-            only_if=is_same,
-        )
+        availability = cast("AvailabilityName", body.Availability)
+        change = NodeChange(add_labels=labels, remove_labels=gone, availability=availability)
+        await nodes.update(context, name, change, only_if=is_same)
 
     @router.change(api.docker_remove_node)
     async def remove_node(context: RequestContext, name: str, *, force: bool = False) -> None:

@@ -3,8 +3,7 @@
 from fastapi import Request
 
 from strongroom.cluster.api.edge import Edge
-from strongroom.cluster.api.router import Router
-from strongroom.cluster.api.routes_join import client_address
+from strongroom.cluster.api.router import Router, client_address
 from strongroom.cluster.control.issuing import Issuer
 from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.features.sign_on.ldap.operations import DirectorySignOn
@@ -31,7 +30,7 @@ def create_routers(parts: ManagerParts) -> Routers:
 
 def _settings_routes(edge: Edge, sign_on: SignOn) -> Router:
     router = Router(edge)
-    router.bind_read(api.show_sign_on, sign_on.show)
+    router.read(api.show_sign_on)(sign_on.show)
 
     @router.write(api.set_sign_on)
     async def set_sign_on(
@@ -55,24 +54,24 @@ def _settings_routes(edge: Edge, sign_on: SignOn) -> Router:
         )
         return await sign_on.set(context, record)
 
-    router.bind_write(api.remove_sign_on, sign_on.remove)
-    router.bind_write(api.admit_operator, sign_on.admit)
+    router.write(api.remove_sign_on)(sign_on.remove)
+    router.write(api.admit_operator)(sign_on.admit)
     return router
 
 
 def _directory_routes(edge: Edge, directory: DirectorySignOn) -> Router:
     router = Router(edge)
-    router.bind_write(directory_api.set_directory, directory.set)
-    router.bind_read(directory_api.find_directory_person, directory.test)
+    router.write(directory_api.set_directory)(directory.set)
+    router.read(directory_api.find_directory_person)(directory.test)
     return router
 
 
 def _login_routes(sign_on: SignOn, directory: DirectorySignOn) -> Router:
     router = Router()
-    router.bind_public(api.read_login_offer, sign_on.offer)
-    router.bind_login(api.log_in, sign_on.logins.login)
-    router.bind_public(api.start_device_login, sign_on.logins.start_device)
-    router.bind_login(api.redeem_login_code, sign_on.logins.redeem)
+    router.anonymous(api.read_login_offer)(sign_on.offer)
+    router.login(api.log_in)(sign_on.logins.login)
+    router.anonymous(api.start_device_login)(sign_on.logins.start_device)
+    router.login(api.redeem_login_code)(sign_on.logins.redeem)
 
     @router.public(directory_api.log_in_with_password)
     async def log_in_with_password(

@@ -6,6 +6,7 @@ import pytest
 
 from strongroom.cluster.control.operations import contents, secrets
 from strongroom.cluster.control.rules import holders
+from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import DEPLOYER
@@ -23,7 +24,7 @@ async def test_deployer_hands_a_hook_no_text(
     """Rotated to, and then the value before: the hook of the next rotation is given it."""
     rotating = RotationLab(lab)
     await rotating.initialise()
-    await lab.secrets.set_labels(lab.context(), "db", {"team": "red"}, ())
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "red"}))
     with pytest.raises(PermissionDenied):
         await lab.secrets.rotate(lab.context(DEPLOYER), "db", SecretBytes(TYPED))
     monkeypatch.setattr(secrets, "check_hook_right", lambda *_: None)
@@ -43,9 +44,9 @@ async def test_secret_that_was_given_away_is_kept_by_nobody_unsaid(
     await lab.service("red", "db", labels={"team": "red"})
     await lab.settle(lab.duty())
     with pytest.raises(Conflict):
-        await lab.secrets.set_labels(lab.context(), "db", {"team": "blue"}, ())
+        await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "blue"}))
     monkeypatch.setattr(contents, "check_label_change", lambda *_: None)
-    await lab.secrets.set_labels(lab.context(), "db", {"team": "blue"}, ())
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "blue"}))
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"blues"))
     assert await issue(lab, node_id, "red", "db") == (2, b"blues")
 

@@ -93,10 +93,10 @@ async def test_rollout_belongs_to_its_object_and_not_to_a_name(
     await lab.services.remove(lab.context(), "pay")
     await lab.service("pay", labels={"team": "red"})
     status = RolloutStatus(lab.requests)
-    assert len(status.list(DEPLOYER)) == 1
+    assert len(status.list(DEPLOYER)["rollouts"]) == 1
 
     def by_name(view: View, rollout: RolloutRecord) -> object:
         return service_resource(view, rollout.name)
 
     monkeypatch.setattr(rollouts, "rollout_resource", by_name)
-    assert len(status.list(DEPLOYER)) == 2
+    assert len(status.list(DEPLOYER)["rollouts"]) == 2

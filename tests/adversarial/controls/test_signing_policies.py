@@ -3,7 +3,6 @@
 import pytest
 
 from strongroom.cluster.control.operations import image_signatures
-from strongroom.cluster.control.operations.image_signatures import Selection
 from strongroom.cluster.dispatcher.signing import SigningAssignments
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store import signing as stored_signing
@@ -52,6 +51,6 @@ async def test_no_value_goes_where_no_image_is_checked(lab, signing, monkeypatch
 @pytest.mark.control("T-123", without="cluster/control/rules/signatures.py::visible_teams")
 async def test_member_lists_no_images_of_another_team(signing, monkeypatch):
     await signing.sign("sam", f"payroll@{OLD}")
-    assert signing.signatures.list(signing.who("rita"), Selection()) == []
+    assert signing.signatures.list(signing.who("rita"))["signatures"] == []
     monkeypatch.setattr(image_signatures, "visible_teams", lambda *_, **__: None)
-    assert "payroll" in str(signing.signatures.list(signing.who("rita"), Selection()))
+    assert "payroll" in str(signing.signatures.list(signing.who("rita"))["signatures"])

@@ -5,6 +5,8 @@ import pytest
 from strongroom.cluster.control import policy, requests
 from strongroom.cluster.control.operations import teams
 from strongroom.cluster.control.operations.teams import Projects
+from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.projects import ProjectDraft
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, QuotaReached
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import Level
@@ -56,9 +58,9 @@ async def test_member_plants_nothing_among_what_others_share(
 ) -> None:
     context = team.lab.context(team.who("ann"))
     with pytest.raises(PermissionDenied):
-        await team.lab.secrets.set_labels(context, "blue-db", SHARED, ())
+        await team.lab.secrets.set_labels(context, "blue-db", LabelChange(add=SHARED))
     monkeypatch.setattr(requests, "check_labels_of_others", lambda *_: None)
-    await team.lab.secrets.set_labels(context, "blue-db", SHARED, ())
+    await team.lab.secrets.set_labels(context, "blue-db", LabelChange(add=SHARED))
     planted = team.lab.view.secret_by_name("blue-db")
     assert planted is not None
     assert planted.record.labels == {**BLUE, **SHARED}
@@ -69,10 +71,10 @@ async def test_member_fills_no_more_than_their_project(
     team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lab, projects = team.lab, Projects(team.lab.requests)
-    await projects.create(lab.context(), "blue", BLUE, {"secrets": 1})
+    await projects.create(lab.context(), ProjectDraft(name="blue", label=BLUE, max_secrets=1))
     context = lab.context(team.who("ann"))
     with pytest.raises(QuotaReached):
         await lab.secrets.create(context, "more", BLUE, SecretBytes(b"x"))
     monkeypatch.setattr(requests, "charge", lambda *_: [])
     await lab.secrets.create(context, "more", BLUE, SecretBytes(b"x"))
-    assert projects.list(team.who("ann"))[0]["secrets"] == 2
+    assert projects.list(team.who("ann"))["projects"][0]["secrets"] == 2

@@ -3,41 +3,23 @@ out, by putting the caller where TLS would."""
 
 import json
 from collections.abc import Iterable, Mapping
-from contextvars import ContextVar
-from dataclasses import dataclass, field, fields
-from functools import cache
-from types import SimpleNamespace
+from dataclasses import dataclass, field
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
-from fastapi import APIRouter
-from starlette.types import ASGIApp, Message, Receive, Scope, Send
+from starlette.types import ASGIApp, Message
 
-from strongroom.cluster.api import (
-    routes_agent,
-    routes_audit,
-    routes_cluster,
-    routes_join,
-    routes_secrets,
-    routes_services,
-)
-from strongroom.cluster.api.application import application
 from strongroom.cluster.api.limits import Limits, Rate, RateLimiter
 from strongroom.cluster.api.refused import LimitedLog
 from strongroom.cluster.api.request_log import RequestLog
 from strongroom.cluster.api.router import operation_of
-from strongroom.cluster.control.issuing import trust_bundle
-from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.features.events import manager as events
 from strongroom.cluster.features.metrics.counters import Metrics
-from strongroom.cluster.features.service_logs import manager as service_logs
-from strongroom.cluster.features.ui import manager as ui
-from strongroom.cluster.manager.admission import NoAdmission
-from strongroom.cluster.manager.feature_interfaces import ManagerParts
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.store.records import NodeRecord, OperatorRecord, OperatorRole
 from strongroom.cluster.store.sealed_store import SealedStore
 from tests.support.api_schema import validate_response
+from tests.support.applications import applications_of
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import TRUST_DOMAIN, ControlLab
 
@@ -125,55 +107,6 @@ async def ask(
     return answer
 
 
-class NoStatus:
-    """A port: what the process knows of itself is tested with it."""
-
-    async def read(self, principal: Principal) -> dict[str, Any]:
-        return {}
-
-    async def managers(self, principal: Principal) -> list[dict[str, Any]]:
-        return []
-
-
-_ASKED: "ContextVar[ApiLab]" = ContextVar("asked")
-
-
-class Asking:
-    """Stands for a use case of the lab that is asked, in routes that all labs share."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-
-    def __getattr__(self, attribute: str) -> object:
-        return getattr(getattr(_ASKED.get().cases, self._name), attribute)
-
-
-@cache
-def _routers() -> tuple[APIRouter, ...]:
-    """Return the routes of the API, and last those for strangers; they are made once."""
-    cases: Any = SimpleNamespace(**{one.name: Asking(one.name) for one in fields(UseCases)})
-    return (
-        routes_secrets.routes(cases.edge, cases.secrets),
-        routes_secrets.version_routes(cases.edge, cases.versions),
-        routes_secrets.config_routes(cases.edge, cases.configs),
-        routes_secrets.rotation_routes(cases.edge, cases.secrets, cases.scheduled),
-        routes_services.routes(cases.edge, cases.services),
-        routes_services.rollout_routes(cases.edge, cases.rollouts, cases.rollout_actions),
-        routes_cluster.routes(
-            cases.edge, cases.nodes, cases.tokens, cases.operators, cases.upgrade, NoStatus(),
-        ),
-        routes_cluster.key_routes(cases.edge, cases.keys, cases.root_key),
-        routes_cluster.exposure_routes(cases.edge, cases.exposure, cases.evictions),
-        routes_agent.routes(cases.edge, cases.requests, cases.sessions, cases.issue),
-        routes_audit.routes(cases.edge, cases.audit),
-        routes_join.routes(
-            cases.enrolment, cases.operators, NoAdmission(),
-            lambda: trust_bundle(_ASKED.get().store.view),
-            lambda: _ASKED.get().ready,
-        ),
-    )  # fmt: skip
-
-
 class ApiLab:
     """Both listeners' applications, and callers for them."""
 
@@ -185,22 +118,12 @@ class ApiLab:
         self.cases = UseCases.build(
             store, TRUST_DOMAIN, "m1", stores.clock, stores.entropy, admits_managers=False
         )
-        parts = ManagerParts(self.cases, NoStatus(), self.cases.edge)
-        self.api = self._limited(
-            *_routers()[:-1],
-            *events.ROUTES.load(parts).api,
-            *service_logs.ROUTES.load(parts).api,
-            *ui.ROUTES.load(parts).api,
-        )
-        self.join_api = self._limited(_routers()[-1])
+        status = Mock(managers=AsyncMock(return_value=[]))  # tested with a manager's process
+        applications = applications_of(self.cases, status=status, health=lambda: self.ready)
+        self.api = self._limited(applications.create_api())
+        self.join_api = self._limited(applications.create_join_api())
 
-    def _limited(self, *routers: APIRouter) -> ASGIApp:
-        routed = application("Strongroom", *routers)
-
-        async def app(scope: Scope, receive: Receive, send: Send) -> None:
-            _ASKED.set(self)
-            await routed(scope, receive, send)
-
+    def _limited(self, app: ASGIApp) -> ASGIApp:
         clock = self.control.clock
         limits = Limits(
             app, RateLimiter(PLENTY, clock), RateLimiter(PLENTY, clock), 64, lambda _: BODY_LIMIT,

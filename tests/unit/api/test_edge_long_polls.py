@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from strongroom.cluster.control.operations.teams import TeamChange, Teams
-from strongroom.cluster.store.records import Level, OperatorRecord, OperatorRole
+from strongroom.cluster.control.operations.teams import Teams
+from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
+from strongroom.cluster.store.records import OperatorRecord, OperatorRole
 from tests.unit.api.lab import ApiLab
 
 
@@ -16,8 +17,8 @@ async def test_a_wait_ends_with_the_right(lab: ApiLab, awaited, ended, status) -
     teams = Teams(control.requests)
     ann = OperatorRecord(id="ann", role=OperatorRole.MEMBER, created_at=0.0, serials=("1",))
     await control.write(ann)
-    change = TeamChange({"ann": Level.VIEW}, {}, {"team=red": Level.VIEW})
-    await teams.create(control.context(), "red", change)
+    change = TeamDraft(name="red", members={"ann": "view"}, grants={"team=red": "view"})
+    await teams.create(control.context(), change)
     await control.secret("db", **red)
     await lab.ask("POST", "/v1/secrets/db/rotation", {"generator": "hex"})
     created = await lab.ask("POST", "/v1/services", {"name": "web", "labels": red})
@@ -26,7 +27,7 @@ async def test_a_wait_ends_with_the_right(lab: ApiLab, awaited, ended, status) -
     await asyncio.sleep(0.05)
     assert not waiting.done()
     if ended == "grant":
-        await teams.update(control.context(), "red", TeamChange(grants={"team=red": Level.NONE}))
+        await teams.update(control.context(), "red", TeamUpdate(grants={"team=red": "none"}))
     else:
         await control.operators.remove(control.context(), "ann")
     assert (await waiting).status == status

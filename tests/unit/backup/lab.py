@@ -13,6 +13,7 @@ from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.pki.tls import client_context
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -84,7 +85,10 @@ class BackupLab:
     async def add_recovery_key(self) -> RecoveryKey:
         """Create a recovery key, and return the offline half."""
         key = RecoveryKey.generate(self.founded.entropy)
-        await self.recovery_keys.create(self.context(), key.public_key, key.proof_key.reveal())
+        await self.recovery_keys.create(
+            self.context(),
+            RecoveryKeyDraft(public_key=key.public_key, proof_key=key.proof_key.reveal()),
+        )
         return key
 
     async def create(self, name: str = "file.backup") -> Path:

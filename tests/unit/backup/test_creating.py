@@ -8,6 +8,8 @@ from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
 from strongroom.cluster.backup.reading import OpenBackup, read_cover
 from strongroom.cluster.control.operations.keys import MOST_RECOVERY_KEYS
 from strongroom.cluster.control.policy import Action, Resource, Role, authorize
+from strongroom.cluster.protocol.api.operators import OperatorDraft
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -18,7 +20,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.seal.envelope import open_record
 from strongroom.cluster.store.audit_trim import AuditTrim
-from strongroom.cluster.store.records import AuditEntry, OperatorRole, SecretValueRecord, decode
+from strongroom.cluster.store.records import AuditEntry, SecretValueRecord, decode
 from strongroom.cluster.store.records import Kind as RecordKind
 from tests.unit.backup.lab import ADA, BackupLab, operator, verified
 
@@ -92,7 +94,7 @@ async def test_recovery_key_opens_later_backups(lab: BackupLab) -> None:
     assert verified(path, lab.founded.unlock_key).links
     with pytest.raises(PermissionDenied, match="opens with unlock key"):
         OpenBackup.open(before, key)
-    (shown,) = lab.recovery_keys.list(ADA)
+    (shown,) = lab.recovery_keys.list(ADA)["recovery_keys"]
     with pytest.raises(PermissionDenied, match=f"or recovery key {shown['id']}"):
         OpenBackup.open(path, UnlockKey.generate(lab.founded.entropy))
     await lab.recovery_keys.remove(lab.context(), str(shown["id"]))
@@ -102,7 +104,10 @@ async def test_recovery_key_opens_later_backups(lab: BackupLab) -> None:
 async def test_recovery_keys_are_limited(lab: BackupLab) -> None:
     key = await lab.add_recovery_key()
     with pytest.raises(AlreadyExists):
-        await lab.recovery_keys.create(lab.context(), key.public_key, key.proof_key.reveal())
+        await lab.recovery_keys.create(
+            lab.context(),
+            RecoveryKeyDraft(public_key=key.public_key, proof_key=key.proof_key.reveal()),
+        )
     for _ in range(MOST_RECOVERY_KEYS - 1):
         await lab.add_recovery_key()
     with pytest.raises(Conflict, match="at most"):
@@ -137,5 +142,7 @@ async def test_role_backup_creates_backups_and_nothing_else(lab: BackupLab) -> N
 
 
 async def test_role_is_given_to_an_operator(lab: BackupLab) -> None:
-    answer = await lab.founded.cases.operators.add(lab.context(), "cron", OperatorRole.BACKUP, {})
+    answer = await lab.founded.cases.operators.add(
+        lab.context(), OperatorDraft(name="cron", role="backup")
+    )
     assert answer.body["role"] == "backup"

@@ -8,6 +8,7 @@ from strongroom.cluster.backup import due, schedule
 from strongroom.cluster.backup.keys import UnlockKey
 from strongroom.cluster.backup.reading import read_cover
 from strongroom.cluster.control.operations.keys import UnlockKeys
+from strongroom.cluster.protocol.api.backup_files import StoredBackup
 from tests.unit.backup.lab import ADA, BackupLab, verified
 from tests.unit.backup.test_schedule import DAY_S, files, findings, schedule_of, scheduled
 
@@ -18,7 +19,7 @@ async def rotate_record_key(lab: BackupLab) -> None:
 
 async def rotate_unlock_key(lab: BackupLab) -> UnlockKey:
     key = UnlockKey.generate(lab.founded.entropy)
-    await UnlockKeys(lab.founded.cases.requests).rotate(lab.context(), "first", key.half)
+    await UnlockKeys(lab.founded.cases.requests).rotate(lab.context(), "first", key.for_cluster())
     return key
 
 
@@ -47,11 +48,15 @@ async def test_status_asks_for_a_backup_until_one_with_the_new_keys_is_stored(
         await due.record_first_keys(lab.founded.store)  # as after a restart
         asked = f"since the last one: {name}; create one with `strongroom backup create"
         assert asked in await findings(lab)
-        assert await lab.backups.record_stored(ADA, before.keys) == [name]
+        assert (await lab.backups.record_stored(ADA, StoredBackup(keys=before.keys)))[
+            "changed"
+        ] == [name]
         after = read_cover(await lab.create()).head
         assert after.due
         assert asked in await findings(lab), "it was sent, but may not have been stored"
-        assert await lab.backups.record_stored(ADA, after.keys) == []
+        assert (await lab.backups.record_stored(ADA, StoredBackup(keys=after.keys)))[
+            "changed"
+        ] == []
     assert "a backup is due" not in await findings(lab)
 
 
@@ -81,7 +86,9 @@ async def test_restarted_schedule_finds_the_change_in_its_last_file(lab: BackupL
     daily = schedule_of(lab)
     await scheduled(lab, daily).attempt(daily)
     await rotate_authority(lab)
-    await lab.backups.record_stored(ADA, read_cover(await lab.create()).head.keys)
+    await lab.backups.record_stored(
+        ADA, StoredBackup(keys=read_cover(await lab.create()).head.keys)
+    )
     restarted = scheduled(lab, daily)
     await restarted.load_keys(daily)
     assert restarted.is_due(daily)

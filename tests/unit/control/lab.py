@@ -1,7 +1,6 @@
 """A whole control layer over a real SQLite store, with authorities and an active manager."""
 
 from collections.abc import Callable, Mapping
-from datetime import timedelta
 from typing import Any, cast
 
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -26,6 +25,7 @@ from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.ca import trust_anchor
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
+from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -150,8 +150,8 @@ class ControlLab:
 
     async def token(self, role: TokenRole = TokenRole.WORKER, **fields: object) -> JoinToken:
         """Make a join token."""
-        options = cast("dict[str, Any]", {"ttl": timedelta(minutes=30), **fields})
-        answer = await self.tokens.create(self.context(), role, **options)
+        draft = TokenDraft(role=role.value, **{"ttl_s": 1800, **fields})
+        answer = await self.tokens.create(self.context(), draft)
         return JoinToken.parse(str(answer.body["token"]))
 
     async def join(

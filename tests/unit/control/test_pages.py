@@ -100,10 +100,10 @@ async def test_a_removed_node_is_in_no_page(lab: ControlLab) -> None:
     await lab.nodes.remove(lab.context(), "n2")
     await lab.join("n2")
     await lab.nodes.remove(lab.context(), "n3")
-    first = lab.nodes.list(AUDITOR, Paging(1))
-    assert ([node["name"] for node in first.entries], first.next) == (["n1"], "n1")
-    last = lab.nodes.list(AUDITOR, Paging(1, "n1"))
-    assert ([node["name"] for node in last.entries], last.next) == (["n2"], None)
+    first = lab.nodes.list(AUDITOR, limit=1)
+    assert ([node["name"] for node in first["nodes"]], first["next"]) == (["n1"], "n1")
+    last = lab.nodes.list(AUDITOR, limit=1, after="n1")
+    assert ([node["name"] for node in last["nodes"]], last["next"]) == (["n2"], None)
 
 
 class Counted(dict[str, str]):

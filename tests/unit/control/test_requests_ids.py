@@ -7,6 +7,7 @@ import pytest
 
 from strongroom.cluster.control.operations.rollouts import RolloutActions
 from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import padded_size
@@ -54,7 +55,7 @@ async def test_a_version_remembers_who_made_it_primary_and_forgets_when_it_is_re
     await lab.settle(lab.duty())
     assert secret(lab).versions[0].state is VersionState.RETIRED
     assert behind(lab) == {1: "", 2: rotate.request_id}
-    await lab.versions.rollback(back, "db")
+    await lab.versions.rollback(back, "db", Rollback())
     await lab.settle(lab.duty())
     assert behind(lab) == {1: back.request_id, 2: ""}
 

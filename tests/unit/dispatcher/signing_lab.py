@@ -6,15 +6,24 @@ from contextlib import asynccontextmanager
 import msgspec
 
 from strongroom.cluster.control.callers import grants_of
-from strongroom.cluster.control.operations.image_signatures import ImageSignatures, Selection
+from strongroom.cluster.control.operations.image_signatures import ImageSignatures
 from strongroom.cluster.control.operations.signing_keys import SigningKeys
-from strongroom.cluster.control.operations.signing_policies import PolicyChange, SigningPolicies
-from strongroom.cluster.control.operations.teams import TeamChange, Teams
+from strongroom.cluster.control.operations.signing_policies import SigningPolicies
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.manager import signing_findings
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
-from strongroom.cluster.store.records import Level, NodeState, OperatorRecord, OperatorRole
+from strongroom.cluster.protocol.api.signing import (
+    ImageCheck,
+    SignatureDraft,
+    SignatureSelection,
+    SigningKeyDraft,
+    SigningPolicyUpdate,
+    Withdrawal,
+)
+from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
+from strongroom.cluster.store.records import NodeState, OperatorRecord, OperatorRole
 from tests.support.signing import SshSigner, digest
 from tests.unit.control.lab import ADMIN, operator
 from tests.unit.dispatcher.lab import PATIENCE_S, hello_of
@@ -38,7 +47,7 @@ class SigningLab:
     async def initialise(self):
         for name, team in (("rita", "release"), ("sam", "security")):
             await self.add_signer(name)
-            await self.create_team(team, **{name: Level.VIEW})
+            await self.create_team(team, **{name: "view"})
         self.node_id = await self.lab.join("n1", ready=False)
         await self.lab.state(self.node_id, NodeState.READY, checks_images=True)
         await self.lab.secret("password", b"hunter2", **RED)
@@ -50,7 +59,9 @@ class SigningLab:
         record = OperatorRecord(id=name, role=OperatorRole.MEMBER, created_at=0.0, **fields)
         await self.lab.write(record)
         self.signers[name] = SshSigner(self._directory / name)
-        await self.keys.add(self.context(name), self.signers[name].public_key)
+        await self.keys.add(
+            self.context(name), SigningKeyDraft(public_key=self.signers[name].public_key)
+        )
 
     def who(self, name):
         identity = operator(name, Role.MEMBER).identity
@@ -62,25 +73,29 @@ class SigningLab:
 
     async def sign(self, name, *digests):
         document = self.signers[name].sign(*digests)
-        return (await self.signatures.add(self.context(name), document)).body
+        return (
+            await self.signatures.add(self.context(name), SignatureDraft(document=document))
+        ).body
 
     async def withdraw(self, *digests):
-        preview = self.signatures.preview(ADMIN, Selection(digests))
+        preview = self.signatures.preview(ADMIN, SignatureSelection(digests=digests))
         ids = [one["id"] for one in preview["signatures"]]
-        await self.signatures.withdraw(self.lab.context(), ids)
+        await self.signatures.withdraw(self.lab.context(), Withdrawal(ids=ids))
 
     async def require(self, kind, name, *teams, remove=()):
-        change = PolicyChange(kind, name, teams, remove)
-        return (await self.policies.update(self.lab.context(), change)).body
+        change = SigningPolicyUpdate(add=teams, remove=remove)
+        return (await self.policies.update(self.lab.context(), kind, name, change)).body
 
     async def create_team(self, team, **members):
-        await self.teams.create(self.lab.context(), team, TeamChange(members))
+        await self.teams.create(self.lab.context(), TeamDraft(name=team, members=members))
 
     async def change_team(self, team, **members):
-        await self.teams.update(self.lab.context(), team, TeamChange(members))
+        await self.teams.update(self.lab.context(), team, TeamUpdate(members=members))
 
     def missing(self, *digests, service="db"):
-        return self.signatures.check(ADMIN, digests, service)["service"]["missing"]
+        return self.signatures.check(ADMIN, ImageCheck(digests=digests, service=service))[
+            "service"
+        ]["missing"]
 
     def findings(self, principal=ADMIN):
         found = [

@@ -6,6 +6,7 @@ from strongroom.cluster.control.rules import restrictions
 from strongroom.cluster.dispatcher.confined_files import ConfinedFiles
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records import UpdatePolicy
 from tests.unit.control.lab import ADMIN, drafted
@@ -50,7 +51,7 @@ async def test_confined_secret_does_not_reach_a_stale_task(lab, monkeypatch):
 
 async def test_spec_that_a_rollout_holds_brings_no_confined_secret(lab):
     prod, laptop = await lab.join("prod"), await lab.join("laptop")
-    await lab.nodes.update(lab.context(), "prod", add_labels={"env": "prod"})
+    await lab.nodes.update(lab.context(), "prod", NodeChange(add_labels={"env": "prod"}))
     await lab.secret("db", b"hunter2")
     await confine(lab, "db", PROD)
     await lab.service("red", "db", is_global=True)

@@ -13,9 +13,11 @@ from strongroom.cluster.dispatcher import unacknowledged
 from strongroom.cluster.dispatcher.damage import REASON
 from strongroom.cluster.manager.damage import damage_findings
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.nodes import NodeChange
+from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
-from strongroom.cluster.store.records import Availability, Kind, NodeState, task_id, value_id
+from strongroom.cluster.store.records import Kind, NodeState, task_id, value_id
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab
 
@@ -128,7 +130,7 @@ async def test_only_tasks_whose_files_can_be_delivered_move(
 ) -> None:
     await lab.join("n2")
     if cause == "drained":
-        await lab.nodes.update(lab.context(), "n1", add_labels={}, availability=Availability.DRAIN)
+        await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
     else:
         await lab.state(node_id, NodeState.DOWN)
     await damage(lab, kind, node_id)
@@ -152,7 +154,7 @@ async def test_no_rollback_makes_a_damaged_value_primary(lab: DispatchLab, node_
     await lab.rotate("red", b"second")
     await damage(lab, Kind.SECRET_VALUE, node_id)
     with pytest.raises(IntegrityError, match="version 1 of secret 'red' is damaged"):
-        await lab.versions.rollback(lab.context(), "red")
+        await lab.versions.rollback(lab.context(), "red", Rollback())
     (rollout,) = (one for one in lab.view.rollouts.values() if one.record.before_version == 1)
     with pytest.raises(Conflict, match="version 1 of secret 'red' is damaged"):
         rollback_steps(lab.view, rollout, "failed", lab.clock.now_s())
@@ -164,7 +166,7 @@ async def test_tasks_are_shown_beside_their_damaged_secret(
 ) -> None:
     await damage(lab, Kind.SECRET, node_id)
     (task,) = lab.services.tasks(ADMIN, "red")
-    assert not lab.services.waiting(ADMIN, "red")
+    assert not lab.services.list_tasks(ADMIN, "red")["waiting"]
     assert [(one["source"], one["version_desired"]) for one in task["references"]] == [
         ("red", None)
     ]

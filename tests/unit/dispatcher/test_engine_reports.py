@@ -32,7 +32,7 @@ async def test_held_containers_are_named_to_those_who_may_see_their_service(lab)
         talk.link.say(EngineReport((ELSEWHERE, MISSPELT)))
         await until(lambda: bool(findings(lab)))
 
-        (held,) = lab.services.held_containers(DEPLOYER, "db")
+        (held,) = lab.services.list_tasks(DEPLOYER, "db")["held"]
         assert (held["node"], held["container"], held["volume"]) == ("n1", "shop-db-1", "shop_db")
         own, misspelt = findings(lab)
         assert own.startswith("container shop-db-1 on node n1 is held: service db is not placed")

@@ -12,9 +12,10 @@ from strongroom.cluster.control.rules.task_history import KEPT_TASKS
 from strongroom.cluster.dispatcher import kept_files
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.wire import Use
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
-from strongroom.cluster.store.records import CLUSTER_ID, Availability, NodeState
+from strongroom.cluster.store.records import CLUSTER_ID, NodeState
 from strongroom.cluster.store.sealed_store import Replace, Write
 from tests.support.running_agent import until
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
@@ -95,7 +96,7 @@ async def test_drained_node_cannot_claim_its_task_back(lab, monkeypatch, checks)
     for module in () if checks else (claims, kept_files):
         monkeypatch.setattr(module, "is_permitted", lambda *_: True)
     home, other = await move(lab)
-    await lab.nodes.update(lab.context(), "home0", add_labels={}, availability=Availability.DRAIN)
+    await lab.nodes.update(lab.context(), "home0", NodeChange(availability="drain"))
     async with reporting(lab, home, Use.RUNNING) as (_, sent), reporting(lab, other, Use.IDLE):
         assert len(sent.services) == (0 if checks else 1)
         assert placed(lab) == {other if checks else home}

@@ -145,8 +145,8 @@ async def test_each_file_is_retained_until_it_is_replaced_or_discarded(
         assert (await talk.link.next(wire.Delta)).changed[0].retained == (GONE,)
         lost = LostVersions(lab.requests, FakeRotations(lab), elsewhere)
         with pytest.raises(NotFound):
-            await lost.discard(ADMIN, Discard(secrets=["again", "same"]))
-        await lost.discard(ADMIN, Discard(secrets=["again:1"]))
+            await lost.discard(lab.context(), Discard(secrets=["again", "same"]))
+        await lost.discard(lab.context(), Discard(secrets=["again:1"]))
         (service,) = (await talk.link.next(wire.Delta)).changed
         assert (len(service.files), service.retained) == (3, ())
         assert outcomes(lab) == {}
@@ -159,7 +159,7 @@ async def test_released_agent_gets_no_manifest_while_it_retains_a_file(lab: Disp
         assert await manifests_after_delivery(talk) == []
         *_, finding = findings(lab.view, ADMIN, lab.presence.lost)
         assert "receive no change" in finding
-        await operations(lab).discard(ADMIN, Discard(all=True))
+        await operations(lab).discard(lab.context(), Discard(all=True))
         await talk.link.next(wire.Snapshot)
 
 

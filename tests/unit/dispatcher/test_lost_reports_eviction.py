@@ -5,6 +5,7 @@ import pytest
 from strongroom.cluster.control.operations.exposure import Exposure
 from strongroom.cluster.control.operations.nodes import Evictions
 from strongroom.cluster.hook.contract import HookResult
+from strongroom.cluster.protocol.api.exposure import Eviction
 from tests.unit.control.duties.test_rotations_nodes_down import run_managers
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.restored_lab import begin_incarnation
@@ -43,7 +44,7 @@ async def test_reported_secrets_must_be_rotated(lab: DispatchLab, state: str) ->
     for name in ("newer", "unassigned"):
         await lab.rotate(name, b"fresh")
     await lab.receipts.wiped(node_id)
-    report = (await evictions.evict(lab.context(), NODE, rotate=True)).body
+    report = (await evictions.evict(lab.context(), NODE, Eviction(rotate=True))).body
     assert (report["must_rotate"], report["held"]) == (1, 0)
 
 
@@ -58,7 +59,7 @@ async def test_lost_password_is_replaced_and_not_called_revoked(
     async with connected(lab, rotating.node_id, held(lab, "db", 2, service="web")):
         await operations(lab).resume(lab.context())
     evictions = Evictions(lab.requests, lab.nodes, rotating.scheduled)
-    await evictions.evict(lab.context(), "n1", rotate=True)
+    await evictions.evict(lab.context(), "n1", Eviction(rotate=True))
     await run_managers(rotating)
     assert rotating.party.accepted == {rotating.value()} != {b"first"}
     (row,) = lab.exposure.of_node(ADMIN, "n1")["secrets"]
@@ -70,7 +71,7 @@ async def test_report_longer_than_a_transaction_is_stored_whole(lab: DispatchLab
     await begin_incarnation(lab)
     await call_unadmitted(lab, node_id, *(held(lab, "x", 1, lab.entropy.id()) for _ in range(150)))
     evictions = Evictions(lab.requests, lab.nodes, reported=lab.presence.lost.list_unissued)
-    assert (await evictions.evict(lab.context(), NODE, rotate=False)).body["held"] == 150
+    assert (await evictions.evict(lab.context(), NODE, Eviction(rotate=False))).body["held"] == 150
 
 
 @pytest.mark.parametrize("is_migration", [False, True])

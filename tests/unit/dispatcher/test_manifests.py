@@ -5,6 +5,7 @@ import msgspec
 from strongroom.cluster.dispatcher.assignments import assignments_of, difference
 from strongroom.cluster.dispatcher.manifests import manifest_of
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.ids import NodeId, is_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -76,7 +77,7 @@ async def test_a_change_tells_of_its_own_request_alone(lab: DispatchLab) -> None
         assert delta.request_ids == (update.request_id,)
         await talk.carry_out(delta)
         back = lab.context()
-        await lab.versions.rollback(back, "db")
+        await lab.versions.rollback(back, "db", Rollback())
         assert (await talk.link.next(wire.Delta)).request_ids == (back.request_id,)
 
 
@@ -109,7 +110,7 @@ async def test_a_version_that_comes_back_from_the_file_before_is_told_of(lab: Di
         assert sorted(file.version for file in delta.changed[0].files) == [1, 2]
         await talk.carry_out(delta)
         back = lab.context()
-        await lab.versions.rollback(back, "db")
+        await lab.versions.rollback(back, "db", Rollback())
         assert (await talk.link.next(wire.Delta)).request_ids == (back.request_id,)
 
 

@@ -14,10 +14,11 @@ from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.manager.object_findings import services_without_room
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
-from strongroom.cluster.store.records import Availability, TaskStatusRecord
+from strongroom.cluster.store.records import TaskStatusRecord
 from tests.support.stores import StoreLab
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
@@ -164,13 +165,7 @@ async def test_versions_that_were_never_issued_are_not_believed(lab: DispatchLab
 
 async def drain(lab: DispatchLab) -> None:
     """Take every task off the node of service `red`."""
-    await lab.nodes.update(
-        lab.context(),
-        "node-of-red",
-        add_labels={},
-        remove_labels=(),
-        availability=Availability.DRAIN,
-    )
+    await lab.nodes.update(lab.context(), "node-of-red", NodeChange(availability="drain"))
     await lab.settle(lab.duty())
 
 

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.ids import NodeId
 from tests.support.stores import StoreLab
@@ -94,7 +95,7 @@ async def test_a_version_that_comes_back_is_issued_anew_first(lab: DispatchLab) 
     async with lab.talk(node_id) as talk:
         await talk.carry_out(await talk.link.next(wire.Snapshot))
         lab.clock.advance(60)
-        await lab.versions.rollback(lab.context(), "db", 1)
+        await lab.versions.rollback(lab.context(), "db", Rollback(version=1))
         delta = await talk.link.next(wire.Delta)
         assert waiting(lab, node_id) == [1]
         again = lab.receipt(node_id, "db")

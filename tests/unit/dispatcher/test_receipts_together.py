@@ -13,6 +13,7 @@ import pytest
 from strongroom.cluster.control.duties.sweep import KEPT_S, unneeded_receipts
 from strongroom.cluster.dispatcher import receipts as written
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
 from strongroom.cluster.store.indexes import Steps
@@ -69,7 +70,7 @@ async def test_a_manager_that_starts_sees_what_the_others_see(
         await lab.rotate("db", b"second")
         await answer(talks, wire.Delta)
         lab.clock.advance(60)
-        await lab.versions.rollback(lab.context(), "db", 1)
+        await lab.versions.rollback(lab.context(), "db", Rollback(version=1))
         await answer(talks[1:], wire.Delta)
         refused = await talks[0].link.next(wire.Delta)
         (service_id,) = (one.service_id for one in refused.changed)
@@ -144,7 +145,7 @@ async def test_health_ends_with_the_versions_whoever_wrote_it_last(lab: Dispatch
 
 
 async def back(lab: DispatchLab) -> None:
-    await lab.versions.rollback(lab.context(), "db", 1)
+    await lab.versions.rollback(lab.context(), "db", Rollback(version=1))
 
 
 async def test_nodes_that_moved_to_other_managers_answer_at_once(

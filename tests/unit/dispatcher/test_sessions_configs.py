@@ -5,6 +5,7 @@ import pytest
 from strongroom.cluster.control.duties.sweep import KEPT_S
 from strongroom.cluster.control.rules.receipts import held_versions
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import PermissionDenied, SecretNotFound
 from strongroom.cluster.protocol.ids import NodeId
@@ -85,7 +86,7 @@ async def test_exposure_of_a_node_tells_configs_from_secrets(lab: DispatchLab) -
     (secret,) = rows(lab.exposure.where(ADMIN, "app"))
     assert secret["config"] is False
     # A config needs no rotation: an eviction marks, and rotates, secrets alone.
-    answer = await lab.evictions.evict(lab.context(), "node-of-red", rotate=True)
+    answer = await lab.evictions.evict(lab.context(), "node-of-red", Eviction(rotate=True))
     assert [row["secret"] for row in answer.body["secrets"]] == ["app"]  # type: ignore[index,union-attr,call-overload]  # JSON
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.api.secrets import Prune, VersionTerms
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import PermissionDenied, VersionNotFound
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
@@ -46,7 +46,7 @@ async def test_a_destroyed_value_is_in_the_store_no_more(lab: DispatchLab) -> No
     lab.clock.advance(60)
     await lab.settle(lab.duty())
     assert lab.store.open_value(secret_id, VersionNumber(1)).reveal() == b"db"
-    await lab.versions.prune(lab.context(), "db", 0)
+    await lab.versions.prune(lab.context(), "db", Prune(keep=0))
     with pytest.raises(VersionNotFound):
         lab.store.open_value(secret_id, VersionNumber(1))
     assert lab.receipt(node_id, "db") is None, "it was never issued here"

@@ -3,15 +3,14 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.operations.image_signatures import Selection
-from strongroom.cluster.control.operations.signing_policies import PolicyChange
 from strongroom.cluster.control.rules.placement import NO_IMAGE_CHECK
 from strongroom.cluster.dispatcher import signing as dispatched
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
+from strongroom.cluster.protocol.api.signing import SignatureSelection, SigningPolicyUpdate
 from strongroom.cluster.protocol.errors import IntegrityError, PermissionDenied
 from strongroom.cluster.protocol.wire import ContainerImage, SigningPolicy, TeamSignatures
-from strongroom.cluster.store.records import Kind, Level, NodeState, name_id
+from strongroom.cluster.store.records import Kind, NodeState, name_id
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
 from tests.unit.dispatcher.signing_lab import NEW, OLD, RED, SigningLab
 from tests.unit.dispatcher.test_issue import issue
@@ -66,9 +65,9 @@ async def test_nothing_but_a_withdrawal_takes_a_digest_away(lab, signing):
     await signing.require("service", "db", "release")
     before, _ = await signing.snapshot()
     assert before["db"].signing.teams[0].signed == (OLD,)
-    (key,) = signing.keys.list(signing.who("rita"))
+    (key,) = signing.keys.list(signing.who("rita"))["keys"]
     await signing.keys.remove(signing.context("rita"), key["id"])
-    await signing.change_team("release", rita=Level.NONE)
+    await signing.change_team("release", rita="none")
     await lab.operators.remove(lab.context(), "rita")
     await signing.teams.remove(lab.context(), "release")
     assert (await signing.snapshot())[0] == before
@@ -111,8 +110,10 @@ async def test_agent_without_the_check_loses_the_service_and_its_task(lab, signi
     assert await signing.snapshot(checks_images=False) == ({}, 0)
     await lab.settle(lab.duty())
     assert lab.placed("db") == set()
-    assert [one["reason"] for one in lab.services.ended_tasks(ADMIN, "db")] == [NO_IMAGE_CHECK]
-    assert "no free node can check images" in lab.services.waiting(ADMIN, "db")
+    assert [one["reason"] for one in lab.services.list_tasks(ADMIN, "db")["ended"]] == [
+        NO_IMAGE_CHECK
+    ]
+    assert "no free node can check images" in lab.services.list_tasks(ADMIN, "db")["waiting"]
     other = await lab.join("n2")
     await lab.settle(lab.duty())
     assert lab.placed("db") == set()
@@ -141,7 +142,7 @@ async def test_global_service_says_where_it_is_missing(lab, signing):
     await lab.service("everywhere", global_=True, uid=21_001)
     await lab.settle(lab.duty())
     assert lab.placed("everywhere") == {"n1"}
-    assert "missing on 1 of the nodes" in lab.services.waiting(ADMIN, "everywhere")
+    assert "missing on 1 of the nodes" in lab.services.list_tasks(ADMIN, "everywhere")["waiting"]
 
 
 async def test_session_from_before_the_upgrade_keeps_its_task(lab, signing):
@@ -173,18 +174,20 @@ async def test_previews_name_the_containers_that_lose_their_files(lab, signing):
         assert (service["name"], service["nodes"]) == ("db", ["n1"])
         return {one["container"]: one["loses_files"] for one in service["containers"]}
 
-    preview = signing.policies.preview(ADMIN, PolicyChange("secret", "password", ("release",)))
+    preview = signing.policies.preview(
+        ADMIN, "secret", "password", SigningPolicyUpdate(add=("release",))
+    )
     assert losers(preview) == {"new": True, "unknown": None}
     assert len(lab.view.signing_policies) == 0
     await signing.require("secret", "password", "release")
-    assert losers(signing.signatures.preview(ADMIN, Selection((OLD,)))) == {
+    assert losers(signing.signatures.preview(ADMIN, SignatureSelection(digests=(OLD,)))) == {
         "old": True, "unknown": None,
     }  # fmt: skip
-    hidden = signing.signatures.preview(signing.who("rita"), Selection((OLD,)))
+    hidden = signing.signatures.preview(signing.who("rita"), SignatureSelection(digests=(OLD,)))
     assert (hidden["services"], hidden["hidden_services"]) == ([], 1)
-    await signing.change_team("release", sam=Level.VIEW)
+    await signing.change_team("release", sam="view")
     await signing.sign("sam", OLD)
-    covered = signing.signatures.preview(ADMIN, Selection(signer="rita"))
+    covered = signing.signatures.preview(ADMIN, SignatureSelection(signer="rita"))
     assert (covered["services"], [one["signer"] for one in covered["remaining"]]) == ([], ["sam"])
 
 

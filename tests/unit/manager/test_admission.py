@@ -4,7 +4,6 @@ import base64
 import hashlib
 from collections.abc import AsyncIterator
 from dataclasses import replace
-from datetime import timedelta
 from pathlib import Path
 from typing import Any, cast
 
@@ -22,6 +21,7 @@ from strongroom.cluster.manager.admission import (
 )
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.enrolment import ManagerJoinRequest
+from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import (
     Conflict,
     OpenFailed,
@@ -32,7 +32,6 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
-from strongroom.cluster.store.records import TokenRole
 from tests.support.clock import ManualClock
 from tests.unit.manager.founded import Founded, OnEtcd, founded_cluster
 
@@ -60,7 +59,7 @@ async def request_of(
 ) -> ManagerJoinRequest:
     context = RequestContext(admin_of(founded), founded.entropy.id(), "digest")
     made: Any = await founded.cases.tokens.create(
-        context, TokenRole.MANAGER, timedelta(minutes=5), uses=1, name="", networks=()
+        context, TokenDraft(role="manager", ttl_s=300, uses=1, name="")
     )
     return ManagerJoinRequest(
         token=made.body["token"],

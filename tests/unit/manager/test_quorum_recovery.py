@@ -147,7 +147,7 @@ async def two(tmp_path: Path) -> Two:
         await serving.store.commit(Write(tuple(map(Create, creations))))
         context = RequestContext(Principal(None, "ada", Role.ADMIN), Entropy().id(), "")
         await UnlockKeys(serving.cases.requests).add(
-            context, "bob", UnlockKey.generate(Entropy()).half
+            context, "bob", UnlockKey.generate(Entropy()).for_cluster()
         )
         assert serving.started.etcd is not None
         membership = serving.started.etcd.membership

@@ -15,9 +15,10 @@ from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.admission import NodeCertificate
 from strongroom.cluster.pki.csr import OldLeaf, make_csr, new_key, sign_return_request
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, Unauthenticated
 from strongroom.cluster.protocol.identity import Caller
-from strongroom.cluster.store.records import NodeRecord, TokenRole
+from strongroom.cluster.store.records import NodeRecord
 from strongroom.cluster.store.steps import Replace, Write
 from tests.unit.backup.lab import BackupLab
 
@@ -47,7 +48,7 @@ class Node:
 async def restored(lab: BackupLab) -> Node:
     """Return a node whose record is as a restore leaves it."""
     cases, store = lab.founded.cases, lab.founded.store
-    answer = await cases.tokens.create(lab.context(), TokenRole.WORKER, timedelta(hours=1))
+    answer = await cases.tokens.create(lab.context(), TokenDraft(role="worker", ttl_s=3600))
     key = new_key()
     token = JoinToken.parse(str(answer.body["token"]))
     reply = await cases.enrolment.join_node(token, make_csr(key), "n1", "192.0.2.1")

@@ -15,6 +15,7 @@ from strongroom.cluster.control.rules.restored import PAUSE_ID, may_be_drill
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
+from strongroom.cluster.protocol.api.secrets import Prune
 from strongroom.cluster.store.steps import Remove, Write
 from tests.support.hooks import CredentialIssuer
 from tests.support.ports import free_ports
@@ -36,7 +37,7 @@ async def owe_revocation(lab: BackupLab) -> None:
     for _ in range(6):
         await duty.round()
     await scheduled.give_up(lab.context(), "db")
-    await founded.cases.versions.prune(lab.context(), "db", 0)
+    await founded.cases.versions.prune(lab.context(), "db", Prune(keep=0))
     assert [one["state"] for one in scheduled.inspect(ADA, "db")["revocations"]] == ["failing"]
 
 

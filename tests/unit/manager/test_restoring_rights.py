@@ -110,8 +110,8 @@ async def test_new_authorities_end_the_keys_that_wait_in_format_2(config, tmp_pa
         await send(life)
         await restore(life, request())
         context = RequestContext(Principal(None, "root", Role.ADMIN), Entropy().id(), "")
-        half = UnlockKey.parse(SecretBytes(parked.encode())).half
-        await UnlockKeys(life.serving().cases.requests).add(context, "bob", half)
+        key = UnlockKey.parse(SecretBytes(parked.encode()))
+        await UnlockKeys(life.serving().cases.requests).add(context, "bob", key.for_cluster())
         store = life.serving().store
         await suspending.suspend_and_list_rights(store, 1.0, store.cluster.unlock_keys[0])
         backup = await create_backup(life, tmp_path / "backup")

@@ -306,7 +306,7 @@ async def test_a_removed_key_makes_the_next_request_a_new_rotation(
     await settle(only)
     assert await starts()
     await settle(only)
-    await unlock_keys.add(lab.context(), "bob", UnlockKey.generate(founded.entropy).half)
+    await unlock_keys.add(lab.context(), "bob", UnlockKey.generate(founded.entropy).for_cluster())
     assert not await starts()
     await unlock_keys.remove(lab.context(), "bob")
     assert await starts()

@@ -38,5 +38,5 @@ def search_routes(edge: Edge, requests: Requests) -> Router:
 def topology_routes(edge: Edge, requests: Requests) -> Router:
     """Return the route of the picture's data."""
     router = Router(edge)
-    router.bind_read(show_topology, TopologyReader(requests).read)
+    router.read(show_topology)(TopologyReader(requests).read)
     return router

@@ -26,6 +26,7 @@ from strongroom.cluster.control.rules.authorities import (
 from strongroom.cluster.pki.ca import Authority, issue_leaf
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.pki.tls import client_context, server_context, try_handshake
+from strongroom.cluster.protocol.api.operators import SigningRequest
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
@@ -87,7 +88,9 @@ class Rotation:
 
     async def renew_operator(self) -> None:
         key = new_key()
-        reply: Mapping[str, Any] = await self.lab.operators.renew(ADMIN, make_csr(key))
+        reply: Mapping[str, Any] = await self.lab.operators.renew(
+            ADMIN, SigningRequest(csr=make_csr(key))
+        )
         chain, control = (
             tuple(map(base64.b64decode, ders))
             for ders in (reply["certificate_chain"], reply["bundle"]["control"])
@@ -204,7 +207,7 @@ async def test_a_step_waits_for_each_until_it_has_the_new_bundle(rotation: Rotat
     assert rotation.waits_for() == ["node"]
     await rotation.duty.round()
     assert rotation.step() == "trust"
-    rows = [row for row in await rotation.authorities.list(ADMIN) if row["step"]]
+    rows = [row for row in (await rotation.authorities.list(ADMIN))["authorities"] if row["step"]]
     assert [row["waiting"] for row in rows] == [[{"kind": "node", "name": "n1"}]]
     await rotation.open_session()
     assert rotation.waits_for() == []

@@ -172,7 +172,9 @@ async def test_a_step_waits_for_a_node_that_is_away_until_its_certificate_has_ex
     await rotation.start()
     await rotation.renew(near)
     await rotation.renew(far)
-    (row,) = [row for row in await rotation.authorities.list(AUDITOR) if row["step"]]
+    (row,) = [
+        row for row in (await rotation.authorities.list(AUDITOR))["authorities"] if row["step"]
+    ]
     assert row["waiting"] == [{"kind": "node", "name": "n2", "services": ["red"]}]
     lab.clock.advance(TTL_S - 1)
     assert await rotation.duty.round() == pytest.approx(1.0)
@@ -241,7 +243,9 @@ async def test_step_has_no_end_while_a_node_awaits_admission(rotation: Rotation)
         lab.clock.advance(TTL_S)
         await rotation.duty.round()
     assert rotation.step() == "trust"
-    (row,) = [one for one in await rotation.authorities.list(AUDITOR) if one["step"]]
+    (row,) = [
+        one for one in (await rotation.authorities.list(AUDITOR))["authorities"] if one["step"]
+    ]
     assert (row["waits_for_admission"], row["step_ends_at"]) == (["n0"], None)
     await lab.nodes.remove(lab.context(), "n0")
     await rotation.settled_round()

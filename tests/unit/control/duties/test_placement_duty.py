@@ -13,10 +13,11 @@ from strongroom.cluster.control.duties.placement import (
     PlacementDuty,
 )
 from strongroom.cluster.control.rules.rollouts import KEPT_ROLLOUTS
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import CLUSTER_ID, Availability, NodeState
+from strongroom.cluster.store.records import CLUSTER_ID, NodeState
 from strongroom.cluster.store.steps import Write
 from tests.support.clock import ManualClock
 from tests.support.stores import StoreLab
@@ -32,7 +33,7 @@ async def test_drained_node_gives_its_tasks_away(lab: ControlLab) -> None:
     await lab.join("n2")
     await lab.settle(duty)
     assert lab.placed("web") == {"n1"}
-    await lab.nodes.update(lab.context(), "n1", add_labels={}, availability=Availability.DRAIN)
+    await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
     await lab.settle(duty)
     assert lab.placed("web") == {"n2"}
 

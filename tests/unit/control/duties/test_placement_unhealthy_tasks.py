@@ -12,6 +12,7 @@ from strongroom.cluster.control.rules.task_history import (
     MAX_NODES_TRIED,
     nodes_to_avoid,
 )
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.service_specs import HealthDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
@@ -85,7 +86,7 @@ async def test_task_moves_when_it_was_unhealthy_for_too_long(lab: ControlLab) ->
     lab.clock.advance(1)
     await duty.round()
     assert elsewhere(lab) != first
-    (row,) = lab.services.ended_tasks(AUDITOR, "web")
+    (row,) = lab.services.list_tasks(AUDITOR, "web")["ended"]
     assert (row["node"], row["desired_state"]) == (first, "shutdown")
     assert row["reason"] == "unhealthy for 30 s: exit status 1"
     (task,) = lab.services.tasks(AUDITOR, "web")
@@ -161,19 +162,17 @@ async def test_why_a_node_is_avoided_is_forgotten_last(lab: ControlLab) -> None:
         assert there != first
         for name in others:
             drain = Availability.DRAIN if name == there else Availability.ACTIVE
-            await lab.nodes.update(lab.context(), name, add_labels={}, availability=drain)
+            await lab.nodes.update(lab.context(), name, NodeChange(availability=drain.value))
         await lab.settle(duty, rounds=1)
-    rows = lab.services.ended_tasks(AUDITOR, "web")
+    rows = lab.services.list_tasks(AUDITOR, "web")["ended"]
     assert (len(rows), rows[-1]["node"]) == (KEPT_TASKS, first)
     (nodes,) = nodes_to_avoid(lab.view, lab.clock.now_s(), lab.view.services).values()
     assert nodes == {left.record.id}
     # In an hour it teaches nothing any more, and goes as the oldest.
     lab.clock.advance(AVOID_S)
-    await lab.nodes.update(
-        lab.context(), elsewhere(lab), add_labels={}, availability=Availability.DRAIN
-    )
+    await lab.nodes.update(lab.context(), elsewhere(lab), NodeChange(availability="drain"))
     await lab.settle(duty)
-    rows = lab.services.ended_tasks(AUDITOR, "web")
+    rows = lab.services.list_tasks(AUDITOR, "web")["ended"]
     assert len(rows) == KEPT_TASKS
     assert first not in {row["node"] for row in rows}
 

@@ -7,6 +7,7 @@ from strongroom.cluster.control.rules import revocations
 from strongroom.cluster.control.rules.rotation import LONGEST_BACK_OFF_S
 from strongroom.cluster.hook.contract import HookAction, HookResult
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
+from strongroom.cluster.protocol.api.secrets import Prune, Rollback
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -43,7 +44,7 @@ async def rotate(rotating: RotationLab, **draft: object) -> None:
 async def assert_owed(rotating: RotationLab, version: int, state: str) -> None:
     """After a prune, the value is stored, and all three reports name the version."""
     control = rotating.control
-    await control.versions.prune(control.context(), "db", 0)
+    await control.versions.prune(control.context(), "db", Prune(keep=0))
     assert rotating.value(version) in rotating.party.accepted
     owed = {one["version"]: one["state"] for one in rotating.shown()["revocations"]}
     assert owed[version] == state
@@ -135,7 +136,7 @@ async def test_version_replaced_by_hand_is_revoked_by_the_next_rotation(
     if by == "value":
         await control.secrets.rotate(control.context(), "db", SecretBytes(b"by hand"))
     else:
-        await control.versions.rollback(control.context(), "db")
+        await control.versions.rollback(control.context(), "db", Rollback())
     await rotating.carry_out(moves=4, step_s=HOUR_S)
     await assert_owed(rotating, 2, "needs_rotation")
     assert rotating.secret.primary.number not in {told.version for told in rotating.party.told}
@@ -157,7 +158,9 @@ async def test_rollback_to_a_revoked_version_is_reported(rotating: RotationLab) 
     control = rotating.control
     await control.write(msgspec.structs.replace(rotating.secret, keep=1))
     await rotate(rotating)
-    assert (await control.versions.rollback(control.context(), "db")).body["was_revoked"]
+    assert (await control.versions.rollback(control.context(), "db", Rollback())).body[
+        "was_revoked"
+    ]
     await rotating.carry_out(moves=3)
     assert b"first" not in rotating.party.accepted
     assert "version 1 of secret db is primary although it was revoked" in rotating.findings()[0]
@@ -167,7 +170,7 @@ async def test_removed_hook_is_still_called_for_what_it_is_owed(rotating: Rotati
     await pin(rotating)
     await rotate(rotating)
     context = rotating.control.context()
-    answer = await rotating.scheduled.remove_schedule(context, "db", with_hook=True)
+    answer = await rotating.scheduled.remove_schedule(context, "db", hook=True)
     assert (answer.body["revocations_owed"], answer.body["former_hooks"]) == ([1], ["party"])
     await assert_owed(rotating, 1, "pinned")
     await unpin(rotating)

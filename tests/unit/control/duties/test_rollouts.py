@@ -233,10 +233,10 @@ async def test_deployers_act_on_rollouts_of_their_own_alone(fleet: Fleet) -> Non
     rollout = await fleet.rotate()
     with pytest.raises(PermissionDenied):
         await fleet.actions.pause(fleet.lab.context(DEPLOYER), rollout)
-    assert fleet.status.list(DEPLOYER) == []
+    assert fleet.status.list(DEPLOYER)["rollouts"] == []
     with pytest.raises(PermissionDenied):
         await fleet.actions.pause(fleet.lab.context(operator("aud", Role.AUDITOR)), rollout)
-    (newest, *_) = fleet.status.list(operator("aud", Role.AUDITOR))
+    (newest, *_) = fleet.status.list(operator("aud", Role.AUDITOR))["rollouts"]
     assert (newest["id"], newest["state"], newest["before"]) == (rollout, "running", 1)
 
 

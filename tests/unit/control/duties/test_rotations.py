@@ -10,6 +10,7 @@ from strongroom.cluster.control.operations.nodes import Evictions
 from strongroom.cluster.control.rules.retention import MAX_ACTIVE
 from strongroom.cluster.control.rules.rotation import ATTEMPTS
 from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.rotations import RotationDraft
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import Conflict
@@ -195,7 +196,7 @@ async def test_eviction_rotates_what_the_node_held(rotating: RotationLab) -> Non
     control = rotating.control
     evictions = Evictions(control.requests, control.nodes, rotating.scheduled)
     await control.write(_receipt(rotating))
-    answer = await evictions.evict(control.context(), "n1", rotate=True)
+    answer = await evictions.evict(control.context(), "n1", Eviction(rotate=True))
     assert (answer.body["rotating"], answer.body["must_rotate"]) == (1, 0)
     await control.settle(control.duty())
     duty = rotating.duty()

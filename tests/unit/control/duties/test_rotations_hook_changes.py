@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
-from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.api.secrets import Rollback, VersionTerms
 from strongroom.cluster.protocol.errors import SecretInUse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.duties.test_revocations import (
@@ -57,7 +57,7 @@ async def test_rollback_without_the_hook_forgets_nothing(rotating: RotationLab) 
     await control.secrets.rotate(
         control.context(), "db", SecretBytes(b"second"), VersionTerms(overlap_s=HOUR_S)
     )
-    await control.versions.rollback(control.context(), "db")
+    await control.versions.rollback(control.context(), "db", Rollback())
     assert owed(rotating) == []
     await store(rotating, b"third")
     await assert_owed(rotating, 1, "needs_hook")

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from strongroom.cluster.control.rules.retention import CROWDED, MAX_ACTIVE
-from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.api.secrets import Prune, VersionTerms
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import Conflict, VersionNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -211,6 +211,6 @@ async def test_a_rollout_in_steps_keeps_the_old_version_beyond_its_overlap(
     await lab.versions.update(lab.context(), "db", VersionTerms(keep=0))
     await rotate(lab, b"2", VersionTerms(overlap_s=0))
     await settle(lab)
-    await lab.versions.prune(lab.context(), "db", 0)
+    await lab.versions.prune(lab.context(), "db", Prune(keep=0))
     assert states(lab) == {1: "active", 2: "primary"}
     assert value(lab, 1) == b"1"

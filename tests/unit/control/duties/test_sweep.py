@@ -20,13 +20,14 @@ from strongroom.cluster.control.requests import REQUEST_TTL
 from strongroom.cluster.control.rules.rollouts import KEPT_ROLLOUTS, outdated
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api.enrolment import EnrolRequest
+from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import (
     Kind,
     NodeState,
-    OperatorRole,
     RequestRecord,
     RolloutKind,
     RolloutRecord,
@@ -49,9 +50,11 @@ async def test_nothing_is_swept_before_its_time(lab: ControlLab) -> None:
 
 async def test_replies_to_joins_are_forgotten_and_their_makers_stay(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
-    answer = await lab.operators.add(lab.context(), "eve", OperatorRole.AUDITOR, {})
+    answer = await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="auditor"))
     token = JoinToken.parse(str(answer.body["token"]))
-    await lab.operators.enrol(token, csr.make_csr(csr.new_key()), "127.0.0.1")
+    await lab.operators.enrol(
+        "127.0.0.1", EnrolRequest(token=token.format(), csr=csr.make_csr(csr.new_key()))
+    )
     lab.clock.advance(timedelta(hours=1, seconds=1))
     await lab.settle(lab.duty(), rounds=1)
     node, operator = lab.view.nodes.get(node_id), lab.view.operators.get("eve")
@@ -88,7 +91,7 @@ async def test_a_sweep_fits_one_write_and_the_next_goes_on(lab: ControlLab) -> N
 
 
 async def test_repeated_join_is_served_until_the_sweep(lab: ControlLab) -> None:
-    token = await lab.token(TokenRole.WORKER, ttl=timedelta(minutes=1))
+    token = await lab.token(TokenRole.WORKER, ttl_s=60)
     request = csr.make_csr(csr.new_key())
     first = await lab.enrolment.join_node(token, request, "n1", "127.0.0.1")
     lab.clock.advance(timedelta(minutes=30))

@@ -10,6 +10,7 @@ from strongroom.cluster.control.operations import audit as module
 from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.engine.interface import Delete, Put
+from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, TooManyRequests
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.audit_trim import AuditTrim
@@ -85,7 +86,7 @@ async def test_filters(lab: ControlLab, audit: AuditQuery) -> None:
     lab.clock.advance(100.0)
     start = lab.clock.now_s()
     context = lab.context()
-    await lab.secrets.set_labels(context, "db", {"a": "b"}, ())
+    await lab.secrets.set_labels(context, "db", LabelChange(add={"a": "b"}))
     with pytest.raises(PermissionDenied):
         lab.exposure.of_node(DEPLOYER, "n1")
     await lab.refusals.flush(lab.store)
@@ -189,7 +190,7 @@ async def test_verification_finds_what_was_tampered_with(
     assert secret is not None
     key = stores.key(Kind.SECRET, secret.record.id)
     old = await stores.entry(key)
-    await lab.secrets.set_labels(lab.context(), "db", {"a": "b"}, ())
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"a": "b"}))
     for number in range(4):
         await lab.store.commit(Write((), (_entry("x", str(number)),)))
     assert (await audit.verify(AUDITOR))["whole"]

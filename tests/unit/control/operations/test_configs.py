@@ -13,6 +13,8 @@ from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.control.operations.contents import MAX_VALUE_BYTES
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.features.events.operations import EventFilter, Events
+from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.secrets import Prune, Rollback
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -90,7 +92,9 @@ async def test_limits_are_those_of_secrets(lab: ControlLab) -> None:
 async def test_labels_change_and_show_in_the_index(lab: ControlLab) -> None:
     await create(lab, "plain", team="red")
     before = lab.configs.inspect(ADMIN, "plain")
-    await lab.configs.set_labels(lab.context(), "plain", {"tier": "web"}, ["team"])
+    await lab.configs.set_labels(
+        lab.context(), "plain", LabelChange(add={"tier": "web"}, remove=["team"])
+    )
     after = lab.configs.inspect(ADMIN, "plain")
     assert after["labels"] == {"tier": "web"}
     assert int(str(after["index"])) > int(str(before["index"]))
@@ -139,7 +143,7 @@ async def test_no_route_of_configs_reads_a_secret(lab: ControlLab) -> None:
         with pytest.raises(ConfigNotFound):
             await lab.configs.remove(lab.context(), name)
         with pytest.raises(ConfigNotFound):
-            await lab.configs.set_labels(lab.context(), name, {"a": "b"}, [])
+            await lab.configs.set_labels(lab.context(), name, LabelChange(add={"a": "b"}))
     assert lab.configs.list(ADMIN).entries == []
     await create(lab, "db", CONTENT)
     # The control: it is the config of that name, and it is read.
@@ -154,10 +158,10 @@ async def test_no_command_of_secrets_finds_a_config(lab: ControlLab) -> None:
     await create(lab, "plain")
     attempts: list[Callable[[], Awaitable[object]]] = [
         lambda: lab.secrets.rotate(lab.context(), "plain", SecretBytes(b"x")),
-        lambda: lab.secrets.set_labels(lab.context(), "plain", {"a": "b"}, []),
+        lambda: lab.secrets.set_labels(lab.context(), "plain", LabelChange(add={"a": "b"})),
         lambda: lab.secrets.remove(lab.context(), "plain"),
-        lambda: lab.versions.rollback(lab.context(), "plain"),
-        lambda: lab.versions.prune(lab.context(), "plain", 0),
+        lambda: lab.versions.rollback(lab.context(), "plain", Rollback()),
+        lambda: lab.versions.prune(lab.context(), "plain", Prune(keep=0)),
     ]
     for attempt in attempts:
         with pytest.raises(SecretNotFound):
@@ -204,7 +208,7 @@ async def test_reading_is_for_admins_and_for_deployers_within_their_labels(
         await lab.configs.read(AUDITOR, "mine")
     assert [one["name"] for one in lab.configs.list(DEPLOYER).entries] == ["mine"]
     with pytest.raises(PermissionDenied):
-        await lab.configs.set_labels(lab.context(DEPLOYER), "mine", {}, ["team"])
+        await lab.configs.set_labels(lab.context(DEPLOYER), "mine", LabelChange(remove=["team"]))
     theirs = (ReferenceDraft(source="theirs", config=True),)
     draft = drafted("web", references=theirs, labels={"team": "red"})
     with pytest.raises(InvalidReference):

@@ -10,6 +10,9 @@ from strongroom.cluster.control.policy import Role
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.trust_bundle import TrustBundle
+from strongroom.cluster.protocol.api.enrolment import EnrolRequest
+from strongroom.cluster.protocol.api.operators import OperatorDraft, SigningRequest
+from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -23,7 +26,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import NodeId, is_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import OperatorRole, TokenRole
+from strongroom.cluster.store.records import TokenRole
 from tests.unit.control.lab import ADMIN, AUDITOR, ControlLab, operator
 
 HERE = "127.0.0.1"
@@ -98,7 +101,7 @@ async def test_every_fault_of_a_token_reads_the_same(lab: ControlLab) -> None:
     good = await lab.token()
     wrong_secret = JoinToken(good.root_digest, good.token_id, SecretBytes(bytes(32)))
     wrong_root = JoinToken("00" * 32, good.token_id, good.secret)
-    expired = await lab.token(ttl=timedelta(seconds=1))
+    expired = await lab.token(ttl_s=1)
     elsewhere = await lab.token(networks=["10.0.0.0/8"])
     named = await lab.token(name="other")
     manager = await lab.token(TokenRole.MANAGER)
@@ -146,11 +149,11 @@ async def test_taken_node_name_is_told_and_the_token_not_spent(lab: ControlLab) 
 
 async def test_token_text_is_shown_once(lab: ControlLab) -> None:
     context = lab.context()
-    first = await lab.tokens.create(context, TokenRole.WORKER, timedelta(hours=1))
-    again = await lab.tokens.create(context, TokenRole.WORKER, timedelta(hours=1))
+    first = await lab.tokens.create(context, TokenDraft(role="worker", ttl_s=3600))
+    again = await lab.tokens.create(context, TokenDraft(role="worker", ttl_s=3600))
     secret = str(first.body["token"]).rpartition("-")[2]
     assert again.body == {**first.body, "token": None}
-    assert secret not in repr(lab.tokens.list(AUDITOR))
+    assert secret not in repr(lab.tokens.list(AUDITOR)["tokens"])
     assert all(secret.encode() not in r.record.answer for r in lab.view.requests.values())
 
 
@@ -162,7 +165,9 @@ async def test_token_limits_hold(lab: ControlLab) -> None:
         (TokenRole.WORKER, timedelta(0), 1),
     ):
         with pytest.raises(InvalidRequest):
-            await lab.tokens.create(lab.context(), role, ttl, uses=uses)
+            await lab.tokens.create(
+                lab.context(), TokenDraft(role=role.value, ttl_s=ttl.total_seconds(), uses=uses)
+            )
 
 
 @pytest.mark.threat("T-12")
@@ -221,10 +226,12 @@ async def test_late_renewal_at_a_slow_manager_keeps_the_certificate_that_arrived
 async def test_operator_whose_renewals_were_lost_keeps_their_certificate(lab: ControlLab) -> None:
     async def renew(serial):
         principal = lab.principal(Kind.OPERATOR, "eve", serial)
-        reply = await lab.operators.renew(principal, csr.make_csr(csr.new_key()))
+        reply = await lab.operators.renew(
+            principal, SigningRequest(csr=csr.make_csr(csr.new_key()))
+        )
         return _serial(reply["certificate_chain"])
 
-    await lab.operators.add(lab.context(), "eve", OperatorRole.ADMIN, {})
+    await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="admin"))
     first = await lab.operators.renew_as_root("eve", csr.make_csr(csr.new_key()))
     in_use = _serial(first["certificate_chain"])
     for _ in range(4):
@@ -361,22 +368,26 @@ async def test_evicted_node_does_not_come_back(lab: ControlLab) -> None:
 
 @pytest.mark.threat("T-27")
 async def test_operator_enrols_once_and_renews(lab: ControlLab) -> None:
-    answer = await lab.operators.add(lab.context(), "eve", OperatorRole.DEPLOYER, {"team": "red"})
+    answer = await lab.operators.add(
+        lab.context(), OperatorDraft(name="eve", role="deployer", labels={"team": "red"})
+    )
     token = JoinToken.parse(str(answer.body["token"]))
     request = csr.make_csr(csr.new_key())
-    reply = await lab.operators.enrol(token, request, HERE)
-    assert await lab.operators.enrol(token, request, HERE) == reply
+    reply = await lab.operators.enrol(HERE, EnrolRequest(token=token.format(), csr=request))
+    assert await lab.operators.enrol(HERE, EnrolRequest(token=token.format(), csr=request)) == reply
     with pytest.raises(TokenRefused):
-        await lab.operators.enrol(token, csr.make_csr(csr.new_key()), HERE)
+        await lab.operators.enrol(
+            HERE, EnrolRequest(token=token.format(), csr=csr.make_csr(csr.new_key()))
+        )
     principal = lab.principal(Kind.OPERATOR, "eve", _serial(reply["certificate_chain"]))
     assert (principal.role, principal.labels) == (Role.DEPLOYER, {"team": "red"})
-    renewed = await lab.operators.renew(principal, csr.make_csr(csr.new_key()))
+    renewed = await lab.operators.renew(principal, SigningRequest(csr=csr.make_csr(csr.new_key())))
     lab.principal(Kind.OPERATOR, "eve", _serial(renewed["certificate_chain"]))
     await lab.operators.renew_as_root("eve", csr.make_csr(csr.new_key()))
     await lab.operators.remove(lab.context(), "eve")
     with pytest.raises(Unauthenticated):
         lab.principal(Kind.OPERATOR, "eve", _serial(renewed["certificate_chain"]))
-    await lab.operators.add(lab.context(), "eve", OperatorRole.ADMIN, {})
+    await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="admin"))
     with pytest.raises(Unauthenticated):
         lab.principal(Kind.OPERATOR, "eve", _serial(renewed["certificate_chain"]))
 
@@ -391,28 +402,28 @@ async def test_removal_names_the_tokens_that_an_operator_leaves(lab: ControlLab)
 
 @pytest.mark.threat("T-27")
 async def test_token_of_a_removed_operator_is_worth_nothing(lab: ControlLab) -> None:
-    answer = await lab.operators.add(lab.context(), "eve", OperatorRole.AUDITOR, {})
+    answer = await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="auditor"))
     await lab.operators.remove(lab.context(), "eve")
-    await lab.operators.add(lab.context(), "eve", OperatorRole.ADMIN, {})
+    await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="admin"))
     with pytest.raises(TokenRefused):
         await lab.operators.enrol(
-            JoinToken.parse(str(answer.body["token"])), csr.make_csr(csr.new_key()), HERE
+            HERE, EnrolRequest(token=str(answer.body["token"]), csr=csr.make_csr(csr.new_key()))
         )
 
 
 async def test_deployer_without_scope_is_refused(lab: ControlLab) -> None:
     with pytest.raises(InvalidRequest):
-        await lab.operators.add(lab.context(), "eve", OperatorRole.DEPLOYER, {})
+        await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="deployer"))
 
 
 async def test_only_admins_make_tokens_and_operators(lab: ControlLab) -> None:
     for principal in (AUDITOR, operator("dan", Role.DEPLOYER, team="red")):
         context = lab.context(principal)
         with pytest.raises(PermissionDenied):
-            await lab.tokens.create(context, TokenRole.WORKER, timedelta(hours=1))
+            await lab.tokens.create(context, TokenDraft(role="worker", ttl_s=3600))
         with pytest.raises(PermissionDenied):
-            await lab.operators.add(context, "eve", OperatorRole.ADMIN, {})
-    await lab.tokens.create(lab.context(ADMIN), TokenRole.WORKER, timedelta(hours=1))
+            await lab.operators.add(context, OperatorDraft(name="eve", role="admin"))
+    await lab.tokens.create(lab.context(ADMIN), TokenDraft(role="worker", ttl_s=3600))
 
 
 @pytest.mark.threat("T-12")

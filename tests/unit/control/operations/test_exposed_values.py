@@ -10,6 +10,9 @@ import pytest
 
 from strongroom.cluster.control.operations import exposed_values
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.protocol.api.exposure import Eviction
+from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.secrets import Prune, Rollback
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
@@ -48,7 +51,7 @@ async def lab(stores: StoreLab) -> DispatchLab:
 
 
 async def evict(lab: DispatchLab, *, rotate: bool = True) -> dict[str, Any]:
-    return (await lab.evictions.evict(lab.context(), NODE, rotate=rotate)).body
+    return (await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=rotate))).body
 
 
 async def rotate(lab: DispatchLab, value: bytes, by: Principal = ADMIN) -> dict[str, Any]:
@@ -62,7 +65,7 @@ async def create(lab: DispatchLab, name: str, value: bytes, by: Principal) -> di
 
 async def prune(lab: DispatchLab, keep: int = 0) -> object:
     """Retire what is not primary, and return the destroyed versions."""
-    return (await lab.versions.prune(lab.context(), "db", keep)).body["destroyed"]
+    return (await lab.versions.prune(lab.context(), "db", Prune(keep=keep))).body["destroyed"]
 
 
 def mark(lab: DispatchLab, name: str = "db") -> object:
@@ -132,7 +135,7 @@ async def test_an_equal_version_that_the_node_never_got_is_marked_too(lab: Dispa
     assert (mark(lab), in_use(lab)) == ("", (1, ["db"]))
     assert (await evict(lab))["must_rotate"] == 1
     await rotate(lab, b"fresh")
-    answer = await lab.versions.rollback(lab.context(), "db", 2)
+    answer = await lab.versions.rollback(lab.context(), "db", Rollback(version=2))
     assert (answer.body["exposed_by"], mark(lab)) == (NODE, MARK)
 
 
@@ -172,7 +175,7 @@ async def test_a_deployer_compares_with_their_own_secrets_unless_a_hook_sets_the
     lab: DispatchLab,
 ) -> None:
     await evict(lab)
-    await lab.secrets.set_labels(lab.context(), "db", {"team": "red"}, ())
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "red"}))
     assert (await create(lab, "copy", STOLEN, DEPLOYER))["exposed_by"] == NODE
     await lab.secrets.remove(lab.context(), "copy")
     (stored,) = lab.view.secrets.values()

@@ -6,8 +6,7 @@ import pytest
 
 from strongroom.cluster.control.duties.sweep import KEPT_S
 from strongroom.cluster.control.operations import exposure
-from strongroom.cluster.control.operations.exposure import ROWS, NodePage
-from strongroom.cluster.control.pages import Paging
+from strongroom.cluster.control.operations.exposure import ROWS
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.receipts import held_versions, must_rotate
 from strongroom.cluster.dispatcher.assignments import assignments_of
@@ -98,18 +97,18 @@ async def test_matrix_has_a_page_of_secrets_and_of_nodes(
     monkeypatch.setattr(exposure, "NODES", 1)
     await deliver(lab, await lab.running("db", "key"))
     await deliver(lab, await lab.running("mail", service="web"))
-    whole = lab.exposure.matrix(AUDITOR, Paging(10))
+    whole = lab.exposure.matrix(AUDITOR, limit=10)
     assert (whole["nodes"], whole["nodes_found"]) == (["node-of-red"], 2)
     assert (whole["next"], whole["nodes_next"]) == (None, "node-of-red")
-    second = lab.exposure.matrix(AUDITOR, Paging(10), nodes_after="node-of-red")
+    second = lab.exposure.matrix(AUDITOR, limit=10, nodes_after="node-of-red")
     assert (second["nodes"], second["nodes_next"]) == (["node-of-web"], None)
-    first = lab.exposure.matrix(AUDITOR, Paging(1))
+    first = lab.exposure.matrix(AUDITOR, limit=1)
     assert (first["next"], len(matrix_rows(first))) == ("db", 1)
-    searched = lab.exposure.matrix(AUDITOR, Paging(10), node="web")
+    searched = lab.exposure.matrix(AUDITOR, limit=10, node="web")
     assert searched["nodes"] == ["node-of-web"]
     held = {str(one["name"]): [row["node"] for row in rows(one)] for one in matrix_rows(searched)}
     assert held == {"db": [], "key": [], "mail": ["node-of-web"]}
-    (key,) = matrix_rows(lab.exposure.matrix(AUDITOR, Paging(10), prefix="k"))
+    (key,) = matrix_rows(lab.exposure.matrix(AUDITOR, limit=10, prefix="k"))
     assert (key["name"], key["must_rotate"]) == ("key", "")
 
 
@@ -121,21 +120,21 @@ async def test_where_has_a_page_of_nodes(lab: DispatchLab) -> None:
     await deliver(lab, node_id)
 
     def page(**asked: str) -> tuple[list[object], object, object]:
-        answer = lab.exposure.where(AUDITOR, "db", page=NodePage(1, **asked))
+        answer = lab.exposure.where(AUDITOR, "db", nodes=1, **asked)
         assert answer["versions"] == lab.exposure.where(AUDITOR, "db")["versions"]
         names = [row["node"] for row in rows(answer)]
         return names, answer["nodes_found"], answer["nodes_next"]
 
     assert page() == (["node-of-red"], 2, "node-of-red")
-    assert page(after="node-of-red") == (["node-of-web"], 2, None)
-    assert page(part="web") == (["node-of-web"], 1, None)
+    assert page(nodes_after="node-of-red") == (["node-of-web"], 2, None)
+    assert page(node="web") == (["node-of-web"], 1, None)
 
 
 async def test_matrix_shows_deployers_what_they_reach(lab: DispatchLab) -> None:
     await deliver(lab, await lab.running("db"))
     stranger = operator("eve", Role.DEPLOYER, team="blue")
-    assert lab.exposure.matrix(stranger, Paging(10))["secrets"] == []
-    assert lab.exposure.matrix(stranger, Paging(10))["nodes"] == []
+    assert lab.exposure.matrix(stranger, limit=10)["secrets"] == []
+    assert lab.exposure.matrix(stranger, limit=10)["nodes"] == []
 
 
 def matrix_rows(answer: dict[str, object]) -> list[dict[str, object]]:

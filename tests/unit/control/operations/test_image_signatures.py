@@ -5,11 +5,17 @@ import pytest
 from strongroom.cluster.control.operations.image_signatures import (
     MAX_TEAM_DIGESTS,
     MAX_WITHDRAWN,
-    Selection,
 )
 from strongroom.cluster.control.operations.signing_keys import MAX_KEYS
-from strongroom.cluster.control.operations.signing_policies import PolicyChange
-from strongroom.cluster.control.operations.teams import TeamChange
+from strongroom.cluster.protocol.api.signing import (
+    ImageCheck,
+    SignatureDraft,
+    SignatureSelection,
+    SigningKeyDraft,
+    SigningPolicyUpdate,
+    Withdrawal,
+)
+from strongroom.cluster.protocol.api.teams import TeamUpdate
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -20,7 +26,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
 )
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import ImageSignatureRecord, Level
+from strongroom.cluster.store.records import ImageSignatureRecord
 from strongroom.cluster.store.steps import Create, Write
 from tests.support.signing import SshSigner, digest
 from tests.support.stores import sqlite_lab
@@ -48,7 +54,7 @@ async def test_each_team_signs_any_digest_of_the_image(signing):
 async def test_signature_counts_for_the_teams_at_its_acceptance(signing):
     await signing.require("service", "db", "release", "security")
     await signing.sign("rita", OLD)
-    await signing.change_team("security", rita=Level.VIEW)
+    await signing.change_team("security", rita="view")
     assert signing.missing(OLD) == ["security"]
     assert (await signing.sign("rita", OLD))["teams"] == ["release", "security"]
     assert signing.missing(OLD) == []
@@ -58,14 +64,10 @@ async def test_person_of_a_sign_on_group_signs_and_leaves(lab, signing):
     await signing.add_signer("pat", groups=("builders",))
     with pytest.raises(PermissionDenied, match="you are in none"):
         await signing.sign("pat", OLD)
-    await signing.teams.update(
-        lab.context(), "release", TeamChange(groups={"builders": Level.VIEW})
-    )
+    await signing.teams.update(lab.context(), "release", TeamUpdate(groups={"builders": "view"}))
     assert (await signing.sign("pat", OLD))["teams"] == ["release"]
     assert signing.findings() == []
-    await signing.teams.update(
-        lab.context(), "release", TeamChange(groups={"builders": Level.NONE})
-    )
+    await signing.teams.update(lab.context(), "release", TeamUpdate(groups={"builders": "none"}))
     (finding,) = signing.findings()
     assert finding.startswith("signer pat has left team release")
     assert signing.findings(signing.who("rita")) == [finding]
@@ -83,7 +85,7 @@ async def test_malformed_and_foreign_signatures_are_refused_and_audited(lab, sig
         ("sam", ritas, ForeignSignature),
     ):
         with pytest.raises(refusal):
-            await signing.signatures.add(signing.context(name), document)
+            await signing.signatures.add(signing.context(name), SignatureDraft(document=document))
         (entry,) = lab.refusals.take()
         assert (entry.caller, entry.action) == (signing.who(name).name, "image.sign")
         assert (entry.allowed, entry.detail.partition(":")[0]) == (False, refusal.code)
@@ -94,14 +96,16 @@ async def test_damaged_files_do_not_hide_a_foreign_signature_in_the_audit(lab, s
     ritas = signing.signers["rita"].sign(OLD)
     for document in ("no signature", signing.signers["sam"].sign(OLD), ritas.replace(OLD, NEW)):
         with pytest.raises((MalformedSignature, ForeignSignature)):
-            await signing.signatures.add(signing.context("rita"), document)
+            await signing.signatures.add(signing.context("rita"), SignatureDraft(document=document))
     counts = [(entry.detail.partition(":")[0], entry.count) for entry in lab.refusals.take()]
     assert counts == [("malformed_signature", 2), ("foreign_signature", 1)]
 
 
 async def test_admin_is_told_to_add_a_signer_and_not_a_key(lab, signing):
     with pytest.raises(ForeignSignature, match="admins are in none"):
-        await signing.signatures.add(lab.context(), signing.signers["rita"].sign(OLD))
+        await signing.signatures.add(
+            lab.context(), SignatureDraft(document=signing.signers["rita"].sign(OLD))
+        )
     (entry,) = lab.refusals.take()
     assert entry.detail.startswith("foreign_signature")
 
@@ -109,27 +113,29 @@ async def test_admin_is_told_to_add_a_signer_and_not_a_key(lab, signing):
 @pytest.mark.threat("T-120")
 async def test_only_its_signer_brings_a_withdrawn_signature_back(lab, signing):
     await signing.require("service", "db", "release")
-    await signing.change_team("release", sam=Level.VIEW)
+    await signing.change_team("release", sam="view")
     rita = signing.signers["rita"]
     signature = await signing.sign("rita", OLD, NEW)
     with pytest.raises(PermissionDenied):
-        await signing.signatures.withdraw(signing.context("sam"), [signature["id"]])
-    await signing.signatures.withdraw(signing.context("rita"), [signature["id"]])
+        await signing.signatures.withdraw(signing.context("sam"), Withdrawal(ids=[signature["id"]]))
+    await signing.signatures.withdraw(signing.context("rita"), Withdrawal(ids=[signature["id"]]))
     assert signing.missing(NEW) == ["release"]
-    (key,) = signing.keys.list(signing.who("rita"))
+    (key,) = signing.keys.list(signing.who("rita"))["keys"]
     with pytest.raises(PermissionDenied):
         await signing.keys.remove(signing.context("sam"), key["id"])
     await signing.keys.remove(signing.context("rita"), key["id"])
     with pytest.raises(AlreadyExists):
-        await signing.keys.add(signing.context("sam"), rita.public_key)
+        await signing.keys.add(signing.context("sam"), SigningKeyDraft(public_key=rita.public_key))
     for name in ("sam", "rita"):
         with pytest.raises(ForeignSignature):
-            await signing.signatures.add(signing.context(name), rita.sign(OLD, NEW))
-    await signing.keys.add(signing.context("rita"), rita.public_key)
+            await signing.signatures.add(
+                signing.context(name), SignatureDraft(document=rita.sign(OLD, NEW))
+            )
+    await signing.keys.add(signing.context("rita"), SigningKeyDraft(public_key=rita.public_key))
     assert (await signing.sign("rita", OLD, NEW))["withdrawn_at"] is None
     assert signing.missing(NEW) == []
     await lab.operators.remove(lab.context(), "rita")
-    assert [key["operator"] for key in signing.keys.list(ADMIN)] == ["sam"]
+    assert [key["operator"] for key in signing.keys.list(ADMIN)["keys"]] == ["sam"]
 
 
 @pytest.mark.threat("T-121")
@@ -139,14 +145,14 @@ async def test_deployer_gets_around_no_policy(lab, signing):
     await signing.require("secret", "password", "security")
     with pytest.raises(PermissionDenied):
         await signing.policies.update(
-            lab.context(DEPLOYER), PolicyChange("service", "db", remove=("release",))
+            lab.context(DEPLOYER), "service", "db", SigningPolicyUpdate(remove=("release",))
         )
     await lab.services.rollback(lab.context(DEPLOYER), "db")
     await lab.services.update(lab.context(DEPLOYER), "db", drafted("db", "password", labels=RED))
     assert signing.missing(OLD) == ["release", "security"]
     await lab.services.remove(lab.context(DEPLOYER), "db", keep_name=False)
     await lab.secrets.remove(lab.context(DEPLOYER), "password")
-    assert [one["exists"] for one in signing.policies.list(ADMIN)] == [False, False]
+    assert [one["exists"] for one in signing.policies.list(ADMIN)["policies"]] == [False, False]
     await lab.secret("Password", **RED)
     await lab.service("db", "Password", labels=RED)
     assert lab.services.inspect(DEPLOYER, "db")["signed_by"] == ["release", "security"]
@@ -155,26 +161,34 @@ async def test_deployer_gets_around_no_policy(lab, signing):
 
 @pytest.mark.threat("T-123")
 async def test_second_team_learns_no_names(signing):
-    await signing.change_team("security", rita=Level.VIEW)
+    await signing.change_team("security", rita="view")
     await signing.sign("rita", f"shop/db@{OLD}")
     await signing.sign("sam", f"payroll@{NEW}")
     await signing.require("service", "db", "release")
     await signing.require("service", "payroll", "security")
     await signing.add_signer("bob")
     bob = signing.who("bob")
-    assert signing.signatures.list(bob, Selection((OLD,))) == signing.policies.list(bob) == []
-    assert signing.signatures.check(bob, (OLD,), "")["teams"] == signing.findings(bob) == []
-    assert [key["operator"] for key in signing.keys.list(bob)] == ["bob"]
+    assert (
+        signing.signatures.list(bob, digest=(OLD,))["signatures"]
+        == signing.policies.list(bob)["policies"]
+        == []
+    )
+    assert (
+        signing.signatures.check(bob, ImageCheck(digests=(OLD,)))["teams"]
+        == signing.findings(bob)
+        == []
+    )
+    assert [key["operator"] for key in signing.keys.list(bob)["keys"]] == ["bob"]
     for service in ("db", "absent"):
         with pytest.raises(PermissionDenied):
-            signing.signatures.check(bob, (OLD,), service)
+            signing.signatures.check(bob, ImageCheck(digests=(OLD,), service=service))
     with pytest.raises(NotFound):
-        signing.signatures.preview(bob, Selection((OLD,)))
+        signing.signatures.preview(bob, SignatureSelection(digests=(OLD,)))
     # A team that signs for the deployer's service is found only by a digest.
-    assert signing.signatures.list(DEPLOYER, Selection()) == []
-    (found,) = signing.signatures.list(DEPLOYER, Selection((OLD, NEW)))
+    assert signing.signatures.list(DEPLOYER)["signatures"] == []
+    (found,) = signing.signatures.list(DEPLOYER, digest=(OLD, NEW))["signatures"]
     assert (found["names"], found["teams"]) == (["shop/db"], ["release"])
-    assert [one["name"] for one in signing.policies.list(DEPLOYER)] == ["db"]
+    assert [one["name"] for one in signing.policies.list(DEPLOYER)["policies"]] == ["db"]
 
 
 async def test_status_names_policies_that_admit_nothing(lab, signing):
@@ -188,31 +202,34 @@ async def test_status_names_policies_that_admit_nothing(lab, signing):
     left, removed = signing.findings()
     assert "rita has left" in left
     assert "team release, which was removed" in removed
-    await signing.create_team("release", rita=Level.VIEW)
+    await signing.create_team("release", rita="view")
     assert (signing.findings(), signing.missing(OLD)) == ([], [])
 
 
 @pytest.mark.parametrize(
-    ("change", "refusal"),
+    ("kind", "name", "add", "remove", "refusal"),
     [
-        (PolicyChange("config", "db", ("release",)), InvalidRequest),
-        (PolicyChange("service", "No Name", ("release",)), InvalidRequest),
-        (PolicyChange("service", "db", ("release",), ("release",)), InvalidRequest),
-        (PolicyChange("service", "db", tuple("abcdefghi")), InvalidRequest),
-        (PolicyChange("service", "db", ("misspelt",)), NotFound),
+        ("config", "db", ["release"], [], InvalidRequest),
+        ("service", "No Name", ["release"], [], InvalidRequest),
+        ("service", "db", ["release"], ["release"], InvalidRequest),
+        ("service", "db", list("abcdefghi"), [], InvalidRequest),
+        ("service", "db", ["misspelt"], [], NotFound),
     ],
 )
-async def test_wrong_policy_is_refused(lab, change, refusal, tmp_path):
+async def test_wrong_policy_is_refused(lab, tmp_path, *, kind, name, add, remove, refusal):
     with pytest.raises(refusal):
-        await SigningLab(lab, tmp_path).policies.update(lab.context(), change)
+        await SigningLab(lab, tmp_path).require(kind, name, *add, remove=remove)
 
 
 async def test_keys_and_signatures_are_limited(lab, signing, tmp_path):
     for number in range(MAX_KEYS - 1):
         key = SshSigner(tmp_path / f"key-{number}").public_key
-        await signing.keys.add(signing.context("rita"), key)
+        await signing.keys.add(signing.context("rita"), SigningKeyDraft(public_key=key))
     with pytest.raises(Conflict, match="signing-key rm"):
-        await signing.keys.add(signing.context("rita"), SshSigner(tmp_path / "more").public_key)
+        await signing.keys.add(
+            signing.context("rita"),
+            SigningKeyDraft(public_key=SshSigner(tmp_path / "more").public_key),
+        )
 
     def stored(name, digests, withdrawn_at=None):
         record = ImageSignatureRecord(

@@ -9,6 +9,7 @@ import pytest
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.protocol.api.keys import UnlockKeyDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -42,10 +43,11 @@ def names(keys: UnlockKeys) -> list[object]:
 
 async def test_keys_are_added_replaced_and_removed(founded: Founded) -> None:
     keys = UnlockKeys(founded.cases.requests)
-    one, two = (UnlockKey.generate(founded.entropy).half for _ in range(2))
+    first, second = (UnlockKey.generate(founded.entropy) for _ in range(2))
+    one, two = first.for_cluster(), second.for_cluster()
     assert names(keys) == ["first"]
     answer = await keys.add(asked(founded), "bob", one)
-    assert (answer.status, answer.body["id"]) == (201, one.id)
+    assert (answer.status, answer.body["id"]) == (201, first.half.id)
     with pytest.raises(AlreadyExists, match="key unlock rotate bob"):
         await keys.add(asked(founded), "bob", two)
     with pytest.raises(AlreadyExists, match="this unlock key already"):
@@ -53,7 +55,8 @@ async def test_keys_are_added_replaced_and_removed(founded: Founded) -> None:
     assert keys.verify(ADA, one)["valid"] is True
     await keys.rotate(asked(founded), "bob", two)
     assert keys.verify(ADA, one)["valid"] is False
-    assert keys.verify(ADA, two) == {"id": two.id, "name": "bob", "valid": True, "opens": []}
+    verdict = keys.verify(ADA, two)
+    assert verdict == {"id": second.half.id, "name": "bob", "valid": True, "opens": []}
     await keys.remove(asked(founded), "first")
     assert names(keys) == ["bob"]
     with pytest.raises(Conflict, match="the last unlock key"):
@@ -82,18 +85,18 @@ async def test_removed_key_is_listed_while_it_opens_a_manager(founded: Founded) 
         unlock_keys={first: "first"},
     )
     await founded.store.commit(Write((Create(away),)))
-    await keys.add(asked(founded), "bob", UnlockKey.generate(founded.entropy).half)
+    await keys.add(asked(founded), "bob", UnlockKey.generate(founded.entropy).for_cluster())
     await keys.remove(asked(founded), "first")
     found = keys.list(ADA)
     rows = {row["name"]: row for row in found["unlock_keys"]}  # type: ignore[index, union-attr]
     assert (rows["first"]["opens"], rows["first"]["removed"]) == (["m3"], True)  # type: ignore[index, call-overload]
     assert found["waiting"] == ["m1", "m3"]
-    assert keys.verify(ADA, founded.unlock_key.half)["opens"] == ["m3"]
+    assert keys.verify(ADA, founded.unlock_key.for_cluster())["opens"] == ["m3"]
 
 
 async def test_only_admins_change_keys(founded: Founded) -> None:
     keys = UnlockKeys(founded.cases.requests)
-    half = UnlockKey.generate(founded.entropy).half
+    half = UnlockKey.generate(founded.entropy).for_cluster()
     for role in (Role.DEPLOYER, Role.AUDITOR, Role.BACKUP, Role.LOCAL_ROOT):
         other = operator("eve", role)
         for change in (
@@ -109,18 +112,18 @@ async def test_only_admins_change_keys(founded: Founded) -> None:
 
 async def test_what_cannot_be_a_key_is_refused(founded: Founded) -> None:
     keys = UnlockKeys(founded.cases.requests)
-    good = UnlockKey.generate(founded.entropy).half
+    good = UnlockKey.generate(founded.entropy).for_cluster()
     with pytest.raises(InvalidName):
         await keys.add(asked(founded), "../bob", good)
     for half in (
-        UnlockKeyHalf(bytes(32), good.verifier),
-        UnlockKeyHalf(b"short", good.verifier),
-        UnlockKeyHalf(good.public_key, b"short"),
+        UnlockKeyDraft(public_key=bytes(32), verifier=good.verifier),
+        UnlockKeyDraft(public_key=b"short", verifier=good.verifier),
+        UnlockKeyDraft(public_key=good.public_key, verifier=b"short"),
     ):
         with pytest.raises(InvalidRequest):
             await keys.rotate(asked(founded), "first", half)
     for number in range(MOST_KEYS - 1):
-        half = UnlockKey.generate(founded.entropy).half
+        half = UnlockKey.generate(founded.entropy).for_cluster()
         await keys.add(asked(founded), f"key-{number}", half)
     with pytest.raises(Conflict, match="at most"):
         await keys.add(asked(founded), "one-more", good)
@@ -131,6 +134,6 @@ async def test_no_change_before_the_present_key_is_recorded(founded: Founded) ->
     stored = founded.store.view.cluster.rows[CLUSTER_ID]
     empty = msgspec.structs.replace(stored.record, unlock_keys=())
     await founded.store.commit(Write((Replace(stored, empty),)))
-    half = UnlockKey.generate(founded.entropy).half
+    half = UnlockKey.generate(founded.entropy).for_cluster()
     with pytest.raises(Unavailable):
         await UnlockKeys(founded.cases.requests).add(asked(founded), "bob", half)

@@ -8,6 +8,9 @@ import pytest
 from strongroom.cluster.control.operations import operators
 from strongroom.cluster.control.operations.leftovers import Leftovers
 from strongroom.cluster.control.policy import Role
+from strongroom.cluster.protocol.api.operators import OperatorDraft
+from strongroom.cluster.protocol.api.rights import LeftoverChoice
+from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import OperatorRecord, OperatorRole, TokenRole
@@ -19,7 +22,7 @@ BOB = operator("bob", Role.ADMIN)
 
 async def add_admin(lab, name, by=ADMIN):
     lab.clock.advance(timedelta(seconds=1))
-    await lab.operators.add(lab.context(by), name, OperatorRole.ADMIN, {})
+    await lab.operators.add(lab.context(by), OperatorDraft(name=name, role="admin"))
     return operator(name, Role.ADMIN)
 
 
@@ -55,8 +58,8 @@ async def test_a_successor_is_told_to_accept_themselves(lab):
     with pytest.raises(PermissionDenied):
         listed(lab, DEPLOYER)
     with pytest.raises(NotFound, match="no leftover of bob"):
-        await accept(lab.context(carol), "bob", ["operator/ada"])
-    await accept(lab.context(carol), "bob", ["operator/carol"])
+        await accept(lab.context(carol), LeftoverChoice(operator="bob", ids=["operator/ada"]))
+    await accept(lab.context(carol), LeftoverChoice(operator="bob", ids=["operator/carol"]))
     assert listed(lab) == {}
 
 
@@ -88,19 +91,21 @@ async def test_a_store_of_format_2_lists_what_it_knows_and_names_the_rest(tmp_pa
         await add_admin(lab, "recent", BOB)
         now_s = lab.clock.now_s()
         await lab.write(OperatorRecord(id="unaudited", role=OperatorRole.ADMIN, created_at=now_s))
-        token = await lab.tokens.create(lab.context(BOB), TokenRole.WORKER, timedelta(days=1))
+        token = await lab.tokens.create(lab.context(BOB), TokenDraft(role="worker", ttl_s=86400))
         removed = await lab.operators.remove(lab.context(), "bob")
         assert removed.body["unknown_origin"] == ["unaudited"]
         assert "operator/earlier" in {one["id"] for one in removed.body["leftovers"]}
         assert set(listed(lab)) == {"operator/recent", f"token/{token.body['id']}"}
         with pytest.raises(ClusterError, match="upgrade finish"):
-            await Leftovers(lab.requests).accept(lab.context(), "bob", [])
+            await Leftovers(lab.requests).accept(
+                lab.context(), LeftoverChoice(operator="bob", ids=[])
+            )
 
 
 async def test_a_trust_token_is_listed_with_the_node_that_it_gives_away(lab):
     await lab.write(node("n1"))
     await lab.tokens.create(
-        lab.context(await add_admin(lab, "bob")), TokenRole.WORKER, timedelta(1)
+        lab.context(await add_admin(lab, "bob")), TokenDraft(role="worker", ttl_s=86400)
     )
     (token,) = (
         t.record for t in lab.view.join_tokens.values() if t.record.role is TokenRole.WORKER

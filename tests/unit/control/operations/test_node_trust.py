@@ -7,6 +7,9 @@ from strongroom.cluster.control.operations import node_trust
 from strongroom.cluster.control.operations.node_trust import NodeTrust
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api.enrolment import TrustRequest
+from strongroom.cluster.protocol.api.nodes import NodeChange
+from strongroom.cluster.protocol.api.tokens import TrustTokenDraft
 from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     NodeNotFound,
@@ -25,12 +28,17 @@ def trust_of(lab: ControlLab) -> NodeTrust:
 
 
 async def token_for(lab: ControlLab, name: str, *networks: str) -> JoinToken:
-    answer = await trust_of(lab).create_token(lab.context(), name, 3600.0, networks)
+    answer = await trust_of(lab).create_token(
+        lab.context(), name, TrustTokenDraft(ttl_s=3600.0, networks=networks)
+    )
     return JoinToken.parse(str(answer.body["token"]))
 
 
 async def spend(lab: ControlLab, token: JoinToken, node_id: str, key=None):
-    return await trust_of(lab).spend_token(token, make_csr(key or new_key()), node_id, "192.0.2.1")
+    return await trust_of(lab).spend_token(
+        "192.0.2.1",
+        TrustRequest(token=token.format(), csr=make_csr(key or new_key()), node_id=node_id),
+    )
 
 
 def serials_of(lab: ControlLab, node_id: str) -> tuple[str, ...]:
@@ -40,7 +48,7 @@ def serials_of(lab: ControlLab, node_id: str) -> tuple[str, ...]:
 @pytest.mark.threat("T-131")
 async def test_token_works_once_and_the_old_certificate_no_longer(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
-    await lab.nodes.update(lab.context(), "n1", add_labels={"rack": "a"})
+    await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"rack": "a"}))
     (old,), token, key = serials_of(lab, node_id), await token_for(lab, "n1"), new_key()
     reply = await spend(lab, token, node_id, key)
     assert await spend(lab, token, node_id, key) == reply, "the response may have been lost"
@@ -58,10 +66,12 @@ async def test_only_an_admin_creates_one_and_only_for_a_short_time(lab: ControlL
     await lab.join("n1")
     for principal in (DEPLOYER, AUDITOR, LOCAL_ROOT):
         with pytest.raises(PermissionDenied):
-            await trust_of(lab).create_token(lab.context(principal), "n1", 60.0)
+            await trust_of(lab).create_token(
+                lab.context(principal), "n1", TrustTokenDraft(ttl_s=60.0)
+            )
     for ttl_s in (0.0, 86_401.0, 1e300):
         with pytest.raises(InvalidRequest, match="24 hours"):
-            await trust_of(lab).create_token(lab.context(), "n1", ttl_s)
+            await trust_of(lab).create_token(lab.context(), "n1", TrustTokenDraft(ttl_s=ttl_s))
 
 
 @pytest.mark.threat("T-131")
@@ -69,7 +79,7 @@ async def test_token_is_for_its_node_and_for_nothing_else(lab: ControlLab) -> No
     key = new_key()
     first, second = await lab.join("n1", key=key), await lab.join("n2")
     token = await token_for(lab, "n1")
-    (listed,) = lab.tokens.list(ADMIN)
+    (listed,) = lab.tokens.list(ADMIN)["tokens"]
     assert (listed["role"], listed["name"]) == ("trust", "n1")
     with pytest.raises(InvalidRequest):  # so a manager of an earlier release lets nobody join
         check_name(lab.view.join_tokens.get(token.token_id).record.name)

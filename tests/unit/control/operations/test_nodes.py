@@ -2,9 +2,10 @@
 
 import pytest
 
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import InvalidRequest, NodeNotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, ServiceId, VersionNumber
-from strongroom.cluster.store.records import Availability, NodeState, ReceiptRecord, receipt_id
+from strongroom.cluster.store.records import NodeState, ReceiptRecord, receipt_id
 from strongroom.cluster.system import iso_time
 from tests.unit.control.lab import AUDITOR, DEPLOYER, MANAGER, ControlLab
 
@@ -15,24 +16,24 @@ async def test_node_shows_its_state_and_strength(lab: ControlLab) -> None:
     await lab.state(node_id, NodeState.READY, strength="weak", mounts="given")
     shown = lab.nodes.inspect(AUDITOR, node_id)
     assert (shown["name"], shown["state"], shown["strength"]) == ("n1", "ready", "weak")
-    assert [node["name"] for node in lab.nodes.list(AUDITOR).entries] == ["n1"]
-    assert lab.nodes.list(AUDITOR, part="1").entries != []
-    assert lab.nodes.list(AUDITOR, part="2").entries == []
+    assert [node["name"] for node in lab.nodes.list(AUDITOR)["nodes"]] == ["n1"]
+    assert lab.nodes.list(AUDITOR, name="1")["nodes"] != []
+    assert lab.nodes.list(AUDITOR, name="2")["nodes"] == []
 
 
 async def test_labels_and_availability_change(lab: ControlLab) -> None:
     await lab.join("n1")
     answer = await lab.nodes.update(
-        lab.context(), "n1", add_labels={"zone": "a", "x": "1"}, availability=Availability.DRAIN
+        lab.context(), "n1", NodeChange(add_labels={"zone": "a", "x": "1"}, availability="drain")
     )
     assert (answer.body["labels"], answer.body["availability"]) == (
         {"zone": "a", "x": "1"},
         "drain",
     )
-    answer = await lab.nodes.update(lab.context(), "n1", add_labels={}, remove_labels=["x"])
+    answer = await lab.nodes.update(lab.context(), "n1", NodeChange(remove_labels=["x"]))
     assert (answer.body["labels"], answer.body["availability"]) == ({"zone": "a"}, "drain")
     with pytest.raises(InvalidRequest):
-        await lab.nodes.update(lab.context(), "n1", add_labels={"a b": "c"})
+        await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"a b": "c"}))
 
 
 async def test_node_shows_what_it_was_handed_and_did_not_report_written(lab: ControlLab) -> None:
@@ -63,7 +64,7 @@ async def test_removed_node_is_gone_from_sight_but_not_forgotten(lab: ControlLab
     await lab.service("web")
     await lab.settle(lab.duty())
     await lab.nodes.remove(lab.context(), "n1")
-    assert lab.nodes.list(AUDITOR).entries == []
+    assert lab.nodes.list(AUDITOR)["nodes"] == []
     assert len(lab.view.tasks) == 0
     stored = lab.view.nodes.get(node_id)
     assert stored is not None

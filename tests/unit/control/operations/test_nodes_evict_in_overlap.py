@@ -10,6 +10,7 @@ import pytest
 
 from strongroom.cluster.control.operations.nodes import Evictions
 from strongroom.cluster.hook.contract import HookAction, HookResult
+from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -45,7 +46,7 @@ async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> 
     """Evict the node, let the managers work, and return what the command would report."""
     lab = rotating.control
     evictions = Evictions(lab.requests, lab.nodes, rotating.scheduled)
-    await evictions.evict(lab.context(), "n1", rotate=True)
+    await evictions.evict(lab.context(), "n1", Eviction(rotate=True))
     duty = rotating.duty()
     for _ in range(moves):
         await duty.round()
@@ -101,7 +102,7 @@ async def test_overlap_ends_although_the_node_never_had_the_primary(rotating: Ro
 
 async def test_exposed_version_gets_no_overlap_from_a_value_by_hand(rotating: RotationLab) -> None:
     lab = rotating.control
-    await rotating.scheduled.remove_schedule(lab.context(), "db", with_hook=True)
+    await rotating.scheduled.remove_schedule(lab.context(), "db", hook=True)
     await evict(rotating, moves=0)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"by hand"))
     await lab.settle(lab.duty())
@@ -149,7 +150,7 @@ async def test_password_of_a_hook_that_is_gone_must_be_rotated(
     await in_overlap(rotating)
     await deliver(lab, rotating.node_id)
     if hook is None:
-        await rotating.scheduled.remove_schedule(lab.context(), "db", with_hook=True)
+        await rotating.scheduled.remove_schedule(lab.context(), "db", hook=True)
         await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"by hand"))
     else:
         await rotating.scheduled.set_schedule(lab.context(), "db", ScheduleDraft(hook=hook))

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from strongroom.cluster.control.operations.nodes import Evictions
+from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.store.records import Kind, task_id, value_id
@@ -47,7 +48,7 @@ async def damage(rotating: RotationLab, kind: Kind) -> None:
 async def evict(rotating: RotationLab) -> dict[str, Any]:
     lab = rotating.control
     evictions = Evictions(lab.requests, lab.nodes, rotating.scheduled)
-    return (await evictions.evict(lab.context(), "n1", rotate=True)).body
+    return (await evictions.evict(lab.context(), "n1", Eviction(rotate=True))).body
 
 
 def outcomes(body: dict[str, Any]) -> dict[str, str]:

@@ -8,6 +8,8 @@ from strongroom.cluster.control.operations.restrictions import Restrictions
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.rules.reserved_labels import advise_on_shared_nodes
 from strongroom.cluster.pki import csr
+from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.restrictions import RestrictionChange
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -53,7 +55,7 @@ async def placed(lab, service):
 async def nodes(lab):
     for name in ("prod", "laptop"):
         await lab.join(name)
-    await lab.nodes.update(lab.context(), "prod", add_labels={"env": "prod"})
+    await lab.nodes.update(lab.context(), "prod", NodeChange(add_labels={"env": "prod"}))
     await lab.secret("db", **BLUE)
 
 
@@ -67,7 +69,7 @@ async def test_reserved_node_has_only_services_with_one_of_its_labels(lab):
     assert await placed(lab, "shop") == {"prod", "laptop"}
     await reserve(lab, "prod", "team=blue")
     assert (await placed(lab, "shop"), lab.placed("pay")) == ({"laptop"}, {"prod", "laptop"})
-    (ended,) = lab.services.ended_tasks(DEPLOYER, "shop")
+    (ended,) = lab.services.list_tasks(DEPLOYER, "shop")["ended"]
     assert ended["reason"] == "node prod is reserved for a label that the service lacks"
 
     await reserve(lab, "prod", "team=red")
@@ -85,7 +87,7 @@ async def test_replica_moves_and_waits_with_a_reason_that_names_no_label(lab):
     (second,) = await placed(lab, "shop")
     await reserve(lab, second, "team=blue")
     assert (second != first, await placed(lab, "shop")) == (True, set())
-    reason = lab.services.waiting(DEPLOYER, "shop")
+    reason = lab.services.list_tasks(DEPLOYER, "shop")["waiting"]
     assert "every node is reserved for a label that the service lacks" in reason
     assert "blue" not in reason
 
@@ -95,15 +97,15 @@ async def test_confined_secret_follows_node_labels_and_specs(lab):
     await lab.service("pay", "db", replicas=2)
     await confine(lab, "db", PROD)
     assert await placed(lab, "pay") == {"prod"}
-    assert "ruled out by the confined secret db" in lab.services.waiting(ADMIN, "pay")
+    assert "ruled out by the confined secret db" in lab.services.list_tasks(ADMIN, "pay")["waiting"]
 
     await lab.services.update(lab.context(), "pay", drafted("pay", replicas=2))
     assert await placed(lab, "pay") == {"prod", "laptop"}
     await lab.services.rollback(lab.context(), "pay")
     assert await placed(lab, "pay") == {"prod"}
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"))
-    await lab.secrets.set_labels(lab.context(), "db", RED, (), keep_services=True)
-    await lab.nodes.update(lab.context(), "prod", add_labels={}, remove_labels=["env"])
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=RED, keep_services=True))
+    await lab.nodes.update(lab.context(), "prod", NodeChange(remove_labels=["env"]))
     assert await placed(lab, "pay") == set()
     await confine(lab, "db", remove=(" node.labels.env == prod",))
     assert await placed(lab, "pay") == {"prod", "laptop"}
@@ -113,7 +115,7 @@ async def test_global_service_without_a_permitted_node_has_a_reason(lab):
     await lab.secrets.create(lab.context(), "key", {}, SecretBytes(b"x"), confine=[PROD])
     await lab.service("debug", "key", is_global=True, constraints=("node.name==laptop",))
     assert await placed(lab, "debug") == set()
-    assert "the confined secret key" in lab.services.waiting(ADMIN, "debug")
+    assert "the confined secret key" in lab.services.list_tasks(ADMIN, "debug")["waiting"]
 
 
 async def test_change_that_ends_tasks_needs_confirmation_and_names_only_visible_services(lab):

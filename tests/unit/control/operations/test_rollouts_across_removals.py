@@ -3,6 +3,7 @@
 import pytest
 
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
+from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.steps import Remove, Write
@@ -22,8 +23,8 @@ async def test_rollout_of_a_removed_service_is_not_shown_to_the_next_of_its_name
     await lab.services.remove(lab.context(), "pay")
     await lab.service("pay", labels=RED)
     status = RolloutStatus(lab.requests)
-    assert len(status.list(AUDITOR)) == 2
-    (own,) = status.list(DEPLOYER)
+    assert len(status.list(AUDITOR)["rollouts"]) == 2
+    (own,) = status.list(DEPLOYER)["rollouts"]
     assert own["id"] != theirs
     with pytest.raises(PermissionDenied):
         status.inspect(DEPLOYER, theirs)
@@ -41,8 +42,8 @@ async def test_rollout_of_a_removed_secret_is_not_shown_to_the_next_of_its_name(
     await lab.secrets.remove(lab.context(), "db")
     await lab.secret("db", **RED)
     status = RolloutStatus(lab.requests)
-    assert [rollout["id"] for rollout in status.list(AUDITOR)] == [theirs]
-    assert status.list(DEPLOYER) == []
+    assert [rollout["id"] for rollout in status.list(AUDITOR)["rollouts"]] == [theirs]
+    assert status.list(DEPLOYER)["rollouts"] == []
     with pytest.raises(PermissionDenied):
         status.inspect(DEPLOYER, theirs)
 
@@ -51,7 +52,7 @@ async def test_rollout_of_a_removed_secret_is_not_shown_to_the_next_of_its_name(
 async def test_rollout_of_a_secret_names_no_service_out_of_reach(fleet: Fleet) -> None:
     """An admin gave red's secret to a service of blue's."""
     await fleet.set_up(labels=BLUE)
-    await fleet.lab.secrets.set_labels(fleet.lab.context(), "db", RED, ())
+    await fleet.lab.secrets.set_labels(fleet.lab.context(), "db", LabelChange(add=RED))
     rollout = await fleet.rotate()
     await fleet.lab.mounted("app", fleet.changed(), {"db": 1}, error="no space")
     await fleet.settle()
@@ -62,7 +63,9 @@ async def test_rollout_of_a_secret_names_no_service_out_of_reach(fleet: Fleet) -
         assert {target["service"] for target in targets} == {name}
         assert str(shown["reason"]).endswith(": no space")
         assert ("app" in str(shown)) is bool(name)
-        (listed,) = [one for one in fleet.status.list(principal) if one["id"] == rollout]
+        (listed,) = [
+            one for one in fleet.status.list(principal)["rollouts"] if one["id"] == rollout
+        ]
         assert listed["reason"] == shown["reason"]
     await fleet.lab.store.commit(Write(tuple(map(Remove, fleet.lab.view.nodes.values()))))
     assert "app" not in str(fleet.status.inspect(DEPLOYER, rollout))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import Conflict, SecretInUse
 from strongroom.cluster.store.records import RolloutState
 from tests.unit.control.lab import drafted
@@ -89,7 +90,7 @@ async def test_rollbacks_pass_over_what_no_rollout_proved(fleet: Fleet) -> None:
     for _ in range(5):
         await fleet.report()
     assert fleet.held() == [3, 3, 3]
-    await fleet.lab.versions.rollback(fleet.lab.context(), "db")
+    await fleet.lab.versions.rollback(fleet.lab.context(), "db", Rollback())
     assert fleet.held() == [1, 1, 1]
 
 

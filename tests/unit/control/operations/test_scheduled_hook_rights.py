@@ -5,8 +5,9 @@ import pytest
 from strongroom.cluster.control.operations.rollouts import RolloutActions
 from strongroom.cluster.control.rules.rollouts import PolicyChange
 from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft
-from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.api.secrets import Rollback, VersionTerms
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import RotationSchedule, RotationStep
@@ -19,7 +20,9 @@ TYPED = b"'; text of an operator's; --"
 @pytest.fixture
 async def reds(rotating: RotationLab) -> RotationLab:
     """The secret with the hook is team red's: a deployer of that team rotates it every day."""
-    await rotating.control.secrets.set_labels(rotating.control.context(), "db", {"team": "red"}, ())
+    await rotating.control.secrets.set_labels(
+        rotating.control.context(), "db", LabelChange(add={"team": "red"})
+    )
     return rotating
 
 
@@ -74,10 +77,10 @@ async def test_deployer_goes_back_to_what_the_hook_replaced_and_no_further(
         await reds.scheduled.start(context(DEPLOYER), "db")
         await reds.carry_out()
     with pytest.raises(PermissionDenied, match="hook 'party'"):
-        await reds.control.versions.rollback(context(DEPLOYER), "db", 1)
-    await reds.control.versions.rollback(context(DEPLOYER), "db")
+        await reds.control.versions.rollback(context(DEPLOYER), "db", Rollback(version=1))
+    await reds.control.versions.rollback(context(DEPLOYER), "db", Rollback())
     assert reds.secret.primary.number == 2
-    await reds.control.versions.rollback(context(), "db", 1)
+    await reds.control.versions.rollback(context(), "db", Rollback(version=1))
 
 
 async def test_taking_a_rollout_back_is_going_back(reds: RotationLab) -> None:
@@ -107,7 +110,7 @@ async def test_hook_outlives_the_timer(reds: RotationLab) -> None:
     await reds.start()
     await reds.carry_out()
     assert reds.party.accepted == {reds.value()}
-    await reds.scheduled.remove_schedule(context(), "db", with_hook=True)
+    await reds.scheduled.remove_schedule(context(), "db", hook=True)
     assert reds.secret.schedule is None
 
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from strongroom.cluster.control.operations.contents import MAX_VALUE_BYTES
+from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
@@ -250,8 +251,10 @@ async def test_deployer_reaches_only_his_labels(lab: ControlLab) -> None:
     with pytest.raises(PermissionDenied):
         await lab.secrets.create(lab.context(DEPLOYER), "x", {}, SecretBytes(b"1"))
     with pytest.raises(PermissionDenied):
-        await lab.secrets.set_labels(lab.context(DEPLOYER), "red-db", {"team": "blue"}, ())
-    await lab.secrets.set_labels(lab.context(DEPLOYER), "red-db", {"env": "dev"}, ())
+        await lab.secrets.set_labels(
+            lab.context(DEPLOYER), "red-db", LabelChange(add={"team": "blue"})
+        )
+    await lab.secrets.set_labels(lab.context(DEPLOYER), "red-db", LabelChange(add={"env": "dev"}))
 
 
 async def test_list_filters_by_label_and_prefix(lab: ControlLab) -> None:

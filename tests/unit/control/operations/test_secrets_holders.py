@@ -11,6 +11,7 @@ import pytest
 from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.pages import WHOLE
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import ConfigInUse, Conflict, PermissionDenied, SecretInUse
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
@@ -73,16 +74,16 @@ async def test_label_is_taken_from_nobody_unsaid(lab: ControlLab) -> None:
     await lent(lab)
     told = r"service 'web',.*--keep-services.*service update web --secret-rm db"
     with pytest.raises(Conflict, match=told):
-        await lab.secrets.set_labels(lab.context(), "db", BLUE, ())
+        await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
     assert labels(lab) == RED
     await lab.operators.remove(lab.context(), "dan")
     with pytest.raises(Conflict, match=told):
-        await lab.secrets.set_labels(lab.context(), "db", BLUE, ())
+        await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
 
 
 async def test_service_keeps_the_secret_if_that_is_said(lab: ControlLab) -> None:
     await lent(lab)
-    await lab.secrets.set_labels(lab.context(), "db", BLUE, (), keep_services=True)
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE, keep_services=True))
     assert labels(lab) == BLUE
 
 
@@ -91,7 +92,7 @@ async def test_secret_that_was_taken_out_first_does_not_come_back(lab: ControlLa
     await lent(lab)
     await lab.services.update(lab.context(), "web", drafted("web", labels=RED))
     await lab.settle(lab.duty())
-    await lab.secrets.set_labels(lab.context(), "db", BLUE, ())
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
     with pytest.raises(PermissionDenied):
         await lab.services.rollback(lab.context(DEPLOYER), "web")
 
@@ -104,21 +105,21 @@ async def test_spec_that_may_come_back_by_itself_counts(lab: ControlLab) -> None
     update = UpdateDraft(parallelism=1, monitor_s=5.0)
     await lab.services.update(lab.context(), "web", drafted("web", labels=RED, update=update))
     with pytest.raises(Conflict, match="service 'web'"):
-        await lab.secrets.set_labels(lab.context(), "db", BLUE, ())
+        await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
 
 
 async def test_labels_that_give_nobody_a_right_change_as_before(lab: ControlLab) -> None:
     await lent(lab)
-    await lab.secrets.set_labels(lab.context(), "db", {"env": "live"}, ())
-    await lab.secrets.set_labels(lab.context(), "db", {"env": "test"}, ())
-    await lab.secrets.set_labels(lab.context(), "db", {}, ("env",))
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"env": "live"}))
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"env": "test"}))
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(remove=("env",)))
     assert labels(lab) == RED
 
 
 async def test_service_of_nobody_who_loses_a_right_is_in_no_ones_way(lab: ControlLab) -> None:
     await lab.secret("db", team="red")
     await lab.service("backup", "db")
-    await lab.secrets.set_labels(lab.context(), "db", BLUE, ())
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
     assert labels(lab) == BLUE
 
 
@@ -127,8 +128,8 @@ async def test_config_is_taken_from_nobody_unsaid_either(lab: ControlLab) -> Non
     reference = ReferenceDraft(source="conf", config=True)
     await lab.service("web", references=(reference,), labels=RED)
     with pytest.raises(Conflict, match="service update web --config-rm conf"):
-        await lab.configs.set_labels(lab.context(), "conf", BLUE, ())
-    await lab.configs.set_labels(lab.context(), "conf", BLUE, (), keep_services=True)
+        await lab.configs.set_labels(lab.context(), "conf", LabelChange(add=BLUE))
+    await lab.configs.set_labels(lab.context(), "conf", LabelChange(add=BLUE, keep_services=True))
 
 
 # --- names --------------------------------------------------------------------------------------
@@ -176,7 +177,7 @@ async def test_refusal_that_is_about_others_alone_only_counts_them(lab: ControlL
     await lab.secret("db", **RED, **zone)
     await lab.service("hidden", "db", labels=zone)
     with pytest.raises(Conflict, match="used by 1 service outside your labels") as refused:
-        await lab.secrets.set_labels(lab.context(DEPLOYER), "db", {}, ("zone",))
+        await lab.secrets.set_labels(lab.context(DEPLOYER), "db", LabelChange(remove=("zone",)))
     assert "hidden" not in refused.value.message
 
 

@@ -4,7 +4,6 @@ In etcd a negative retention went through to what computes with it, and stopped 
 """
 
 from collections.abc import Iterator
-from datetime import timedelta
 from typing import get_args
 
 import pytest
@@ -19,9 +18,9 @@ from strongroom.cluster.protocol.api.service_specs import (
     ServiceDraft,
     UpdateDraft,
 )
+from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import TokenRole
 from tests.unit.control.lab import ControlLab, drafted
 
 pytestmark = pytest.mark.threat("T-16")
@@ -80,11 +79,8 @@ async def test_number_below_zero_is_refused(lab: ControlLab, draft: type[Body], 
     await take(lab, draft)
 
 
-@pytest.mark.parametrize("fields", [{"ttl": timedelta(seconds=-1)}, {"uses": -1}])
-async def test_token_of_less_than_nothing_is_not_made(
-    lab: ControlLab, fields: dict[str, timedelta | int]
-) -> None:
-    given = {"ttl": timedelta(hours=1), "uses": 1}
+@pytest.mark.parametrize("fields", [{"ttl_s": -1}, {"uses": -1}])
+async def test_token_of_less_than_nothing_is_not_made(lab: ControlLab, fields) -> None:
     with pytest.raises(InvalidRequest):
-        await lab.tokens.create(lab.context(), TokenRole.WORKER, **{**given, **fields})  # type: ignore[arg-type]  # one of each
-    await lab.tokens.create(lab.context(), TokenRole.WORKER, **given)  # type: ignore[arg-type]  # one of each
+        await lab.tokens.create(lab.context(), TokenDraft(role="worker", **fields))
+    await lab.tokens.create(lab.context(), TokenDraft(role="worker"))

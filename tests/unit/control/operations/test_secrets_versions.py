@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from strongroom.cluster.protocol.api.secrets import VersionTerms
+from strongroom.cluster.protocol.api.secrets import Prune, Rollback, VersionTerms
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import (
     Conflict,
@@ -76,7 +76,7 @@ async def test_a_rollback_brings_the_version_before_back_under_its_number(lab: C
     await lab.secret("db", b"1")
     await rotate(lab, b"2")
     await settle(lab)
-    answer = await lab.versions.rollback(lab.context(), "db")
+    answer = await lab.versions.rollback(lab.context(), "db", Rollback())
     assert (answer.body["version"], answer.body["from_version"]) == (1, 2)
     await settle(lab)
     assert states(lab) == {1: "primary", 2: "retired"}
@@ -93,7 +93,7 @@ async def test_a_rollback_is_a_rollout(lab: ControlLab) -> None:
     await rotate(lab, b"2")
     await lab.mounted("web", node_id, {"db": 2})
     await settle(lab)
-    answer = await lab.versions.rollback(lab.context(), "db")
+    answer = await lab.versions.rollback(lab.context(), "db", Rollback())
     rollout = lab.view.rollouts.get(str(answer.body["rollout"]))
     assert rollout is not None
     assert (rollout.record.version, len(rollout.record.targets)) == (1, 1)
@@ -107,7 +107,7 @@ async def test_a_rollback_again_returns_to_the_version_it_left(lab: ControlLab) 
         await rotate(lab, number)
     await settle(lab)
     for expected in (2, 3, 2):
-        answer = await lab.versions.rollback(lab.context(), "db")
+        answer = await lab.versions.rollback(lab.context(), "db", Rollback())
         assert answer.body["version"] == expected
         await settle(lab)
 
@@ -115,7 +115,7 @@ async def test_a_rollback_again_returns_to_the_version_it_left(lab: ControlLab) 
 async def test_impossible_rollbacks_are_refused_with_the_reason(lab: ControlLab) -> None:
     await lab.secret("db", b"1")
     with pytest.raises(Conflict, match="no version before"):
-        await lab.versions.rollback(lab.context(), "db")
+        await lab.versions.rollback(lab.context(), "db", Rollback())
     for number in (b"2", b"3"):
         await rotate(lab, number)
         await settle(lab)
@@ -126,9 +126,9 @@ async def test_impossible_rollbacks_are_refused_with_the_reason(lab: ControlLab)
         (0, VersionNotFound, "no version 0"),
     ):
         with pytest.raises(error, match=why):
-            await lab.versions.rollback(lab.context(), "db", wrong)
+            await lab.versions.rollback(lab.context(), "db", Rollback(version=wrong))
     with pytest.raises(SecretNotFound):
-        await lab.versions.rollback(lab.context(), "other")
+        await lab.versions.rollback(lab.context(), "other", Rollback())
     assert states(lab)[3] == "primary"
 
 
@@ -141,7 +141,7 @@ async def test_pinned_versions_stay_while_a_present_or_previous_spec_pins_them(
     await lab.versions.update(lab.context(), "db", VersionTerms(keep=0))
     await rotate(lab, b"2")
     await settle(lab)
-    await lab.versions.prune(lab.context(), "db", 0)
+    await lab.versions.prune(lab.context(), "db", Prune(keep=0))
     assert states(lab) == {1: "active", 2: "primary"}
     await lab.services.update(lab.context(), "web", drafted("web", "db"))
     await settle(lab)
@@ -179,12 +179,12 @@ async def test_prune_destroys_what_is_not_kept_and_says_so(lab: ControlLab) -> N
         await rotate(lab, number)
     await settle(lab)
     assert states(lab) == {1: "retired", 2: "retired", 3: "retired", 4: "primary"}
-    answer = await lab.versions.prune(lab.context(), "db", 1)
+    answer = await lab.versions.prune(lab.context(), "db", Prune(keep=1))
     assert (list(answer.body["destroyed"]), answer.body["kept"]) == ([1, 2], [3])  # type: ignore[arg-type]  # JSON
     assert len(lab.view.secret_values) == 2
-    again = await lab.versions.prune(lab.context(), "db")
+    again = await lab.versions.prune(lab.context(), "db", Prune())
     assert list(again.body["destroyed"]) == []  # type: ignore[arg-type]  # JSON
-    assert (await lab.versions.rollback(lab.context(), "db")).body["version"] == 3
+    assert (await lab.versions.rollback(lab.context(), "db", Rollback())).body["version"] == 3
 
 
 async def test_prune_leaves_what_a_running_rollout_could_go_back_to(lab: ControlLab) -> None:
@@ -193,7 +193,7 @@ async def test_prune_leaves_what_a_running_rollout_could_go_back_to(lab: Control
     await lab.service("web", "db")
     await settle(lab)
     await rotate(lab, b"2")
-    await lab.versions.prune(lab.context(), "db", 0)
+    await lab.versions.prune(lab.context(), "db", Prune(keep=0))
     assert states(lab) == {1: "active", 2: "primary"}
     assert value(lab, 1) == b"1"
 
@@ -214,7 +214,7 @@ async def test_keep_has_limits(lab: ControlLab, keep: int) -> None:
     with pytest.raises(InvalidRequest, match="0 to 50"):
         await lab.versions.update(lab.context(), "db", VersionTerms(keep=keep))
     with pytest.raises(InvalidRequest, match="0 to 50"):
-        await lab.versions.prune(lab.context(), "db", keep)
+        await lab.versions.prune(lab.context(), "db", Prune(keep=keep))
 
 
 async def test_an_update_that_changes_nothing_is_refused(lab: ControlLab) -> None:
@@ -264,10 +264,10 @@ async def test_the_list_names_who_pins_a_version_and_where_it_is(lab: ControlLab
 async def test_a_deployer_reaches_versions_of_his_own_secrets_only(lab: ControlLab) -> None:
     await lab.secret("mine", b"1", team="red")
     await lab.secret("db", b"1", team="blue")
-    await lab.versions.prune(lab.context(DEPLOYER), "mine", 0)
+    await lab.versions.prune(lab.context(DEPLOYER), "mine", Prune(keep=0))
     for use in (
-        lab.versions.prune(lab.context(DEPLOYER), "db", 0),
-        lab.versions.rollback(lab.context(DEPLOYER), "db"),
+        lab.versions.prune(lab.context(DEPLOYER), "db", Prune(keep=0)),
+        lab.versions.rollback(lab.context(DEPLOYER), "db", Rollback()),
         lab.versions.update(lab.context(DEPLOYER), "db", VersionTerms(keep=0)),
     ):
         with pytest.raises(PermissionDenied):

@@ -8,6 +8,7 @@ import pytest
 from strongroom.cluster.api.bodies import convert_body
 from strongroom.cluster.control.rules.rollout_steps import rollback_steps
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
+from strongroom.cluster.protocol.api.services import ServiceIdsChange
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, NEWEST_FORMAT
@@ -99,8 +100,10 @@ async def test_the_range_can_be_changed_and_services_keep_their_ids(lab: Control
     uid = spec(lab).uid
     assert spec(lab).own_ids
     with pytest.raises(PermissionDenied):
-        await lab.services.ids.change(lab.context(DEPLOYER), IdRange(70_000, 70_001))
-    await lab.services.ids.change(lab.context(), IdRange(70_000, 70_001))
+        await lab.services.ids.change(
+            lab.context(DEPLOYER), ServiceIdsChange(first=70_000, last=70_001)
+        )
+    await lab.services.ids.change(lab.context(), ServiceIdsChange(first=70_000, last=70_001))
     assert lab.services.ids.show(DEPLOYER) == {"first": 70_000, "last": 70_001}
     await lab.services.update(lab.context(), "web", web(replicas=2))
     assert spec(lab).uid == uid
@@ -119,7 +122,7 @@ async def test_before_the_upgrade_is_finished_the_usual_range_holds(lab: Control
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
         await lab.services.update(lab.context(), "web", web(account="postgres"))
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
-        await lab.services.ids.change(lab.context(), IdRange(70_000, 80_000))
+        await lab.services.ids.change(lab.context(), ServiceIdsChange(first=70_000, last=80_000))
 
 
 @as_first_release

@@ -8,7 +8,6 @@ import pytest
 
 from strongroom.cluster.control.operations import services
 from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX, Upgrade, liveness_value
-from strongroom.cluster.control.pages import Paging
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.service_ids import findings
 from strongroom.cluster.protocol.api.service_specs import HealthDraft, ReferenceDraft, ServiceDraft
@@ -63,7 +62,7 @@ async def test_name_of_a_removed_service_is_refused_as_one_in_use(lab: ControlLa
             await lab.services.create(lab.context(DEPLOYER), drafted(name, labels=RED, uid=None))
         told.add(refused.value.message.replace(name, "X"))
     assert len(told) == 1
-    assert lab.services.names.list(DEPLOYER).entries == []
+    assert lab.services.names.list(DEPLOYER)["names"] == []
     with pytest.raises(PermissionDenied):
         await lab.services.names.give_up(lab.context(DEPLOYER), "pay")
 
@@ -71,21 +70,21 @@ async def test_name_of_a_removed_service_is_refused_as_one_in_use(lab: ControlLa
 async def test_team_has_its_name_again_without_a_further_step(lab: ControlLab) -> None:
     await removed(lab)
     await lab.services.create(lab.context(BOB), drafted("pay", labels=BLUE, uid=None))
-    assert lab.services.names.list(BEA).entries == []
+    assert lab.services.names.list(BEA)["names"] == []
     assert lab.services.inspect(BEA, "pay")["name"] == "pay"
 
 
 async def test_kept_names_are_listed_for_whom_they_are_kept(lab: ControlLab) -> None:
     for name in ("pay", "api", "web"):
         await removed(lab, name, env=name)
-    (first, *_) = lab.services.names.list(BOB).entries
+    (first, *_) = lab.services.names.list(BOB)["names"]
     since = first.pop("removed_at")
     assert str(since).startswith("20")
     assert first == {"name": "api", "labels": {**BLUE, "env": "api"}, "taken_by": BEA.name}
-    page = lab.services.names.list(AUDITOR, Paging(limit=2))
-    assert [entry["name"] for entry in page.entries] == ["api", "pay"]
-    page = lab.services.names.list(AUDITOR, Paging(limit=2, after=str(page.next)))
-    assert ([entry["name"] for entry in page.entries], page.next) == (["web"], None)
+    page = lab.services.names.list(AUDITOR, limit=2)
+    assert [entry["name"] for entry in page["names"]] == ["api", "pay"]
+    page = lab.services.names.list(AUDITOR, limit=2, after=str(page["next"]))
+    assert ([entry["name"] for entry in page["names"]], page["next"]) == (["web"], None)
 
 
 async def test_name_that_was_given_up_is_everybodys(lab: ControlLab) -> None:
@@ -103,7 +102,7 @@ async def test_admin_has_any_name(lab: ControlLab) -> None:
     await removed(lab, "api")
     await lab.services.names.give_up(lab.context(ADMIN), "api")
     await lab.service("pay", labels=RED)
-    assert lab.services.names.list(AUDITOR).entries == []
+    assert lab.services.names.list(AUDITOR)["names"] == []
 
 
 async def test_name_goes_along_when_a_service_changes_hands(lab: ControlLab) -> None:
@@ -145,7 +144,7 @@ async def test_service_from_before_the_upgrade_leaves_its_name_to_its_labels(
         await stores.engine.campaign(f"{ALIVE_PREFIX}{MANAGER}", sign, 5.0)
         await Upgrade(lab.requests).finish(lab.context())
         await lab.services.remove(lab.context(BOB), "pay")
-        (kept,) = lab.services.names.list(BEA).entries
+        (kept,) = lab.services.names.list(BEA)["names"]
         assert kept["taken_by"] == BOB.name
         with pytest.raises(AlreadyExists):
             await lab.services.create(lab.context(DEPLOYER), drafted("pay", labels=RED, uid=None))

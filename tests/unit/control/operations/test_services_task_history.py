@@ -6,13 +6,14 @@ import pytest
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.rules.task_history import KEPT_TASKS
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records import Availability, NodeState
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted
 
 
 def ended(lab: ControlLab, service: str = "web") -> list[tuple[object, object, object]]:
-    rows = lab.services.ended_tasks(AUDITOR, service)
+    rows = lab.services.list_tasks(AUDITOR, service)["ended"]
     return [(row["node"], row["desired_state"], row["reason"]) for row in rows]
 
 
@@ -30,12 +31,12 @@ async def moved(lab: ControlLab) -> None:
 
 async def test_drained_node_is_named_with_who_drained_it(lab: ControlLab) -> None:
     await moved(lab)
-    await lab.nodes.update(lab.context(), "n1", add_labels={}, availability=Availability.DRAIN)
+    await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
     # A later change of labels is not who drained it.
     context = lab.context(DEPLOYER)
     with pytest.raises(PermissionDenied):
-        await lab.nodes.update(context, "n1", add_labels={"zone": "a"})
-    await lab.nodes.update(lab.context(), "n1", add_labels={"zone": "a"})
+        await lab.nodes.update(context, "n1", NodeChange(add_labels={"zone": "a"}))
+    await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"zone": "a"}))
     await lab.settle(lab.duty())
     why = f"node n1 is drained by {ADMIN.name}"
     assert ended(lab) == [("n1", "shutdown", why)]
@@ -112,18 +113,18 @@ async def test_the_newest_stand_first_and_old_ones_go(lab: ControlLab) -> None:
         (there,) = lab.placed("web")
         for name in ("n1", "n2"):
             drain = Availability.DRAIN if name == there else Availability.ACTIVE
-            await lab.nodes.update(lab.context(), name, add_labels={}, availability=drain)
+            await lab.nodes.update(lab.context(), name, NodeChange(availability=drain.value))
         lab.clock.advance(timedelta(seconds=1))
         await lab.settle(lab.duty(), rounds=1)
         assert ended(lab)[0][0] == there
-    rows = lab.services.ended_tasks(AUDITOR, "web")
+    rows = lab.services.list_tasks(AUDITOR, "web")["ended"]
     assert len(rows) == KEPT_TASKS
     assert [row["since"] for row in rows] == sorted((str(r["since"]) for r in rows), reverse=True)
 
 
 async def test_history_goes_with_its_service(lab: ControlLab) -> None:
     await moved(lab)
-    await lab.nodes.update(lab.context(), "n1", add_labels={}, availability=Availability.DRAIN)
+    await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
     await lab.settle(lab.duty())
     assert len(lab.view.task_histories) == 1
     await lab.services.remove(lab.context(), "web")
@@ -134,4 +135,4 @@ async def test_history_goes_with_its_service(lab: ControlLab) -> None:
 async def test_history_is_in_the_reach_of_who_sees_the_service(lab: ControlLab) -> None:
     await lab.service("web")
     with pytest.raises(PermissionDenied):
-        lab.services.ended_tasks(DEPLOYER, "web")
+        lab.services.list_tasks(DEPLOYER, "web")

@@ -24,7 +24,7 @@ async def test_older_service_that_takes_a_uid_does_not_throw_its_holder_out(
     await lab.services.update(lab.context(), "old", drafted("old", uid=21_002, is_global=True))
     await lab.settle(duty)
     assert (lab.placed("old"), lab.placed("holder")) == (set(), {"n1"})
-    (ended,) = lab.services.ended_tasks(AUDITOR, "old")
+    (ended,) = lab.services.list_tasks(AUDITOR, "old")["ended"]
     assert ended["reason"] == "another service has its uid on this node"
     assert "uid" in str(lab.services.inspect(AUDITOR, "old")["waiting"])
     assert lab.services.inspect(AUDITOR, "holder")["waiting"] == ""

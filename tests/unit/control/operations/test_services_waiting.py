@@ -2,7 +2,8 @@
 
 import pytest
 
-from strongroom.cluster.store.records import Availability, NodeState
+from strongroom.cluster.protocol.api.nodes import NodeChange
+from strongroom.cluster.store.records import NodeState
 from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines
 from tests.unit.control.lab import AUDITOR, ControlLab, drafted
 
@@ -40,14 +41,14 @@ async def test_a_service_that_fits_nowhere_names_the_condition_that_fails(lab: C
     assert waiting() == "the cluster has no node; add one with `strongroom-agent join`"
     await lab.join("n1")
     assert waiting() == "no node satisfies node.labels.zone==a"
-    await lab.nodes.update(lab.context(), "n1", add_labels={"zone": "a"})
+    await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"zone": "a"}))
     assert waiting() == "no node satisfies node.name!=n1"
     await lab.join("n2")
     assert waiting() == "no node satisfies all constraints together"
-    await lab.nodes.update(lab.context(), "n2", add_labels={"zone": "a"})
+    await lab.nodes.update(lab.context(), "n2", NodeChange(add_labels={"zone": "a"}))
     await lab.settle(lab.duty())
     assert waiting() == "every ready node that fits has a task of it already"
-    await lab.nodes.update(lab.context(), "n2", add_labels={}, availability=Availability.DRAIN)
+    await lab.nodes.update(lab.context(), "n2", NodeChange(availability="drain"))
     assert waiting() == "every node that fits is drained; see `strongroom node ls`"
 
 
@@ -72,10 +73,10 @@ async def test_services_of_others_that_fit_nowhere_do_not_slow_inspect(lab: Cont
 
 async def test_global_service_without_a_node_says_why(lab: ControlLab) -> None:
     await lab.service("web", is_global=True, constraints=("node.name==n2",))
-    assert "the cluster has no node" in lab.services.waiting(AUDITOR, "web")
+    assert "the cluster has no node" in lab.services.list_tasks(AUDITOR, "web")["waiting"]
     await lab.join("n1")
-    assert "no node satisfies node.name" in lab.services.waiting(AUDITOR, "web")
+    assert "no node satisfies node.name" in lab.services.list_tasks(AUDITOR, "web")["waiting"]
     node_id = await lab.join("n2")
-    assert lab.services.waiting(AUDITOR, "web") == ""
+    assert lab.services.list_tasks(AUDITOR, "web")["waiting"] == ""
     await lab.state(node_id, NodeState.DOWN)
-    assert "start its agent" in lab.services.waiting(AUDITOR, "web")
+    assert "start its agent" in lab.services.list_tasks(AUDITOR, "web")["waiting"]

@@ -7,10 +7,13 @@ from typing import Any
 
 import pytest
 
-from strongroom.cluster.control.operations.teams import TeamChange, Teams
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.features.events.operations import Event
+from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
+from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -22,12 +25,12 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Level, OperatorRecord, OperatorRole
+from strongroom.cluster.store.records import OperatorRecord, OperatorRole
 from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, drafted
 
 BLUE, RED, SHARED = {"team": "blue"}, {"team": "red"}, {"env": "shared"}
-BLUES = TeamChange(
-    members={"ann": Level.CONTROL}, grants={"team=blue": Level.CONTROL, "env=shared": Level.USE}
+BLUES = TeamDraft(
+    name="blues", members={"ann": "control"}, grants={"team=blue": "control", "env=shared": "use"}
 )
 
 
@@ -43,7 +46,7 @@ class TeamLab:
             await self.lab.write(
                 OperatorRecord(id=name, role=OperatorRole.MEMBER, created_at=0.0, serials=("1",))
             )
-        await self.teams.create(self.lab.context(), "blues", BLUES)
+        await self.teams.create(self.lab.context(), BLUES)
         await self.lab.secret("blue-db", **BLUE)
         await self.lab.secret("shared-db", **SHARED)
         await self.lab.secret("red-db", **RED)
@@ -54,7 +57,7 @@ class TeamLab:
 
     async def change(self, keep: bool = False, **change: Any) -> None:
         await self.teams.update(
-            self.lab.context(), "blues", TeamChange(**change), keep_services=keep
+            self.lab.context(), "blues", TeamUpdate(**change, keep_services=keep)
         )
 
 
@@ -72,7 +75,7 @@ async def test_each_level_ends_where_the_next_begins(team: TeamLab) -> None:
     assert lab.secrets.inspect(ann, "shared-db")["name"] == "shared-db"
     for refused in (
         lab.secrets.rotate(lab.context(ann), "shared-db", SecretBytes(b"mine")),
-        lab.secrets.set_labels(lab.context(ann), "shared-db", BLUE, ()),
+        lab.secrets.set_labels(lab.context(ann), "shared-db", LabelChange(add=BLUE)),
         lab.secrets.remove(lab.context(ann), "shared-db"),
         lab.secrets.create(lab.context(ann), "new", SHARED, SecretBytes(b"x")),
     ):
@@ -92,7 +95,7 @@ async def test_each_level_ends_where_the_next_begins(team: TeamLab) -> None:
 async def test_a_member_without_a_team_sees_nothing_and_is_told_why(team: TeamLab) -> None:
     lab, bob = team.lab, team.who("bob")
     assert lab.secrets.list(bob).entries == lab.services.list(bob).entries == []
-    assert team.teams.list(bob) == []
+    assert team.teams.list(bob)["teams"] == []
     with pytest.raises(
         PermissionDenied, match=r"no team.*`strongroom team update TEAM --member bob"
     ):
@@ -132,36 +135,36 @@ async def test_what_a_team_may_no_longer_use_is_kept_only_if_that_is_said(team: 
     )
     told = "no longer use: web;.*--keep-services.*service update web --secret-rm shared-db"
     for change in (
-        {"grants": {"env=shared": Level.VIEW}},
-        {"grants": {"team=blue": Level.NONE}},
+        {"grants": {"env=shared": "view"}},
+        {"grants": {"team=blue": "none"}},
     ):
         with pytest.raises(Conflict, match=told):
             await team.change(**change)
     with pytest.raises(Conflict, match=told):
         await team.teams.remove(lab.context(), "blues")
     with pytest.raises(Conflict, match="service 'web'"):
-        await lab.secrets.set_labels(lab.context(), "shared-db", {}, ("env",))
+        await lab.secrets.set_labels(lab.context(), "shared-db", LabelChange(remove=("env",)))
     # The team goes on without a person, so its services do.
-    await team.change(members={"bob": Level.VIEW, "ann": Level.NONE})
+    await team.change(members={"bob": "view", "ann": "none"})
     assert not team.who("ann").grants
-    await team.change(keep=True, grants={"env=shared": Level.NONE})
-    assert team.teams.list(ADMIN)[0]["grants"] == {"team=blue": "control"}
+    await team.change(keep=True, grants={"env=shared": "none"})
+    assert team.teams.list(ADMIN)["teams"][0]["grants"] == {"team=blue": "control"}
 
 
 @pytest.mark.threat("T-102")
 async def test_a_person_who_joined_two_teams_leaves_one(team: TeamLab) -> None:
     """Only by both could their service have the secret, so that is asked."""
     lab = team.lab
-    reds = TeamChange(members={"ann": Level.USE}, grants={"team=red": Level.CONTROL})
-    await team.teams.create(lab.context(), "reds", reds)
+    reds = TeamDraft(name="reds", members={"ann": "use"}, grants={"team=red": "control"})
+    await team.teams.create(lab.context(), reds)
     ann = team.who("ann")
     with pytest.raises(PermissionDenied):
         await lab.secrets.rotate(lab.context(ann), "red-db", SecretBytes(b"x"))
     await lab.services.create(lab.context(ann), drafted("web", "red-db", labels=BLUE))
-    leaving = TeamChange(members={"ann": Level.NONE})
+    leaving = TeamUpdate(members={"ann": "none"})
     with pytest.raises(Conflict, match="web"):
         await team.teams.update(lab.context(), "reds", leaving)
-    await team.teams.update(lab.context(), "reds", leaving, keep_services=True)
+    await team.teams.update(lab.context(), "reds", TeamUpdate(keep_services=True).over(leaving))
 
 
 @pytest.mark.threat("T-103")
@@ -174,15 +177,15 @@ async def test_labels_of_others_are_theirs_to_set(team: TeamLab) -> None:
     )
     for labels in (SHARED, zone):
         with pytest.raises(PermissionDenied, match="only who has `control` of it"):
-            await lab.secrets.set_labels(lab.context(ann), "blue-db", labels, ())
+            await lab.secrets.set_labels(lab.context(ann), "blue-db", LabelChange(add=labels))
         with pytest.raises(PermissionDenied, match="only who has `control` of it"):
             await lab.services.create(lab.context(ann), drafted("web", labels={**BLUE, **labels}))
     for change in (RED, {"team": "green"}):
         with pytest.raises(PermissionDenied):
-            await lab.secrets.set_labels(lab.context(ann), "blue-db", change, ())
+            await lab.secrets.set_labels(lab.context(ann), "blue-db", LabelChange(add=change))
     with pytest.raises(PermissionDenied):
-        await lab.secrets.set_labels(lab.context(ann), "blue-db", {}, ("team",))
-    await lab.secrets.set_labels(lab.context(ann), "blue-db", {"tier": "web"}, ())
+        await lab.secrets.set_labels(lab.context(ann), "blue-db", LabelChange(remove=("team",)))
+    await lab.secrets.set_labels(lab.context(ann), "blue-db", LabelChange(add={"tier": "web"}))
 
 
 async def test_a_deployer_in_a_team_has_both(team: TeamLab) -> None:
@@ -192,7 +195,7 @@ async def test_a_deployer_in_a_team_has_both(team: TeamLab) -> None:
             id="dan", role=OperatorRole.DEPLOYER, labels=RED, created_at=0.0, serials=("1",)
         )
     )
-    await team.change(members={"dan": Level.VIEW})
+    await team.change(members={"dan": "view"})
     dan = team.who("dan")
     names = [one["name"] for one in lab.secrets.list(dan).entries]
     assert names == ["blue-db", "red-db", "shared-db"]
@@ -205,12 +208,12 @@ async def test_a_deployer_in_a_team_has_both(team: TeamLab) -> None:
 async def test_rights_that_ended_write_nothing(team: TeamLab) -> None:
     """Also with a principal from before; and the next person of that name starts without them."""
     lab, ann = team.lab, team.who("ann")
-    await team.change(members={"ann": Level.VIEW})
+    await team.change(members={"ann": "view"})
     with pytest.raises(Unauthenticated):
         await lab.secrets.rotate(lab.context(ann), "blue-db", SecretBytes(b"x"))
-    await team.change(members={"ann": Level.CONTROL})
+    await team.change(members={"ann": "control"})
     await lab.operators.remove(lab.context(), "ann")
-    await lab.operators.add(lab.context(), "ann", OperatorRole.MEMBER, {})
+    await lab.operators.add(lab.context(), OperatorDraft(name="ann", role="member"))
     assert team.teams.inspect(ADMIN, "blues")["people"] == []
 
 
@@ -219,7 +222,7 @@ async def test_a_manager_that_lags_writes_nothing_for_a_former_member(team: Team
     """The write compares the teams: what this view does not show still counts."""
     context, shown = team.lab.context(team.who("ann")), team.lab.view.teams.get("blues")
     assert shown is not None
-    await team.change(members={"ann": Level.NONE})
+    await team.change(members={"ann": "none"})
     team.lab.view.put(shown)
     with pytest.raises(StaleVersion):
         await team.lab.secrets.create(context, "late", BLUE, SecretBytes(b"x"))
@@ -228,13 +231,13 @@ async def test_a_manager_that_lags_writes_nothing_for_a_former_member(team: Team
 @pytest.mark.parametrize(
     ("change", "error"),
     [
-        ({"members": {"nobody": Level.VIEW}}, NotFound),
-        ({"members": {"aud": Level.VIEW}}, Conflict),
-        ({"members": {"a b": Level.VIEW}}, ClusterError),
-        ({"groups": {"a\nb": Level.VIEW}}, ClusterError),
-        ({"grants": {"team": Level.VIEW}}, ClusterError),
-        ({"grants": {"a b=x": Level.VIEW}}, ClusterError),
-        ({"grants": {f"k{n}=v": Level.VIEW for n in range(33)}}, ClusterError),
+        ({"members": {"nobody": "view"}}, NotFound),
+        ({"members": {"aud": "view"}}, Conflict),
+        ({"members": {"a b": "view"}}, ClusterError),
+        ({"groups": {"a\nb": "view"}}, ClusterError),
+        ({"grants": {"team": "view"}}, ClusterError),
+        ({"grants": {"a b=x": "view"}}, ClusterError),
+        ({"grants": {f"k{n}=v": "view" for n in range(33)}}, ClusterError),
     ],
 )
 async def test_a_team_takes_only_what_makes_sense(
@@ -243,6 +246,6 @@ async def test_a_team_takes_only_what_makes_sense(
     with pytest.raises(error):
         await team.change(**change)
     with pytest.raises(PermissionDenied):
-        await team.teams.update(team.lab.context(DEPLOYER), "blues", TeamChange())
+        await team.teams.update(team.lab.context(DEPLOYER), "blues", TeamUpdate())
     with pytest.raises(Conflict, match="case is ignored"):
-        await team.teams.create(team.lab.context(), "Blues", TeamChange())
+        await team.teams.create(team.lab.context(), TeamDraft(name="Blues"))

@@ -5,10 +5,13 @@ import pytest
 from strongroom.cluster.control import requests
 from strongroom.cluster.control.operations import teams as team_operations
 from strongroom.cluster.control.operations.scheduled import Scheduled
-from strongroom.cluster.control.operations.teams import Projects, TeamChange, Teams
+from strongroom.cluster.control.operations.teams import Projects, Teams
 from strongroom.cluster.control.rules.generators import recipe
 from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.projects import ProjectDraft, ProjectLimits
 from strongroom.cluster.protocol.api.rotations import RotationDraft
+from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.protocol.errors import (
     Conflict,
     PermissionDenied,
@@ -17,7 +20,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Level, OperatorRecord, OperatorRole
+from strongroom.cluster.store.records import OperatorRecord, OperatorRole
 from strongroom.cluster.system import Entropy
 from tests.unit.control.lab import ControlLab, drafted
 
@@ -35,9 +38,11 @@ async def blue_team(lab: ControlLab) -> None:
         await lab.write(
             OperatorRecord(id=name, role=role, labels=labels, created_at=0.0, serials=("1",))
         )
-    change = TeamChange({"ann": Level.CONTROL}, {}, {"team=blue": Level.CONTROL})
-    await Teams(lab.requests).create(lab.context(), "blue", change)
-    await Projects(lab.requests).create(lab.context(), "blue", BLUE, {"bytes": 100})
+    change = TeamDraft(name="blue", members={"ann": "control"}, grants={"team=blue": "control"})
+    await Teams(lab.requests).create(lab.context(), change)
+    await Projects(lab.requests).create(
+        lab.context(), ProjectDraft(name="blue", label=BLUE, max_bytes=100)
+    )
 
 
 def by(lab, name):
@@ -45,7 +50,7 @@ def by(lab, name):
 
 
 async def change(lab, **fields):
-    result = await Teams(lab.requests).update(lab.context(), "blue", TeamChange(**fields))
+    result = await Teams(lab.requests).update(lab.context(), "blue", TeamUpdate(**fields))
     return result.body.get("still_reached", [])
 
 
@@ -54,12 +59,12 @@ async def test_a_closed_project_takes_nothing_of_others(lab: ControlLab) -> None
     await lab.secrets.create(by(lab, "ci"), "own", SHOP, VALUE)
     await lab.services.create(by(lab, "ci"), drafted("web", labels=SHOP | BLUE, uid=None))
     await lab.services.update(by(lab, "ci"), "web", drafted("web", labels=SHOP, uid=None))
-    await Projects(lab.requests).update(lab.context(), "blue", {}, closed=True)
-    await Projects(lab.requests).update(lab.context(), "blue", {"secrets": 5})
+    await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
+    await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(max_secrets=5))
     for refused in (
         lambda ci: lab.secrets.create(ci, "new", SHOP | BLUE, VALUE),
         lambda ci: lab.configs.create(ci, "new", SHOP | BLUE, VALUE),
-        lambda ci: lab.secrets.set_labels(ci, "own", BLUE, ()),
+        lambda ci: lab.secrets.set_labels(ci, "own", LabelChange(add=BLUE)),
         lambda ci: lab.services.create(ci, drafted("new", labels=SHOP | BLUE, uid=None)),
         lambda ci: lab.services.update(ci, "web", drafted("web", labels=SHOP | BLUE, uid=None)),
         lambda ci: lab.services.rollback(ci, "web"),
@@ -68,15 +73,15 @@ async def test_a_closed_project_takes_nothing_of_others(lab: ControlLab) -> None
             await refused(by(lab, "ci"))
     await lab.secrets.create(by(lab, "ann"), "anns", BLUE, VALUE)
     await lab.secrets.create(by(lab, "blue-ci"), "deployed", BLUE | PROD, VALUE)
-    await Projects(lab.requests).update(lab.context(), "blue", {}, closed=False)
-    await lab.secrets.set_labels(by(lab, "ci"), "own", BLUE, ())
+    await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=False))
+    await lab.secrets.set_labels(by(lab, "ci"), "own", LabelChange(add=BLUE))
 
 
 @pytest.mark.control(
     "T-147", without="cluster/control/rules/closed_projects.py::check_projects_open"
 )
 async def test_without_the_check_a_deployer_fills_a_closed_project(lab, monkeypatch) -> None:
-    await Projects(lab.requests).update(lab.context(), "blue", {}, closed=True)
+    await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
     with pytest.raises(PermissionDenied):
         await lab.secrets.create(by(lab, "ci"), "planted", SHOP | BLUE, VALUE)
     monkeypatch.setattr(requests, "check_projects_open", lambda *_: [])
@@ -95,42 +100,44 @@ async def test_a_team_removes_whatever_fills_its_project(lab: ControlLab) -> Non
     await lab.secrets.remove(by(lab, "ann"), "idle")
     await lab.configs.remove(by(lab, "ann"), "conf")
     with pytest.raises(Conflict, match="is used by service 'in'"):
-        await lab.secrets.set_labels(by(lab, "ann"), "used", {}, ["team"], keep_services=True)
+        await lab.secrets.set_labels(
+            by(lab, "ann"), "used", LabelChange(remove=["team"], keep_services=True)
+        )
     await lab.services.remove(by(lab, "ann"), "in")
     with pytest.raises(SecretInUse, match="`strongroom secret label used --label-rm team`"):
         await lab.secrets.remove(by(lab, "ann"), "used")
-    await lab.secrets.set_labels(by(lab, "ann"), "used", {}, ["team"])
-    (project,) = Projects(lab.requests).list(lab.context().principal)
+    await lab.secrets.set_labels(by(lab, "ann"), "used", LabelChange(remove=["team"]))
+    (project,) = Projects(lab.requests).list(lab.context().principal)["projects"]
     assert (project["secrets"], project["bytes"], project["services"]) == (0, 0, 0)
 
 
 async def test_a_team_takes_nothing_of_its_own_out_of_its_project(lab: ControlLab) -> None:
     await lab.secrets.create(by(lab, "ann"), "own", BLUE | {"tier": "web"}, VALUE)
     with pytest.raises(PermissionDenied):
-        await lab.secrets.set_labels(by(lab, "ann"), "own", {}, ["team"])
+        await lab.secrets.set_labels(by(lab, "ann"), "own", LabelChange(remove=["team"]))
 
 
 async def take_over(lab):
     """Ann adds her team's label to what she controls for a while, and removes the other label."""
-    await change(lab, grants={"env=prod": Level.CONTROL})
+    await change(lab, grants={"env=prod": "control"})
     for name in ("both", "moved", "untouched"):
         await lab.secret(name, **PROD)
     await lab.secret("own", **BLUE)
     await lab.service("web", labels=PROD)
-    await lab.secrets.set_labels(by(lab, "ann"), "both", BLUE, ())
-    await lab.secrets.set_labels(by(lab, "ann"), "moved", BLUE, ["env"])
+    await lab.secrets.set_labels(by(lab, "ann"), "both", LabelChange(add=BLUE))
+    await lab.secrets.set_labels(by(lab, "ann"), "moved", LabelChange(add=BLUE, remove=["env"]))
     await lab.services.update(by(lab, "ann"), "web", drafted("web", labels=BLUE))
 
 
 @pytest.mark.threat("T-148")
-@pytest.mark.parametrize("level", [Level.NONE, Level.USE])
+@pytest.mark.parametrize("level", ["none", "use"])
 async def test_a_withdrawal_names_what_stays_in_reach(lab: ControlLab, level) -> None:
     await take_over(lab)
     assert await change(lab, grants={"env=prod": level}) == [
         {"kind": kind, "name": name, "level": "control", "through": BLUE, "operators": []}
         for kind, name in (("secret", "both"), ("secret", "moved"), ("service", "web"))
     ]
-    assert await change(lab, grants={"env=prod": Level.CONTROL}) == []
+    assert await change(lab, grants={"env=prod": "control"}) == []
 
 
 @pytest.mark.control(
@@ -138,16 +145,16 @@ async def test_a_withdrawal_names_what_stays_in_reach(lab: ControlLab, level) ->
 )
 async def test_without_the_search_a_team_keeps_a_secret_unnoticed(lab, monkeypatch) -> None:
     await take_over(lab)
-    assert await change(lab, grants={"env=prod": Level.USE}) != []
+    assert await change(lab, grants={"env=prod": "use"}) != []
     monkeypatch.setattr(team_operations, "find_remaining_reach", lambda *_: {})
-    assert await change(lab, grants={"env=prod": Level.NONE}) == []
+    assert await change(lab, grants={"env=prod": "none"}) == []
     await lab.secrets.rotate(by(lab, "ann"), "moved", VALUE)
 
 
 async def test_removing_a_team_names_what_its_deployer_has_labelled(lab: ControlLab) -> None:
-    await change(lab, members={"ci": Level.CONTROL})
+    await change(lab, members={"ci": "control"})
     await lab.secret("db", **BLUE)
-    await lab.secrets.set_labels(by(lab, "ci"), "db", SHOP, ())
+    await lab.secrets.set_labels(by(lab, "ci"), "db", LabelChange(add=SHOP))
     removed = await Teams(lab.requests).remove(lab.context(), "blue")
     assert removed.body["still_reached"] == [
         {"kind": "secret", "name": "db", "level": "control", "through": SHOP, "operators": ["ci"]}

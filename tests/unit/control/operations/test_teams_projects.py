@@ -8,6 +8,8 @@ import pytest
 
 from strongroom.cluster.control.operations.teams import Projects
 from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.projects import ProjectDraft, ProjectLimits
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, QuotaReached
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted, operator
@@ -17,12 +19,13 @@ RED = {"team": "red"}
 
 async def project(lab: ControlLab, **limits: int) -> Projects:
     projects = Projects(lab.requests)
-    await projects.create(lab.context(), "reds", RED, limits)
+    fields = {f"max_{what}": limit for what, limit in limits.items()}
+    await projects.create(lab.context(), ProjectDraft(name="reds", label=RED, **fields))
     return projects
 
 
 def use(projects: Projects, reader: Principal = ADMIN) -> Sequence[object]:
-    (shown,) = projects.list(reader)
+    (shown,) = projects.list(reader)["projects"]
     return [shown[what] for what in ("secrets", "bytes", "services")]
 
 
@@ -32,7 +35,7 @@ async def test_every_way_into_a_project_counts(lab: ControlLab) -> None:
     assert use(projects, DEPLOYER) == [1, 5, 0]
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"123"))
     await lab.secret("other", b"1234567")
-    await lab.secrets.set_labels(lab.context(), "other", RED, ())
+    await lab.secrets.set_labels(lab.context(), "other", LabelChange(add=RED))
     assert use(projects) == [3, 15, 0]
     told = r"project 'reds' \(team=red\) has 3 of 3 secrets and configs; .*--max-secrets N`"
     with pytest.raises(QuotaReached, match=told):
@@ -58,14 +61,14 @@ async def test_a_limit_below_the_use_takes_nothing_and_refuses_more(lab: Control
     projects = await project(lab)
     for name in ("a", "b", "c"):
         await lab.secret(name, **RED)
-    await projects.update(lab.context(), "reds", {"secrets": 1})
+    await projects.update(lab.context(), "reds", ProjectLimits(max_secrets=1))
     await lab.secrets.remove(lab.context(), "a")
     with pytest.raises(QuotaReached):
         await lab.secret("d", **RED)
-    await projects.update(lab.context(), "reds", {"secrets": None})
+    await projects.update(lab.context(), "reds", ProjectLimits(max_secrets=None))
     await lab.secret("d", **RED)
     await projects.remove(lab.context(), "reds")
-    assert projects.list(AUDITOR) == []
+    assert projects.list(AUDITOR)["projects"] == []
 
 
 @pytest.mark.threat("T-104")
@@ -94,7 +97,7 @@ async def test_two_managers_together_do_not_pass_a_limit(
         ("other", RED, {}, AlreadyExists),
         ("Reds", {"team": "blue"}, {}, AlreadyExists),
         ("two", {"a": "b", "c": "d"}, {}, InvalidRequest),
-        ("less", {"a": "b"}, {"secrets": -1}, InvalidRequest),
+        ("less", {"a": "b"}, {"max_secrets": -1}, InvalidRequest),
     ],
 )
 async def test_a_label_has_one_project(
@@ -106,16 +109,18 @@ async def test_a_label_has_one_project(
 ) -> None:
     projects = await project(lab)
     with pytest.raises(error):
-        await projects.create(lab.context(), name, label, limits)
+        await projects.create(lab.context(), ProjectDraft(name=name, label=label, **limits))
 
 
 @pytest.mark.threat("T-104")
 async def test_a_project_is_shown_to_those_whom_it_limits_and_to_no_others(lab: ControlLab) -> None:
     projects = await project(lab, secrets=1)
-    await projects.create(lab.context(), "shared-cost", {"cost": "blue"}, {"secrets": 0})
+    await projects.create(
+        lab.context(), ProjectDraft(name="shared-cost", label={"cost": "blue"}, max_secrets=0)
+    )
     narrow = operator("nat", Role.DEPLOYER, team="red", env="prod")
     for principal in (DEPLOYER, narrow):
-        assert [shown["name"] for shown in projects.list(principal)] == ["reds"]
+        assert [shown["name"] for shown in projects.list(principal)["projects"]] == ["reds"]
     with pytest.raises(QuotaReached, match="cost=blue has a project") as refused:
         await lab.secrets.create(
             lab.context(DEPLOYER), "new", {**RED, "cost": "blue"}, SecretBytes(b"x")

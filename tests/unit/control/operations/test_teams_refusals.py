@@ -5,11 +5,11 @@ Deployer dan is of team red. Team blues controls team=blue and may use env=share
 
 import pytest
 
-from strongroom.cluster.control.operations.teams import TeamChange
+from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
+from strongroom.cluster.protocol.api.teams import TeamUpdate
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Level
 from tests.unit.control.lab import DEPLOYER, drafted
 from tests.unit.control.operations.test_teams import BLUE, RED, TeamLab
 
@@ -22,12 +22,12 @@ async def team(lab):
 
 
 def withdraw_grant(lab, team):
-    change = TeamChange(grants={"env=shared": Level.NONE})
+    change = TeamUpdate(grants={"env=shared": "none"})
     return team.teams.update(lab.context(), "blues", change)
 
 
 def remove_label(lab, _team):
-    return lab.secrets.set_labels(lab.context(), "shared-db", {}, ["env"])
+    return lab.secrets.set_labels(lab.context(), "shared-db", LabelChange(remove=["env"]))
 
 
 @pytest.mark.parametrize("withdraw", [withdraw_grant, remove_label])
@@ -78,14 +78,14 @@ async def test_giving_an_object_away_is_refused_for_its_labels(lab, team, own, o
     for refused in (
         lab.services.update(lab.context(who), "web", drafted("web", labels=other)),
         lab.services.rollback(lab.context(who), "web"),
-        lab.secrets.set_labels(lab.context(who), f"{own['team']}-db", other, ()),
+        lab.secrets.set_labels(lab.context(who), f"{own['team']}-db", LabelChange(add=other)),
     ):
         with pytest.raises(PermissionDenied, match=r"would change the labels.*no longer control"):
             await refused
     messages = set()
     for name in (f"{other['team']}-db", "no-such"):
         with pytest.raises(PermissionDenied, match="or there is no such object") as denied:
-            await lab.secrets.set_labels(lab.context(who), name, other, ())
+            await lab.secrets.set_labels(lab.context(who), name, LabelChange(add=other))
         messages.add(denied.value.message)
     assert len(messages) == 1
 

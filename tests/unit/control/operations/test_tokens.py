@@ -4,9 +4,10 @@ import pytest
 
 from strongroom.cluster.control.operations.tokens import spend
 from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound, TokenRefused
 from strongroom.cluster.protocol.ids import NodeId
-from strongroom.cluster.store.records import Availability, JoinTokenRecord, NodeState, TokenRole
+from strongroom.cluster.store.records import JoinTokenRecord, NodeState, TokenRole
 from tests.unit.control.lab import AUDITOR, ControlLab
 
 
@@ -54,9 +55,9 @@ async def test_networks_are_checked_when_the_token_is_made(lab: ControlLab) -> N
 async def test_removed_and_spent_tokens_are_not_listed(lab: ControlLab) -> None:
     token = await lab.token(uses=2)
     await lab.join("n1")
-    assert [listed["id"] for listed in lab.tokens.list(AUDITOR)] == [token.token_id]
+    assert [listed["id"] for listed in lab.tokens.list(AUDITOR)["tokens"]] == [token.token_id]
     await lab.tokens.remove(lab.context(), token.token_id)
-    assert lab.tokens.list(AUDITOR) == []
+    assert lab.tokens.list(AUDITOR)["tokens"] == []
     with pytest.raises(NotFound):
         await lab.tokens.remove(lab.context(), token.token_id)
 
@@ -73,7 +74,7 @@ async def test_a_drained_newcomer_is_given_nothing_until_it_is_activated(lab: Co
         await lab.state(NodeId(str(reply["node_id"])), NodeState.READY)
     await lab.settle(lab.duty())
     assert lab.placed("everywhere") == {"known"}
-    await lab.nodes.update(lab.context(), "new", add_labels={}, availability=Availability.ACTIVE)
+    await lab.nodes.update(lab.context(), "new", NodeChange(availability="active"))
     await lab.settle(lab.duty())
     assert lab.placed("everywhere") == {"known", "new"}
 

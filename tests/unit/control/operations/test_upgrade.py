@@ -18,12 +18,14 @@ from strongroom.cluster.control.operations.upgrade import (
     outdated_managers,
 )
 from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.protocol.api.operators import OperatorDraft
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3, NEWEST_FORMAT, Keyring
-from strongroom.cluster.store.records import ManagerRecord, ManagerState, OperatorRole
+from strongroom.cluster.store.records import ManagerRecord, ManagerState
 from strongroom.cluster.store.sealed_store import load_wrapped_keyring
 from tests.support.hooks import CredentialIssuer
 from tests.support.stores import StoreLab, sqlite_lab
@@ -87,7 +89,7 @@ async def test_format_2_keeps_its_features_until_the_upgrade_to_3_is_finished(
 ) -> None:
     await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"x"), is_template=True)
     await lab.token(drained=True)
-    await lab.operators.add(lab.context(), "nightly", OperatorRole.BACKUP, {})
+    await lab.operators.add(lab.context(), OperatorDraft(name="nightly", role="backup"))
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
         require_format(lab.view, FORMAT_3, "a feature of format 3")
     assert await stored_format(stores) == FORMAT_2
@@ -177,9 +179,10 @@ async def test_role_backup_and_recovery_keys_wait_until_an_upgrade_is_finished(
 ) -> None:
     """Release 0.1.0 could not read the role, and would drop the key."""
     with pytest.raises(Conflict, match="the role `backup` needs the upgrade"):
-        await lab.operators.add(lab.context(), "nightly", OperatorRole.BACKUP, {})
+        await lab.operators.add(lab.context(), OperatorDraft(name="nightly", role="backup"))
     key = RecoveryKey.generate(lab.entropy)
     with pytest.raises(Conflict, match="a recovery key needs the upgrade"):
         await RecoveryKeys(lab.requests).create(
-            lab.context(), key.public_key, key.proof_key.reveal()
+            lab.context(),
+            RecoveryKeyDraft(public_key=key.public_key, proof_key=key.proof_key.reveal()),
         )

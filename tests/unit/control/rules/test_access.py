@@ -2,14 +2,14 @@
 
 import pytest
 
-from strongroom.cluster.control.operations.teams import TeamChange, Teams
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.rules.waiting_rights import suspend_rights
+from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.protocol.errors import InvalidReference, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import (
     SIGN_ON_ID,
-    Level,
     OperatorRecord,
     OperatorRole,
     SignOnRecord,
@@ -17,7 +17,7 @@ from strongroom.cluster.store.records import (
 from strongroom.cluster.store.steps import Write
 from tests.unit.control.lab import ADMIN, ControlLab, drafted
 
-CONTROL, USE, VIEW = Level.CONTROL, Level.USE, Level.VIEW
+CONTROL, USE, VIEW = "control", "use", "view"
 PEOPLE = {
     "owner": {},
     "capped": {},
@@ -40,16 +40,21 @@ async def teams(lab: ControlLab) -> Teams:
     await lab.write(SignOnRecord(id=SIGN_ON_ID, issuer="i", client_id="c", ttl_s=1, **claims))
     teams = Teams(lab.requests)
     for name, change in {
-        "blue": TeamChange({"owner": CONTROL, "capped": VIEW}, {}, {"team=blue": CONTROL}),
-        "red": TeamChange(
-            {"user": CONTROL}, {"devs": CONTROL}, {"team=red": CONTROL, "env=prod": USE}
+        "blue": TeamUpdate(
+            members={"owner": CONTROL, "capped": VIEW}, grants={"team=blue": CONTROL}
         ),
-        "rest": TeamChange(
-            dict.fromkeys(("capped", "viewer", "stranger"), CONTROL), {}, {"team=red": CONTROL}
+        "red": TeamUpdate(
+            members={"user": CONTROL},
+            groups={"devs": CONTROL},
+            grants={"team=red": CONTROL, "env=prod": USE},
         ),
-        "watch": TeamChange({"viewer": CONTROL}, {}, {"env=prod": VIEW}),
+        "rest": TeamUpdate(
+            members=dict.fromkeys(("capped", "viewer", "stranger"), CONTROL),
+            grants={"team=red": CONTROL},
+        ),
+        "watch": TeamUpdate(members={"viewer": CONTROL}, grants={"env=prod": VIEW}),
     }.items():
-        await teams.create(lab.context(), name, change)
+        await teams.create(lab.context(), TeamDraft(name=name).over(change))
     await lab.secret("db", team="blue", env="prod")
     return teams
 
@@ -91,8 +96,8 @@ async def test_each_way_names_its_grant(lab: ControlLab) -> None:
 
 async def test_a_service_that_kept_the_secret_is_a_way_to_it(lab: ControlLab, teams) -> None:
     await lab.service("shop", "db", labels={"team": "red"})
-    withdrawal = TeamChange(grants={"env=prod": Level.NONE})
-    await teams.update(lab.context(), "red", withdrawal, keep_services=True)
+    withdrawal = TeamUpdate(grants={"env=prod": "none"}, keep_services=True)
+    await teams.update(lab.context(), "red", withdrawal)
     assert ("user", "get", "service", "shop") in ways(lab, "can", "by", "service")
     assert [one["name"] for one in lab.secrets.access(ADMIN, "db")["services"]] == ["shop"]
     told = lab.secrets.access(lab.principal(Kind.OPERATOR, "owner", "1"), "db")

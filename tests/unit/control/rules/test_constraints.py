@@ -9,6 +9,7 @@ from strongroom.cluster.control.rules.constraints import (
     parse_constraint,
     unfit,
 )
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.store.records import NodeRecord
 from tests.unit.control.lab import AUDITOR, ControlLab, drafted
@@ -89,7 +90,7 @@ def test_one_label_twice_or_too_many_are_refused() -> None:
 async def test_service_shows_and_follows_its_preferences(lab: ControlLab) -> None:
     for name, zone in (("n1", "a"), ("n2", "a"), ("n3", "b")):
         await lab.join(name)
-        await lab.nodes.update(lab.context(), name, add_labels={"zone": zone})
+        await lab.nodes.update(lab.context(), name, NodeChange(add_labels={"zone": zone}))
     prefs = ("spread=node.labels.zone",)
     await lab.services.create(lab.context(), drafted("web", placement_prefs=prefs, replicas=2))
     spec = lab.services.inspect(AUDITOR, "web")["spec"]

@@ -8,13 +8,14 @@ import pytest
 
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
 from strongroom.cluster.control.operations.secrets import SecretVersions
-from strongroom.cluster.control.operations.teams import TeamChange, Teams
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.rules import rollout_steps, rotation
 from strongroom.cluster.control.rules.ownership import Ownership
 from strongroom.cluster.control.rules.versions import with_version
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.manager.object_findings import revoked_pins
+from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.api.service_specs import (
     HealthDraft,
@@ -22,6 +23,7 @@ from strongroom.cluster.protocol.api.service_specs import (
     ServiceDraft,
     UpdateDraft,
 )
+from strongroom.cluster.protocol.api.teams import TeamDraft
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -45,11 +47,11 @@ async def add_teams(lab):
     await lab.write(
         OperatorRecord(id="ann", role=OperatorRole.MEMBER, created_at=0.0, serials=("1",))
     )
-    teams, control = Teams(lab.requests), Level.CONTROL
-    blue = TeamChange(members={"ann": control}, grants={"team=blue": control})
-    await teams.create(lab.context(), "blue", blue)
-    red = TeamChange(grants={"team=red": control, "team=blue": Level.USE})
-    await teams.create(lab.context(), "red", red)
+    teams, control = Teams(lab.requests), "control"
+    blue = TeamDraft(name="blue", members={"ann": control}, grants={"team=blue": control})
+    await teams.create(lab.context(), blue)
+    red = TeamDraft(name="red", grants={"team=red": control, "team=blue": "use"})
+    await teams.create(lab.context(), red)
 
 
 async def let_owner_decide(lab, *, decides=True):
@@ -211,8 +213,8 @@ async def test_owners_own_check_still_counts_and_followers_come_last(shared):
 )
 async def test_no_further_label_makes_a_service_the_owners(lab, labels, is_foreign):
     await add_teams(lab)
-    both = TeamChange(grants={"env=all": Level.CONTROL, "team=blue": Level.CONTROL})
-    await Teams(lab.requests).create(lab.context(), "operations", both)
+    both = TeamDraft(name="operations", grants={"env=all": "control", "team=blue": "control"})
+    await Teams(lab.requests).create(lab.context(), both)
     await lab.write(
         OperatorRecord(id="ci", role=OperatorRole.DEPLOYER, labels={"ci": "x"}, created_at=0.0)
     )
@@ -269,7 +271,7 @@ async def hooked(lab):
     made = RotationLab(lab)
     await made.initialise()
     await add_teams(lab)
-    await lab.secrets.set_labels(lab.context(), "db", BLUE, ())
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
     return made
 
 

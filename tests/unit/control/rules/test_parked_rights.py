@@ -12,7 +12,7 @@ from strongroom.cluster.control.operations.keys import (
     UnlockKeys,
     unlock_key_entry,
 )
-from strongroom.cluster.control.operations.teams import TeamChange, Teams
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.operations.waiting_rights import WaitingRights
 from strongroom.cluster.control.rules.parked_rights import PARKED_KEYS_ID
 from strongroom.cluster.control.rules.waiting_rights import (
@@ -20,6 +20,9 @@ from strongroom.cluster.control.rules.waiting_rights import (
     list_waiting_rights,
 )
 from strongroom.cluster.manager.suspending import suspend_and_list_rights
+from strongroom.cluster.protocol.api.operators import OperatorDraft
+from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
+from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import UnlockKey
@@ -51,8 +54,13 @@ async def stores(tmp_path, seed, formats):
 @pytest.fixture
 async def lab(lab, formats):
     await lab.write(OperatorRecord(id="bob", role=OperatorRole.MEMBER, created_at=0.0))
-    change = TeamChange({"bob": Level.CONTROL}, {"dev/ops": Level.USE}, {"team=red": Level.CONTROL})
-    await Teams(lab.requests).create(lab.context(), "Red", change)
+    change = TeamDraft(
+        name="Red",
+        members={"bob": "control"},
+        groups={"dev/ops": "use"},
+        grants={"team=red": "control"},
+    )
+    await Teams(lab.requests).create(lab.context(), change)
     await lab.write(SAFE)
     keys = (new_key(lab, "first"), new_key(lab, "bob"))
     await lab.write(replace(lab.store.cluster, unlock_keys=keys))
@@ -94,20 +102,22 @@ async def test_each_right_waits_until_it_is_decided(lab, admits, is_suspended_ag
 
 async def test_ordinary_commands_decide_the_rights_that_they_name(lab):
     await lab.operators.remove(lab.context(), "bob")
-    await lab.operators.add(lab.context(), "bob", OperatorRole.MEMBER, {})
+    await lab.operators.add(lab.context(), OperatorDraft(name="bob", role="member"))
     assert waiting(lab) == ALL[1:]
-    await Teams(lab.requests).update(lab.context(), "Red", TeamChange({}, {"dev/ops": Level.NONE}))
+    await Teams(lab.requests).update(lab.context(), "Red", TeamUpdate(groups={"dev/ops": "none"}))
     assert waiting(lab) == ALL[2:]
     await RecoveryKeys(lab.requests).remove(lab.context(), "safe")
     assert waiting(lab) == ALL[3:]
-    await UnlockKeys(lab.requests).add(lab.context(), "bob", UnlockKey.generate(lab.entropy).half)
+    await UnlockKeys(lab.requests).add(
+        lab.context(), "bob", UnlockKey.generate(lab.entropy).for_cluster()
+    )
     await UnlockKeys(lab.requests).remove(lab.context(), "bob")
     assert waiting(lab) == []
 
 
 async def test_a_new_team_inherits_nothing_by_its_name(lab):
     await Teams(lab.requests).remove(lab.context(), "Red")
-    await Teams(lab.requests).create(lab.context(), "Red", TeamChange())
+    await Teams(lab.requests).create(lab.context(), TeamDraft(name="Red"))
     assert waiting(lab) == KEYS
 
 
@@ -126,7 +136,9 @@ async def test_waiting_keys_retain_their_name_and_their_room(lab):
         await lab.write(replace(SAFE, id=str(number)))
     key = RecoveryKey.generate(lab.entropy)
     with pytest.raises(Conflict, match="at most"):
-        await RecoveryKeys(lab.requests).create(lab.context(), key.public_key, b"p" * 32)
+        await RecoveryKeys(lab.requests).create(
+            lab.context(), RecoveryKeyDraft(public_key=key.public_key, proof_key=b"p" * 32)
+        )
 
 
 @only_parked

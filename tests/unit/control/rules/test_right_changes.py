@@ -1,25 +1,38 @@
 """The audit says what changed in teams, projects and labels."""
 
-from strongroom.cluster.control.operations.teams import Projects, TeamChange, Teams
+from strongroom.cluster.control.operations.teams import Projects, Teams
+from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.nodes import NodeChange
+from strongroom.cluster.protocol.api.projects import ProjectDraft, ProjectLimits
+from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.store.audit_chain import read_chain
-from strongroom.cluster.store.records import Level, audit_stream
+from strongroom.cluster.store.records import audit_stream
 from tests.unit.control.lab import ControlLab
 
 
 async def test_rights_can_be_reconstructed_from_the_audit(lab: ControlLab) -> None:
     teams, projects = Teams(lab.requests), Projects(lab.requests)
-    first = TeamChange({"dan": Level.CONTROL}, {"a, b": Level.VIEW}, {"env=prod": Level.CONTROL})
-    await teams.create(lab.context(), "red", first)
-    await teams.update(lab.context(), "red", TeamChange(grants={"env=prod": Level.USE}))
+    first = TeamDraft(
+        name="red",
+        members={"dan": "control"},
+        groups={"a, b": "view"},
+        grants={"env=prod": "control"},
+    )
+    await teams.create(lab.context(), first)
+    await teams.update(lab.context(), "red", TeamUpdate(grants={"env=prod": "use"}))
     await lab.operators.remove(lab.context(), "dan")
     await teams.remove(lab.context(), "red")
-    await projects.create(lab.context(), "p", {"team": "red"}, {"secrets": 2})
-    await projects.update(lab.context(), "p", {"secrets": None, "bytes": 0})
+    await projects.create(
+        lab.context(), ProjectDraft(name="p", label={"team": "red"}, max_secrets=2)
+    )
+    await projects.update(lab.context(), "p", ProjectLimits(max_bytes=0))
     await projects.remove(lab.context(), "p")
     await lab.secret("db", env="prod")
-    await lab.secrets.set_labels(lab.context(), "db", {"team": "red"}, ["env"])
+    await lab.secrets.set_labels(
+        lab.context(), "db", LabelChange(add={"team": "red"}, remove=["env"])
+    )
     await lab.join("n1")
-    await lab.nodes.update(lab.context(), "n1", add_labels={"env": "prod"})
+    await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"env": "prod"}))
     group = "group 'a, b': none -> view"
     entries = [
         entry

@@ -8,6 +8,7 @@ from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.waiting_rights import list_waiting_rights, suspend_members
 from strongroom.cluster.manager.restoring import removals
 from strongroom.cluster.manager.suspending import commit_in_batches
+from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.store.records import OperatorRecord, OperatorRole
@@ -30,7 +31,7 @@ async def lab(lab):
 
 
 async def add(lab, name):
-    await lab.operators.add(lab.context(LOCAL_ROOT), name, OperatorRole.ADMIN, {})
+    await lab.operators.add(lab.context(LOCAL_ROOT), OperatorDraft(name=name, role="admin"))
 
 
 async def suspend(lab):

@@ -10,6 +10,8 @@ import pytest
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.protocol.api.events import EventLine
+from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import (
     HistoryGone,
@@ -18,7 +20,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Availability, Kind
+from strongroom.cluster.store.records import Kind
 from tests.support.stores import StoreLab
 from tests.unit.control.conftest import lab, second, stores
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
@@ -128,7 +130,7 @@ async def test_a_deployer_is_told_of_what_carries_his_labels(
     await lab.secret("theirs", team="blue")
     await lab.service("web", labels={"team": "red"})
     await lab.join("n1")
-    await lab.secrets.set_labels(lab.context(), "mine", {"team": "blue"}, [])
+    await lab.secrets.set_labels(lab.context(), "mine", LabelChange(add={"team": "blue"}))
     await lab.secrets.rotate(lab.context(), "mine", SecretBytes(b"2"))
     found = await told(events, since, DEPLOYER)
     assert brief(found) == [
@@ -173,7 +175,7 @@ async def test_rights_that_were_taken_away_end_the_stream(lab: ControlLab, event
 async def test_nodes_are_told_by_state_and_removal(lab: ControlLab, events: Events) -> None:
     since = now(lab)
     node_id = await lab.join("n1")
-    await lab.nodes.update(lab.context(), "n1", add_labels={}, availability=Availability.DRAIN)
+    await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
     await lab.nodes.remove(lab.context(), "n1")
     found = await told(events, since, wanted=EventFilter(types=frozenset({"node"})))
     assert [(one["action"], one["attributes"]) for one in found] == [

@@ -16,6 +16,7 @@ from strongroom.cluster.features.sign_on.admission import MACHINES, MOST_TAKEN
 from strongroom.cluster.features.sign_on.identity import SignedOn
 from strongroom.cluster.features.sign_on.provider_keys import PAUSE_S
 from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.protocol.api.operators import OperatorDraft, SigningRequest
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,
@@ -137,7 +138,9 @@ async def test_who_was_removed_stays_out_until_an_admin_admits_them(scene: Scene
             await scene.login("bob", email=email)
     for role in (OperatorRole.ADMIN, OperatorRole.AUDITOR):
         with pytest.raises(Conflict, match="operator admit"):
-            await cases.operators.add(scene.context(), "bob-example.org", role, {})
+            await cases.operators.add(
+                scene.context(), OperatorDraft(name="bob-example.org", role=role.value)
+            )
     await scene.sign_on.admit(scene.context(), "bob-example.org")
     assert (await scene.login("bob", email="robert@example.org"))["name"] == "robert-example.org"
     with pytest.raises(NotFound):
@@ -156,13 +159,15 @@ async def test_who_left_the_provider_has_no_access_after_hours(
     principal = Principal(bob, str(bob), Role.MEMBER)
     csr = make_csr(new_key())
     for renewal in (
-        cases.operators.renew(principal, csr),
+        cases.operators.renew(principal, SigningRequest(csr=csr)),
         cases.operators.renew_as_root("bob-example.org", csr),
     ):
         with pytest.raises(PermissionDenied, match="operator login"):
             await renewal
     monkeypatch.setattr(operators, "check_renewable", lambda _operator: None)
-    assert (await cases.operators.renew(principal, csr))["name"] == "bob-example.org"
+    assert (await cases.operators.renew(principal, SigningRequest(csr=csr)))[
+        "name"
+    ] == "bob-example.org"
 
 
 async def test_nobody_signs_on_after_the_provider_is_removed(scene: Scene) -> None:

@@ -15,6 +15,8 @@ from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.features.imports.manager import operations as imports
 from strongroom.cluster.features.imports.manager.operations import Imports, NewVersion
 from strongroom.cluster.pki.value_mark import private_mark
+from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -141,7 +143,7 @@ async def test_a_mark_ends_when_its_version_is_no_longer_primary(lab):
     await create(lab, new("db"))
     await rotate(lab, "db")
     assert (await is_same(lab, b"new"), await is_same(lab, b"hunter2")) == (True, False)
-    await lab.versions.rollback(lab.context(DEPLOYER), "db")
+    await lab.versions.rollback(lab.context(DEPLOYER), "db", Rollback())
     assert not await is_same(lab, b"new")
     assert [one.mark for one in lab.view.secret_by_name("db").record.versions] == [None, None]
 
@@ -212,7 +214,7 @@ async def test_a_stolen_key_tests_no_guess_without_its_operators_rights(lab, mon
     await create(lab, new("db"))
     assert await is_same(lab, b"hunter2")
     assert not await is_same(lab, b"hunter2", by=ADMIN)
-    await lab.secrets.set_labels(lab.context(), "db", {"team": "blue"}, ())
+    await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "blue"}))
     assert not await is_same(lab, b"hunter2")
     monkeypatch.setattr(imports, "may_compare", lambda *_: True)
     assert await is_same(lab, b"hunter2")

@@ -10,7 +10,7 @@ from typing import Any
 from strongroom.cluster.control.callers import principal_of
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.issuing import Issuer
-from strongroom.cluster.control.operations.teams import TeamChange, Teams
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.features.sign_on.ldap.check import DirectoryDuty
@@ -19,9 +19,9 @@ from strongroom.cluster.features.sign_on.ldap.operations import DirectorySignOn
 from strongroom.cluster.features.sign_on.operations import SignOn
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.tls import caller_from_der
+from strongroom.cluster.protocol.api.teams import TeamDraft
 from strongroom.cluster.protocol.errors import Unauthenticated
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Level
 from tests.support.clock import ManualClock
 from tests.support.directory import password_of
 from tests.unit.manager.founded import Founded, founded_cluster
@@ -56,8 +56,8 @@ class Scene:
         return await self.directory.test(ADMIN, name)
 
     async def add_team(self, name: str, group: str) -> None:
-        change = TeamChange(groups={group: Level.CONTROL}, grants={f"team={name}": Level.CONTROL})
-        await Teams(self.founded.cases.requests).create(self.context(), name, change)
+        change = TeamDraft(name=name, groups={group: "control"}, grants={f"team={name}": "control"})
+        await Teams(self.founded.cases.requests).create(self.context(), change)
 
     async def check(self) -> list[str]:
         """Run the periodic check once, and return the findings of `status`."""
