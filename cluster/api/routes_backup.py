@@ -3,18 +3,18 @@
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.backup.creating import RecoveryKeys
+from strongroom.cluster.backup.lost import LostVersions
+from strongroom.cluster.backup.lost_credentials import LostCredentials
 from strongroom.cluster.control.operations.enrolment import Enrolment
-from strongroom.cluster.control.requests import RequestContext, Result
+from strongroom.cluster.control.requests import RequestContext, Requests, Result
 from strongroom.cluster.protocol.api import enrolment as enrolment_api
+from strongroom.cluster.protocol.api import lost as lost_api
 from strongroom.cluster.protocol.api import recovery_keys as api
 
 
-def routes(
-    edge: Edge,
-    recovery_keys: RecoveryKeys,
-    enrolment: Enrolment,
-) -> Router:
-    """Return the routes of backups."""
+def routes(edge: Edge, requests: Requests, enrolment: Enrolment) -> Router:
+    """Return the routes of recovery keys, and the one that admits a node."""
+    recovery_keys = RecoveryKeys(requests)
     router = Router(edge)
     router.read(api.list_recovery_keys)(recovery_keys.list)
     router.write(api.create_recovery_key)(recovery_keys.create)
@@ -28,4 +28,16 @@ def routes(
             await enrolment.wait_for_call(context.principal, name, wait)
         return await enrolment.admit_node(context, name)
 
+    return router
+
+
+def lost_routes(edge: Edge, lost: LostVersions, credentials: LostCredentials) -> Router:
+    """Return the routes for what nodes and databases have that a restored store lacks."""
+    router = Router(edge)
+    router.read(lost_api.list_lost_versions)(lost.list)
+    router.write(lost_api.rotate_lost_versions)(lost.rotate)
+    router.write(lost_api.discard_lost_versions)(lost.discard)
+    router.write(lost_api.resume_rotations)(lost.resume)
+    router.read(lost_api.list_lost_credentials)(credentials.list)
+    router.write(lost_api.revoke_lost_credential)(credentials.revoke)
     return router

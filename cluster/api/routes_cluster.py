@@ -11,11 +11,13 @@ from strongroom.cluster.api.routes_join import Membership
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.exposure import Exposure
 from strongroom.cluster.control.operations.keys import Keys, RootKey, UnlockKeys
+from strongroom.cluster.control.operations.node_trust import NodeTrust
 from strongroom.cluster.control.operations.nodes import Evictions, Nodes
 from strongroom.cluster.control.operations.operators import Operators
 from strongroom.cluster.control.operations.tokens import Tokens
 from strongroom.cluster.control.operations.upgrade import Upgrade
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.protocol.api import authorities as authority_api
 from strongroom.cluster.protocol.api import exposure as exposure_api
 from strongroom.cluster.protocol.api import keys as key_api
@@ -55,25 +57,17 @@ def manager_routes(edge: Edge, membership: Membership, removal: ManagerRemover) 
 
 
 def routes(
-    edge: Edge,
-    nodes: Nodes,
-    tokens: Tokens,
-    operators: Operators,
-    upgrade: Upgrade,
-    status: StatusSource,
+    edge: Edge, nodes: Nodes, tokens: Tokens, operators: Operators, status: StatusSource
 ) -> Router:
     """Return the routes for running the cluster."""
     router = Router(edge)
-
-    @router.read_own_state(status_api.read_status)
-    async def read_status(principal: Principal) -> status_api.Status:
-        return await status.read(principal)
+    router.read_own_state(status_api.read_status)(status.read)
 
     @router.read_own_state(manager_api.list_managers)
     async def list_managers(principal: Principal) -> manager_api.ManagerList:
         return {"managers": await status.managers(principal)}
 
-    router.write(manager_api.finish_upgrade)(upgrade.finish)
+    router.write(manager_api.finish_upgrade)(Upgrade(status.requests).finish)
     router.read(node_api.list_nodes)(nodes.list)
     router.read(node_api.inspect_node)(nodes.inspect)
     router.write(node_api.update_node)(nodes.update)
@@ -88,17 +82,19 @@ def routes(
     return router
 
 
-def authority_routes(edge: Edge, authorities: Authorities) -> Router:
-    """Return the routes for the certificate authorities."""
+def authority_routes(edge: Edge, authorities: Authorities, trust: NodeTrust) -> Router:
+    """Return the routes for the certificate authorities, and for trusting a node again."""
     router = Router(edge)
     router.read(authority_api.list_authorities)(authorities.list)
     router.read(authority_api.list_anchors)(authorities.anchors)
     router.write(authority_api.rotate_authority)(authorities.rotate)
+    router.write(token_api.create_trust_token)(trust.create_token)
     return router
 
 
-def unlock_key_routes(edge: Edge, keys: UnlockKeys) -> Router:
+def unlock_key_routes(edge: Edge, requests: Requests) -> Router:
     """Return the routes of unlock keys."""
+    keys = UnlockKeys(requests)
     router = Router(edge)
 
     @router.read(key_api.list_unlock_keys)

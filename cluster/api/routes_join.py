@@ -11,13 +11,12 @@ from typing import Final, Protocol
 from fastapi import Request
 
 from strongroom.cluster.api.router import Router, client_address
-from strongroom.cluster.control.issuing import bundle_response
 from strongroom.cluster.control.operations.enrolment import Enrolment
+from strongroom.cluster.control.operations.node_trust import NodeTrust
 from strongroom.cluster.control.operations.operators import Operators
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import Result
 from strongroom.cluster.pki.join_token import JoinToken
-from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol.api import enrolment as api
 from strongroom.cluster.protocol.api import health as health_api
 from strongroom.cluster.protocol.api.managers import EngineMembers, LearnerRequest, PromotedManager
@@ -63,25 +62,19 @@ def routes(
     enrolment: Enrolment,
     operators: Operators,
     membership: Membership,
-    bundle: Callable[[], TrustBundle],
+    trust: NodeTrust,
     health: Health,
 ) -> Router:
     """Return the routes for callers without a certificate."""
     router = Router()
-
-    @router.public(api.read_trust_bundle)
-    async def read_trust_bundle(_request: Request) -> api.Bundle:
-        return bundle_response(bundle())
+    router.anonymous(api.read_trust_bundle)(enrolment.read_bundle)
 
     @router.login(api.join_node)
     async def join_node(address: str, *, body: api.NodeJoinRequest) -> api.NodeEnrolment:
         token = JoinToken.parse(body.token)
         return await enrolment.join_node(token, body.csr, body.name, address)
 
-    @router.login(api.renew_expired_node)
-    async def renew_expired_node(address: str, *, body: api.ReturnRequest) -> api.NodeEnrolment:
-        return await enrolment.return_node(body.certificate, body.csr, body.signature, address)
-
+    router.login(api.renew_expired_node)(enrolment.return_node)
     router.login(api.enrol_operator)(operators.enrol)
 
     @router.public(api.join_manager)
@@ -92,6 +85,7 @@ def routes(
         return await membership.admit(body, client_address(request), reads=reads, etcd=etcd)
 
     add_health(router, health)
+    router.login(api.spend_trust_token)(trust.spend_token)
     return router
 
 

@@ -1,15 +1,19 @@
-"""`/v1/waiting-rights` and `/v1/leftovers`: rights that need an admin's decision."""
+"""The routes of teams and projects, and of rights that need an admin's decision."""
 
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.operations.leftovers import Leftovers
+from strongroom.cluster.control.operations.teams import Projects, Teams
 from strongroom.cluster.control.operations.waiting_rights import WaitingRights
-from strongroom.cluster.control.requests import RequestContext, Result
+from strongroom.cluster.control.requests import RequestContext, Requests, Result
+from strongroom.cluster.protocol.api import projects as project_api
 from strongroom.cluster.protocol.api import rights as api
+from strongroom.cluster.protocol.api import teams as team_api
 
 
-def routes(edge: Edge, waiting: WaitingRights, leftovers: Leftovers) -> Router:
+def routes(edge: Edge, requests: Requests) -> Router:
     """Return the routes of suspended rights and of leftovers."""
+    waiting, leftovers = WaitingRights(requests), Leftovers(requests)
     router = Router(edge)
     router.read(api.list_waiting_rights)(waiting.list)
 
@@ -27,4 +31,20 @@ def routes(edge: Edge, waiting: WaitingRights, leftovers: Leftovers) -> Router:
 
     router.read(api.list_leftovers)(leftovers.list)
     router.write(api.accept_leftovers)(leftovers.accept)
+    return router
+
+
+def team_routes(edge: Edge, requests: Requests) -> Router:
+    """Return the routes of teams and projects."""
+    teams, projects = Teams(requests), Projects(requests)
+    router = Router(edge)
+    router.write(team_api.create_team)(teams.create)
+    router.read(team_api.list_teams)(teams.list)
+    router.read(team_api.inspect_team)(teams.inspect)
+    router.write(team_api.update_team)(teams.update)
+    router.write(team_api.remove_team)(teams.remove)
+    router.write(project_api.create_project)(projects.create)
+    router.read(project_api.list_projects)(projects.list)
+    router.write(project_api.update_project)(projects.update)
+    router.write(project_api.remove_project)(projects.remove)
     return router

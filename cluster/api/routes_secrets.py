@@ -26,8 +26,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records import FailureAction
 
 
-def routes(edge: Edge, secrets: Secrets) -> Router:
-    """Return the routes on secrets."""
+def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:
+    """Return the routes on secrets and their versions."""
     router = Router(edge)
 
     @router.write(api.create_secret)
@@ -94,12 +94,6 @@ def routes(edge: Edge, secrets: Secrets) -> Router:
 
     router.write(api.label_secret)(secrets.set_labels)
     router.write(api.remove_secret)(secrets.remove)
-    return router
-
-
-def version_routes(edge: Edge, versions: SecretVersions) -> Router:
-    """Return the routes on versions."""
-    router = Router(edge)
     router.read(api.list_versions)(versions.list)
     router.write(api.roll_back_secret)(versions.rollback)
     router.write(api.prune_secret)(versions.prune)

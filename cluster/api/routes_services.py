@@ -10,7 +10,7 @@ from strongroom.cluster.control.operations.rollouts import RolloutActions, Rollo
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.pages import Paging
 from strongroom.cluster.control.policy import Principal
-from strongroom.cluster.control.requests import RequestContext, Result
+from strongroom.cluster.control.requests import RequestContext, Requests, Result
 from strongroom.cluster.protocol.api import rollouts as rollouts_api
 from strongroom.cluster.protocol.api import services as api
 
@@ -50,8 +50,9 @@ def routes(edge: Edge, services: Services) -> Router:
     return router
 
 
-def rollout_routes(edge: Edge, rollouts: RolloutStatus, actions: RolloutActions) -> Router:
+def rollout_routes(edge: Edge, requests: Requests) -> Router:
     """Return the routes on rollouts."""
+    rollouts, actions = RolloutStatus(requests), RolloutActions(requests)
     router = Router(edge)
     router.read(rollouts_api.list_rollouts)(rollouts.list)
 

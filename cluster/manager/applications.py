@@ -13,35 +13,22 @@ from strongroom.cluster.api import (
     routes_backup_files,
     routes_cluster,
     routes_join,
-    routes_lost,
     routes_previews,
     routes_restrictions,
     routes_rights,
     routes_secrets,
     routes_services,
-    routes_signing,
-    routes_teams,
-    routes_trust,
 )
 from strongroom.cluster.api.application import Application, DeferredRoutes, application
 from strongroom.cluster.api.edge import Edge, LocalEdge
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.api.routes_join import Membership
-from strongroom.cluster.backup.creating import Backups, RecoveryKeys
+from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.backup.lost import LostVersions
 from strongroom.cluster.backup.lost_credentials import LostCredentials
-from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.audit import AuditStatements
-from strongroom.cluster.control.operations.image_signatures import ImageSignatures
-from strongroom.cluster.control.operations.keys import UnlockKeys
-from strongroom.cluster.control.operations.leftovers import Leftovers
 from strongroom.cluster.control.operations.previews import Previews
-from strongroom.cluster.control.operations.restrictions import Restrictions
-from strongroom.cluster.control.operations.signing_keys import SigningKeys
-from strongroom.cluster.control.operations.signing_policies import SigningPolicies
-from strongroom.cluster.control.operations.teams import Projects, Teams
-from strongroom.cluster.control.operations.waiting_rights import WaitingRights
 from strongroom.cluster.manager.admission import MemberRemoval
 from strongroom.cluster.manager.feature_interfaces import FeatureRoutes, ManagerParts, Monitor
 from strongroom.cluster.manager.features import FEATURES
@@ -72,26 +59,21 @@ class Applications:
         return application(
             "Strongroom API",
             routes_agent.routes(edge, cases.requests, cases.sessions, cases.issue),
-            routes_secrets.routes(edge, cases.secrets),
-            routes_secrets.version_routes(edge, cases.versions),
+            routes_secrets.routes(edge, cases.secrets, cases.versions),
             routes_secrets.config_routes(edge, cases.configs),
             routes_secrets.rotation_routes(edge, cases.secrets, cases.scheduled),
             routes_services.routes(edge, cases.services),
-            routes_services.rollout_routes(edge, cases.rollouts, cases.rollout_actions),
+            routes_services.rollout_routes(edge, cases.requests),
             *self._administration_routes(edge),
-            routes_cluster.authority_routes(edge, cases.authorities),
-            routes_trust.routes(edge, cases.node_trust),
-            routes_cluster.unlock_key_routes(edge, UnlockKeys(cases.requests)),
+            routes_cluster.authority_routes(edge, cases.authorities, cases.node_trust),
+            routes_cluster.unlock_key_routes(edge, cases.requests),
             routes_audit.checkpoint_routes(edge, self.audit_statements),
             routes_backup_files.export_routes(edge, self.export_copies),
             self.monitor.create_routes(cases),
-            routes_teams.team_routes(edge, Teams(cases.requests)),
-            routes_teams.project_routes(edge, Projects(cases.requests)),
-            routes_restrictions.routes(edge, Restrictions(cases.requests)),
+            routes_rights.team_routes(edge, cases.requests),
+            routes_restrictions.routes(edge, cases.requests),
             routes_previews.routes(edge, previews),
-            routes_signing.key_routes(edge, SigningKeys(cases.requests)),
-            routes_signing.signature_routes(edge, ImageSignatures(cases.requests)),
-            routes_signing.policy_routes(edge, SigningPolicies(cases.requests)),
+            routes_restrictions.signing_routes(edge, cases.requests),
             deferred=self._defer_features("api"),
         )
 
@@ -101,13 +83,8 @@ class Applications:
         return application(
             "Strongroom join API",
             routes_join.routes(
-                cases.enrolment,
-                cases.operators,
-                self.membership,
-                lambda: trust_bundle(cases.edge.store.view),
-                self.health,
+                cases.enrolment, cases.operators, self.membership, cases.node_trust, self.health
             ),
-            routes_trust.join_routes(cases.node_trust),
             deferred=self._defer_features("join"),
         )
 
@@ -139,20 +116,14 @@ class Applications:
         """Return the routes that both operators and local root can use."""
         cases = self.cases
         return [
-            routes_cluster.routes(
-                edge, cases.nodes, cases.tokens, cases.operators, cases.upgrade, self.status
-            ),
+            routes_cluster.routes(edge, cases.nodes, cases.tokens, cases.operators, self.status),
             routes_cluster.key_routes(edge, cases.keys, cases.root_key),
             routes_cluster.exposure_routes(edge, cases.exposure, cases.evictions),
             routes_cluster.manager_routes(edge, self.membership, self.member_removal),
-            routes_rights.routes(edge, WaitingRights(cases.requests), Leftovers(cases.requests)),
+            routes_rights.routes(edge, cases.requests),
             routes_audit.routes(edge, cases.audit),
             routes_backup_files.backup_routes(edge, self.backups),
-            routes_backup.routes(
-                edge,
-                RecoveryKeys(cases.requests),
-                cases.enrolment,
-            ),
+            routes_backup.routes(edge, cases.requests, cases.enrolment),
             self._lost_routes(edge),
         ]
 
@@ -160,7 +131,7 @@ class Applications:
         cases, reports = self.cases, self.status.presence.lost
         lost = LostVersions(cases.requests, cases.scheduled, reports)
         credentials = LostCredentials(cases.requests, cases.hooks, reports, lost)
-        return routes_lost.routes(edge, lost, credentials)
+        return routes_backup.lost_routes(edge, lost, credentials)
 
 
 def create_loopback_api(monitor: Monitor) -> Application:

@@ -15,12 +15,10 @@ from strongroom.cluster.control.operations.managers import ManagerRemoval, Manag
 from strongroom.cluster.control.operations.node_trust import NodeTrust
 from strongroom.cluster.control.operations.nodes import Evictions, Nodes
 from strongroom.cluster.control.operations.operators import Operators
-from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.operations.secrets import Secrets, SecretVersions
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.operations.tokens import Tokens
-from strongroom.cluster.control.operations.upgrade import Upgrade
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import Refusals, Requests
 from strongroom.cluster.dispatcher.issue import Issue
@@ -36,7 +34,10 @@ from strongroom.cluster.system import Clock, Entropy
 
 @dataclass(frozen=True, slots=True)
 class UseCases:
-    """The operations that operators, agents and other managers can request."""
+    """The operations that operators, agents and other managers can request.
+
+    A class that needs only `requests` is usually created where its routes are.
+    """
 
     manager_id: ManagerId
     own: Principal
@@ -48,8 +49,6 @@ class UseCases:
     versions: SecretVersions
     configs: Configs
     services: Services
-    rollouts: RolloutStatus
-    rollout_actions: RolloutActions
     nodes: Nodes
     exposure: Exposure
     evictions: Evictions
@@ -60,7 +59,6 @@ class UseCases:
     keys: Keys
     root_key: RootKey
     authorities: Authorities
-    upgrade: Upgrade
     enrolment: Enrolment
     node_trust: NodeTrust
     managers: Managers
@@ -107,8 +105,6 @@ class UseCases:
             versions=SecretVersions(requests, entropy),
             configs=Configs(requests, entropy),
             services=Services(requests, entropy),
-            rollouts=RolloutStatus(requests),
-            rollout_actions=RolloutActions(requests),
             nodes=nodes,
             exposure=Exposure(requests, presence.lost.list_unissued),
             evictions=Evictions(requests, nodes, scheduled, presence.lost.list_unissued),
@@ -119,7 +115,6 @@ class UseCases:
             keys=Keys(requests, entropy),
             root_key=RootKey(requests),
             authorities=Authorities(requests, entropy),
-            upgrade=Upgrade(requests),
             enrolment=enrolment,
             node_trust=NodeTrust(requests, entropy, issuer),
             managers=Managers(requests, entropy, issuer),

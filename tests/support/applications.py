@@ -1,7 +1,7 @@
 """A manager's applications without a manager behind them: for looking at their routes."""
 
 from dataclasses import fields
-from unittest.mock import MagicMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 from fastapi import FastAPI
 
@@ -27,6 +27,7 @@ def applications_of(cases: UseCases, **given) -> Applications:
     parts = {field.name: Mock() for field in fields(Applications)} | {
         "cases": cases,
         "monitor": FEATURES.monitor(Mock(), lambda: State.SERVING, lambda: (True, "")),
+        "status": Mock(requests=cases.requests, managers=AsyncMock(return_value=[])),
         "membership": NoAdmission(),
         "member_removal": _blank(MemberRemoval),
         "backups": _blank(Backups),

@@ -27,6 +27,7 @@ from strongroom.cluster.control.issuing import (
     Issued,
     Issuer,
     Request,
+    bundle_response,
     enrolment_reply,
     get_cluster,
     trust_bundle,
@@ -200,6 +201,10 @@ class Enrolment:
             raise Conflict(f"the certificate of node {node.name} expired too long ago; {by_token}")
         return found[0]
 
+    def read_bundle(self) -> api.Bundle:
+        """Return the trust bundle, which anyone may read."""
+        return bundle_response(trust_bundle(self._requests.store.view))
+
     async def join_node(
         self, token: JoinToken, csr: bytes, name: str, peer_ip: str
     ) -> api.NodeEnrolment:
@@ -273,18 +278,16 @@ class Enrolment:
         has_newest = not own_serials or any(one in own_serials for one in stored.record.serials[:1])
         return "" if stored.record.renewed_in == mark and has_newest else mark
 
-    async def return_node(
-        self, certificate: bytes, csr: bytes, signature: bytes, peer_ip: str
-    ) -> api.NodeEnrolment:
+    async def return_node(self, peer_ip: str, body: api.ReturnRequest) -> api.NodeEnrolment:
         """Give a node whose certificate expired a new one, if it still has the old key.
 
         `certificate`: the old leaf (DER); `signature`: over `csr`, by the old key. The serial must
         be on record, the node not evicted, and the grace period not over.
         Raises Evicted, PermissionDenied.
         """
-        request = Request.of(csr)
-        old = OldLeaf.parse(certificate)
-        verify_return_request(old.public_key, csr, signature)
+        request = Request.of(body.csr)
+        old = OldLeaf.parse(body.certificate)
+        verify_return_request(old.public_key, body.csr, body.signature)
 
         def decide(view: View) -> Decision[api.NodeEnrolment]:
             if not old.signed_by(trust_bundle(view).control):

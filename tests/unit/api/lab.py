@@ -5,7 +5,6 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
-from unittest.mock import AsyncMock, Mock
 
 from starlette.types import ASGIApp, Message
 
@@ -118,8 +117,7 @@ class ApiLab:
         self.cases = UseCases.build(
             store, TRUST_DOMAIN, "m1", stores.clock, stores.entropy, admits_managers=False
         )
-        status = Mock(managers=AsyncMock(return_value=[]))  # tested with a manager's process
-        applications = applications_of(self.cases, status=status, health=lambda: self.ready)
+        applications = applications_of(self.cases, health=lambda: self.ready)
         self.api = self._limited(applications.create_api())
         self.join_api = self._limited(applications.create_join_api())
 

@@ -10,7 +10,7 @@ from strongroom.cluster.control.policy import Role
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.trust_bundle import TrustBundle
-from strongroom.cluster.protocol.api.enrolment import EnrolRequest
+from strongroom.cluster.protocol.api.enrolment import EnrolRequest, ReturnRequest
 from strongroom.cluster.protocol.api.operators import OperatorDraft, SigningRequest
 from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import (
@@ -271,7 +271,9 @@ class _Away:
     async def come_back(self) -> object:
         request = csr.make_csr(csr.new_key())
         signature = csr.sign_return_request(self.key, request)
-        return await self.lab.enrolment.return_node(self.certificate, request, signature, HERE)
+        return await self.lab.enrolment.return_node(
+            HERE, ReturnRequest(certificate=self.certificate, csr=request, signature=signature)
+        )
 
 
 async def test_expired_node_comes_back_within_its_grace(lab: ControlLab) -> None:
@@ -305,7 +307,9 @@ async def test_return_needs_the_old_key_and_a_serial_on_record(lab: ControlLab) 
     request = csr.make_csr(csr.new_key())
     forged = csr.sign_return_request(csr.new_key(), request)
     with pytest.raises(PermissionDenied):
-        await lab.enrolment.return_node(away.certificate, request, forged, HERE)
+        await lab.enrolment.return_node(
+            HERE, ReturnRequest(certificate=away.certificate, csr=request, signature=forged)
+        )
     for _ in range(2):
         await lab.enrolment.renew_node(away.node_id, csr.make_csr(csr.new_key()))
     with pytest.raises(PermissionDenied):
@@ -322,11 +326,15 @@ async def test_old_certificate_alone_brings_nobody_back(
     request = csr.make_csr(csr.new_key())
     forged = csr.sign_return_request(csr.new_key(), request)
     with pytest.raises(PermissionDenied):
-        await lab.enrolment.return_node(away.certificate, request, forged, HERE)
+        await lab.enrolment.return_node(
+            HERE, ReturnRequest(certificate=away.certificate, csr=request, signature=forged)
+        )
     monkeypatch.setattr(
         "strongroom.cluster.control.operations.enrolment.verify_return_request", lambda *_: None
     )
-    assert await lab.enrolment.return_node(away.certificate, request, forged, HERE)
+    assert await lab.enrolment.return_node(
+        HERE, ReturnRequest(certificate=away.certificate, csr=request, signature=forged)
+    )
 
 
 @pytest.mark.threat("T-28")

@@ -25,7 +25,7 @@ async def test_rights_can_be_reconstructed_from_the_audit(lab: ControlLab) -> No
     await projects.create(
         lab.context(), ProjectDraft(name="p", label={"team": "red"}, max_secrets=2)
     )
-    await projects.update(lab.context(), "p", ProjectLimits(max_bytes=0))
+    await projects.update(lab.context(), "p", ProjectLimits(max_secrets=None, max_bytes=0))
     await projects.remove(lab.context(), "p")
     await lab.secret("db", env="prod")
     await lab.secrets.set_labels(
