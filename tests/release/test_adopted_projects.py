@@ -27,10 +27,10 @@ DOCKER = """\
 [ "$1" != image ] || echo '[{"Config": {"Entrypoint": ["printenv"], "Cmd": ["OTHER_TOKEN"]}}]'
 [ "$1" != compose ]
 """
-# The edits of --remove-originals, without its check of the containers.
+# The edits of --remove-originals, without its check of the containers. Run by 0.3.0.
 REMOVE = """\
 from pathlib import Path
-from strongroom.cluster.features.adopt import credentials, override, project, removal
+from strongroom.cluster.cli.adopt import credentials, override, project, removal
 shop = project.find_project(Path(), [], [], "")
 text = shop.override.read_text()
 moves = override.parse_override(text).moves
