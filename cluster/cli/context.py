@@ -1,14 +1,11 @@
 """`strongroom context`: selects the cluster that commands talk to, and the operator they act as."""
 
-import shlex
 from argparse import Namespace
 from datetime import UTC, datetime
 from operator import itemgetter
-from pathlib import Path
 
-from strongroom.cluster import durable
-from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
-from strongroom.cluster.client.connection import connect
+from strongroom.cluster.cli.arguments import Parser, verbs_of
+from strongroom.cluster.cli.features import add_feature_verbs
 from strongroom.cluster.client.context_files import (
     Context,
     ContextFiles,
@@ -17,7 +14,6 @@ from strongroom.cluster.client.context_files import (
 from strongroom.cluster.client.output import (
     ExitCode,
     print_object,
-    print_result,
     print_rows,
     say,
     warn,
@@ -29,7 +25,7 @@ from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     PermissionDenied,
 )
-from strongroom.cluster.protocol.parsing import flag, path_flag
+from strongroom.cluster.protocol.parsing import flag
 
 _FIELDS = (
     ("", "used"),
@@ -80,19 +76,7 @@ def add_commands(parser: Parser) -> None:
             help="output format (default: table)",
         )
         verb.add_argument("-q", "--quiet", action="store_true", help="print names only")
-    export = verbs.add_parser(
-        "export",
-        help="write the TLS files that Docker clients need to connect to the managers",
-        description="Writes ca.pem, cert.pem, key.pem and env.sh, like a Docker Datacenter client "
-        "bundle. key.pem is your private key: anyone who reads it can act as you. The "
-        "exported certificate is not renewed, so run the command again before it "
-        "expires.",
-    )
-    export.add_argument(
-        "--docker", type=path_flag, required=True, metavar="DIR", help="the directory to write to"
-    )
-    add_connection(export)
-    export.set_defaults(run=_export)
+    add_feature_verbs("context", verbs)
 
 
 def _list(args: Namespace) -> int:
@@ -146,40 +130,6 @@ def _remove(args: Namespace) -> int:
     say(
         f"context {args.name} removed; to revoke its certificate too, an admin can run "
         f"`strongroom operator rm {operator}`"
-    )
-    return ExitCode.DONE
-
-
-def _export(args: Namespace) -> int:
-    from strongroom.cluster.protocol.api.authorities import list_anchors
-
-    connection = connect(args)
-    anchors = connection.send(list_anchors()).get("anchors")
-    if anchors is None:
-        raise InvalidRequest("the manager has no certificates for Docker's clients; upgrade it")
-    directory = Path(args.docker).absolute()
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    context = connection.context
-    environment = "".join(
-        f"export {name}={shlex.quote(value)}\n"
-        for name, value in (
-            ("DOCKER_HOST", f"tcp://{connection.endpoints[0]}"),
-            ("DOCKER_TLS_VERIFY", "1"),
-            ("DOCKER_CERT_PATH", str(directory)),
-        )
-    )
-    for name, content in (
-        ("ca.pem", "".join(anchors).encode()),
-        ("cert.pem", context.chain_pem.encode()),
-        ("key.pem", context.key_pem.reveal()),
-        ("env.sh", environment.encode()),
-    ):
-        durable.replace(directory / name, content)
-    print_result(
-        args,
-        {"directory": str(directory)},
-        f"written; use it with: . {shlex.quote(str(directory / 'env.sh'))}",
-        name=str(directory),
     )
     return ExitCode.DONE
 

@@ -37,6 +37,7 @@ _HELP_LINES: Final[dict[str, str]] = {
 
 _VERBS: Final[dict[str, tuple[str, list[str]]]] = {
     # A module with `add_verbs(verbs)`: a command of the core, and the verbs that it adds there.
+    "docker_api.command": ("context", ["export"]),
     "imports.command": ("secret", ["import"]),
     "service_logs.command": ("service", ["logs"]),
     "sign_on.operator_verbs": ("operator", ["admit", "login"]),

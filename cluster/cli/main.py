@@ -76,7 +76,7 @@ class _CommandModule(Protocol):
 
 def command_module(name: str) -> _CommandModule:
     """Import the module of one of `COMMANDS`."""
-    module = FEATURE_MODULES.get(name, f"strongroom.cluster.cli.{name.replace('-', '_')}")
+    module = FEATURE_MODULES.get(name, f"strongroom.cluster.cli.{name}")
     return cast("_CommandModule", import_module(module))
 
 

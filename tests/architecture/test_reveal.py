@@ -19,7 +19,7 @@ MAY_REVEAL = {
         "reads COMPOSE_FILE, a setting, with the reader of .env files"
     ),
     "cluster/client/connection.py": "sends a new value, and hands the operator's key to TLS",
-    "cluster/cli/context.py": "writes the operator's key for a Docker client, 0600",
+    "cluster/features/docker_api/command.py": "writes the operator's key for a Docker client, 0600",
     "cluster/features/ui/forms/routes.py": "tells a form that was sent twice, by a keyed digest",
     "cluster/features/ui/forms/values.py": (
         "undoes the line ends that a browser put into a typed value"

@@ -41,6 +41,7 @@ NEVER_FOR_LS = {
     "strongroom.cluster.cli.service",
     "strongroom.cluster.client.enrolment",
     "strongroom.cluster.config",
+    "strongroom.cluster.features",
     "strongroom.cluster.manager.process",
 }
 

@@ -1,0 +1,67 @@
+"""`strongroom context export`: writes the TLS files with which Docker's clients connect."""
+
+import shlex
+from argparse import Namespace
+from pathlib import Path
+
+from strongroom.cluster import durable
+from strongroom.cluster.cli.arguments import Verbs, add_connection
+from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.output import (
+    ExitCode,
+    print_result,
+)
+from strongroom.cluster.protocol.api.authorities import list_anchors
+from strongroom.cluster.protocol.errors import (
+    InvalidRequest,
+)
+from strongroom.cluster.protocol.parsing import path_flag
+
+
+def add_verbs(verbs: Verbs) -> None:
+    """Add `export` to the verbs of `strongroom context`."""
+    export = verbs.add_parser(
+        "export",
+        help="write the TLS files that Docker clients need to connect to the managers",
+        description="Writes ca.pem, cert.pem, key.pem and env.sh, like a Docker Datacenter client "
+        "bundle. key.pem is your private key: anyone who reads it can act as you. The "
+        "exported certificate is not renewed, so run the command again before it "
+        "expires.",
+    )
+    export.add_argument(
+        "--docker", type=path_flag, required=True, metavar="DIR", help="the directory to write to"
+    )
+    add_connection(export)
+    export.set_defaults(run=_export)
+
+
+def _export(args: Namespace) -> int:
+    connection = connect(args)
+    anchors = connection.send(list_anchors()).get("anchors")
+    if anchors is None:
+        raise InvalidRequest("the manager has no certificates for Docker's clients; upgrade it")
+    directory = Path(args.docker).absolute()
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    context = connection.context
+    environment = "".join(
+        f"export {name}={shlex.quote(value)}\n"
+        for name, value in (
+            ("DOCKER_HOST", f"tcp://{connection.endpoints[0]}"),
+            ("DOCKER_TLS_VERIFY", "1"),
+            ("DOCKER_CERT_PATH", str(directory)),
+        )
+    )
+    for name, content in (
+        ("ca.pem", "".join(anchors).encode()),
+        ("cert.pem", context.chain_pem.encode()),
+        ("key.pem", context.key_pem.reveal()),
+        ("env.sh", environment.encode()),
+    ):
+        durable.replace(directory / name, content)
+    print_result(
+        args,
+        {"directory": str(directory)},
+        f"written; use it with: . {shlex.quote(str(directory / 'env.sh'))}",
+        name=str(directory),
+    )
+    return ExitCode.DONE
