@@ -16,8 +16,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.command_line import Done
 from tests.support.mounts import reachable_directory
-from tests.support.node import PYTHON, Done, Node, finished, running_node
+from tests.support.node import PYTHON, Node, finished, running_node
 
 READ = "import sys; print(open(sys.argv[1]).read())"
 CONNECT = (

@@ -23,8 +23,8 @@ MACHINE_ONLY: Final = {
 """Commands that set up the machine itself, and what does the same where it may be changed."""
 ELSEWHERE: Final = {
     ("managers#the-majority-is-lost-for-good", "strongroom"): "tests/e2e/test_lost_quorum.py",
-    ("audit", "strongroom audit archives"): "tests/e2e/test_audit_trim.py",
-    ("audit", "strongroom audit export old.jsonl"): "tests/e2e/test_audit_trim.py",
+    ("audit", "strongroom audit archives"): "tests/simulation/test_audit_trim.py",
+    ("audit", "strongroom audit export old.jsonl"): "tests/simulation/test_audit_trim.py",
     (
         "certificates",
         "strongroom-agent spiffe --files",
@@ -58,7 +58,7 @@ ELSEWHERE: Final = {
     ("reserve-nodes", ""): "tests/e2e/test_reserve_nodes.py",
     ("somebody-leaves", ""): "tests/e2e/test_somebody_leaves.py",
     ("restored-rights", ""): "tests/e2e/test_restored_rights.py",
-    ("managers#unlock-keys", "strongroom"): "tests/e2e/test_unlock_keys.py",
+    ("managers#unlock-keys", "strongroom"): "tests/simulation/test_unlock_keys.py",
     ("sign-on", "strongroom"): "tests/e2e/test_sign_on.py",
     ("ldap#active-directory", ""): "tests/unit/features/sign_on/ldap/test_presets.py",
     ("ldap", "strongroom"): "tests/e2e/test_ldap.py",

@@ -8,9 +8,9 @@ import pytest
 
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.features.adopt import project, storing
-from tests.support.command_line import CommandLine
+from tests.support.command_line import admin_shell
 from tests.support.config_readers import path_with_compose
-from tests.support.running import AgentProcess, empty_cluster, wait_until
+from tests.support.running import running_cluster
 
 PASSWORD = "c4n4ry/of:db"
 COMPOSE = """\
@@ -24,35 +24,27 @@ services:
 """
 
 
-class Place:
-    """An admin at a machine with a manager and the only node."""
-
-    def __init__(self, cluster, tmp_path_factory):
-        manager = cluster.add_manager()
-        self.admin = admin = CommandLine(cluster.base / "admin")
-        admin.ok(
-            "init", "--engine", "sqlite", "--admin-socket", str(manager.admin_socket),
-            "--unlock-key-file", str(admin.home / "unlock.key"),
-        )  # fmt: skip
-        self.agent = AgentProcess("n1", cluster.base / "n1", cluster.env)
-        cluster.agents.append(self.agent)
-        self.agent.join(admin.ok("token", "create", "--role", "worker").strip(), [manager.join])
-        self.agent.start()
-        wait_until(lambda: admin.json("node", "ls")[0]["state"] == "ready", "n1 is ready")
-        self.path = path_with_compose(tmp_path_factory.mktemp("bin"))
-
-
 @pytest.fixture(scope="module")
-def place(tmp_path_factory):
-    with empty_cluster() as cluster:
-        yield Place(cluster, tmp_path_factory)
+def cluster():
+    with running_cluster(agents=1) as running:
+        yield running
 
 
 @pytest.fixture
-def run(place, monkeypatch, capfd):
+def admin(cluster):
+    return admin_shell(cluster)
+
+
+@pytest.fixture
+def agent(cluster):
+    return cluster.agents[0]
+
+
+@pytest.fixture
+def run(admin, tmp_path_factory, monkeypatch, capfd):
     """Run a command; return its exit code and all that it printed, which has no value."""
-    monkeypatch.setenv("PATH", place.path)
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(place.admin.home))
+    monkeypatch.setenv("PATH", path_with_compose(tmp_path_factory.mktemp("bin")))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(admin.home))
     monkeypatch.delenv("STRONGROOM_CONTEXT", raising=False)
 
     def run_command(*words):
@@ -75,7 +67,7 @@ def files_of(directory):
     return {path.name: path.read_text() for path in directory.iterdir()}
 
 
-def test_apply_delivers_the_values_and_a_second_run_changes_nothing(place, run, tmp_path):
+def test_apply_delivers_the_values_and_a_second_run_changes_nothing(admin, agent, run, tmp_path):
     shop = write_project(tmp_path / "shop")
     (shop / "notes.txt").write_text(f"first\nthe password is {PASSWORD}\n")
     (shop / "compose.override.yaml").write_text("services: {db: {hostname: mine}}\n")
@@ -103,21 +95,21 @@ def test_apply_delivers_the_values_and_a_second_run_changes_nothing(place, run, 
     assert (files_of(shop), run("secret", "ls", "-q", "--filter", "name=shop")) == (before, (0, ""))
 
     applied = adopt("--apply", "--exclude", "feeds")
-    assert place.agent.read("shop-db", "shop-db-password") == PASSWORD.encode()
+    assert agent.read("shop-db", "shop-db-password") == PASSWORD.encode()
     listed = "compose.yaml:compose.override.yaml:compose.strongroom.yaml"
     assert f"COMPOSE_FILE={listed}" in applied["next_steps"][0]
     assert adopt("--apply")["result"] == "unchanged"
     assert "without the override" in run("compose", "adopt", shop, "--remove-originals")[1]
 
     assert adopt("--apply", "--include", "feeds")["result"] == "applied"
-    url = place.agent.read("shop-feeds", "DATABASE_URL.value")
+    url = agent.read("shop-feeds", "DATABASE_URL.value")
     assert url == b"postgres://app:c4n4ry%2Furl@db/app"
     after = files_of(shop)
     assert "c4n4ry" not in after.pop("compose.strongroom.yaml")
     assert after == before
 
-    place.admin.ok("secret", "rotate", "shop-database-url-password", "-", stdin=b"new@1")
-    assert place.agent.read("shop-feeds", "DATABASE_URL.value") == b"postgres://app:new%401@db/app"
+    admin.ok("secret", "rotate", "shop-database-url-password", "-", stdin=b"new@1")
+    assert agent.read("shop-feeds", "DATABASE_URL.value") == b"postgres://app:new%401@db/app"
     state = objects(), files_of(shop)
     assert adopt("--apply")["result"] == "unchanged"
     assert (objects(), files_of(shop)) == state
@@ -131,42 +123,42 @@ def test_apply_delivers_the_values_and_a_second_run_changes_nothing(place, run, 
 
 @pytest.mark.threat("T-125")
 @pytest.mark.control("T-125", without="cluster/features/adopt/storing.py::is_owned")
-def test_a_name_is_not_ownership(place, run, tmp_path, monkeypatch):
+def test_a_name_is_not_ownership(admin, agent, run, tmp_path, monkeypatch):
     """Without the check, the password goes to a service that somebody else has prepared."""
     blog = write_project(tmp_path / "blog")
-    place.admin.ok("secret", "create", "bait", "-", stdin=b"of somebody else")
-    place.admin.ok("service", "create", "blog-db", "--secret", "bait", "-l", "adopted=blog")
+    admin.ok("secret", "create", "bait", "-", stdin=b"of somebody else")
+    admin.ok("service", "create", "blog-db", "--secret", "bait", "-l", "adopted=blog")
     code, said = run("compose", "adopt", blog, "--apply")
     assert (code, "service blog-db exists" in said) == (1, True)
     names = ("--prefix", "other", "--secret-name", "DB_PASSWORD=bait")
     code, said = run("compose", "adopt", blog, "--apply", *names)
     assert (code, "secret bait exists" in said) == (1, True)
     assert sorted(files_of(blog)) == [".env", "compose.yaml"]
-    assert place.agent.read("blog-db", "blog-db-password") is None
+    assert agent.read("blog-db", "blog-db-password") is None
 
     monkeypatch.setattr(storing, "is_owned", lambda *_: True)
     assert run("compose", "adopt", blog, "--apply")[0] == 0
-    assert place.agent.read("blog-db", "blog-db-password") == PASSWORD.encode()
+    assert agent.read("blog-db", "blog-db-password") == PASSWORD.encode()
 
 
-def test_a_service_with_commands_or_other_labels_gets_nothing(place, run, tmp_path):
+def test_a_service_with_commands_or_other_labels_gets_nothing(admin, run, tmp_path):
     wiki = write_project(tmp_path / "wiki")
     apply = ("compose", "adopt", wiki, "--apply", "--exclude", "feeds", "--label")
     assert run(*apply, "team=blue")[0] == 0
     (wiki / "compose.override.yaml").unlink()
     assert "not team=red" in run(*apply, "team=red")[1]
     changes = ("--secret-rm", "wiki-db-password", "--health-cmd", '["/bin/true"]', "--detach")
-    place.admin.ok("service", "update", "wiki-db", *changes)
+    admin.ok("service", "update", "wiki-db", *changes)
     assert "has a health command" in run(*apply, "team=blue")[1]
-    assert place.admin.json("service", "inspect", "wiki-db")["spec"]["references"] == []
+    assert admin.json("service", "inspect", "wiki-db")["spec"]["references"] == []
 
 
-def test_two_directories_of_one_name_share_nothing(place, run, tmp_path):
+def test_two_directories_of_one_name_share_nothing(agent, run, tmp_path):
     first = write_project(tmp_path / "a" / "docker")
     second = write_project(tmp_path / "b" / "docker", "c4n4ry-other")
     assert run("compose", "adopt", first, "--apply")[0] == 0
     assert "--prefix" in run("compose", "adopt", second, "--apply")[1]
-    assert place.agent.read("docker-db", "docker-db-password") == PASSWORD.encode()
+    assert agent.read("docker-db", "docker-db-password") == PASSWORD.encode()
     assert "is for project docker" in run("compose", "adopt", first, "-p", "copy", "--apply")[1]
 
 

@@ -6,7 +6,7 @@ from cryptography import x509
 
 from strongroom.cluster.protocol.errors import Unauthenticated
 from tests.e2e.test_service_certificates import _CLIENT, _SERVER, app
-from tests.support.command_line import CommandLine
+from tests.support.command_line import admin_shell
 from tests.support.ports import free_ports
 from tests.support.running import AgentProcess, Credential, empty_cluster, wait_until
 
@@ -35,10 +35,7 @@ def test_services_talk_on_while_their_authority_is_replaced() -> None:
         near, far, away = (cluster.add_agent() for _ in range(3))
         cluster.create_secret("shared", b"one")
         cluster.create_service("red", RED_UID, "shared", certificate=True, **{"global": True})
-        shell = CommandLine(cluster.base / "home", cluster.env)
-        shell.ok(
-            "operator", "renew", "admin", "--admin-socket", str(cluster.managers[0].admin_socket)
-        )
+        shell = admin_shell(cluster)
         nodes = (near, far, away)
         wait_until(lambda: all(one.read("red", "ca.crt") for one in nodes), "all nodes have files")
         before = anchors(near)
@@ -83,9 +80,7 @@ def test_cluster_works_on_while_its_own_authority_is_replaced() -> None:
         cluster.create_secret("shared", b"0")
         where = [f"node.name=={near.name}"]
         cluster.create_service("red", RED_UID, "shared", constraints=where)
-        shell = CommandLine(cluster.base / "home", cluster.env)
-        socket = str(cluster.managers[0].admin_socket)
-        shell.ok("operator", "renew", "admin", "--admin-socket", socket)
+        shell = admin_shell(cluster)
         before, stolen = control(near), Credential.of_node(near.data_dir)
         away.kill()
         shell.ok("ca", "rotate", "control", "--detach")

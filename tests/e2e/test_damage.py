@@ -10,7 +10,7 @@ import pytest
 
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import DATA, RANGE, TXN, EtcdChannel
-from tests.support.command_line import CommandLine
+from tests.support.command_line import CommandLine, admin_shell
 from tests.support.running import (
     PATIENCE_S,
     ManagerProcess,
@@ -37,13 +37,6 @@ def cluster() -> Iterator[RunningCluster]:
         (shell.home / "unlock.key").touch(0o600)
         (shell.home / "unlock.key").write_text(running.unlock_key)
         yield running
-
-
-def admin_shell(cluster: RunningCluster) -> CommandLine:
-    shell = CommandLine(cluster.base / "shell")
-    if not shell.run("context", "ls", "-q").stdout:
-        shell.ok("operator", "renew", "admin", *as_root(cluster.managers[0]))
-    return shell
 
 
 def as_root(manager: ManagerProcess) -> tuple[str, str]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.command_line import CommandLine
+from tests.support.command_line import admin_shell
 from tests.support.running import running_cluster, wait_until
 
 
@@ -12,8 +12,7 @@ def test_a_follower_misses_nothing_when_its_manager_dies(engine: str) -> None:
     history: each event is shown once."""
     with running_cluster(agents=0, engine=engine) as cluster:
         (manager,) = cluster.managers
-        shell = CommandLine(cluster.base / "shell")
-        shell.ok("operator", "renew", "admin", "--admin-socket", str(manager.admin_socket))
+        shell = admin_shell(cluster)
         follower = shell.start("events", "--follow", "-q", "--filter", "type=secret")
         try:
             number = 0

@@ -4,7 +4,7 @@ import base64
 
 import pytest
 
-from tests.support.command_line import CommandLine
+from tests.support.command_line import admin_shell
 from tests.support.running import running_cluster
 
 pytestmark = pytest.mark.needs_root
@@ -14,9 +14,8 @@ WARNING = "must still be rotated: this is the same value that node n1 had when i
 
 def test_every_command_that_stores_a_stolen_value_says_so() -> None:
     with running_cluster(agents=1) as cluster:
-        shell = CommandLine(cluster.base / "shell")
+        shell = admin_shell(cluster)
         (manager,) = cluster.managers
-        shell.ok("operator", "renew", "admin", "--admin-socket", str(manager.admin_socket))
         cluster.create_secret("db", b"stolen")
         cluster.create_service("web", 23_001, "db")
         audit = shell.ok("audit", "query", "--action", "secret", "--resource", "secret/db")

@@ -122,23 +122,3 @@ def test_more_values_than_the_agent_can_hold_arrive_after_a_reboot(cluster: Runn
         large.await_file(agent, name, f"{name}-6", large.value_of(f"{name}-6"))
     large.rotate_bystander(cluster, agent, b"second")
     assert "no memory" not in agent.text()
-
-
-def test_status_names_a_node_that_acknowledges_nothing_until_it_does(
-    cluster: RunningCluster,
-) -> None:
-    def is_named() -> bool:
-        findings = cluster.ok("GET", "/v1/status")["findings"]
-        return any("acknowledge nothing" in one["why"] and "n1" in one["why"] for one in findings)
-
-    (agent,) = cluster.agents
-    agent.start()
-    large.rotate_bystander(cluster, agent, b"second")
-    assert not is_named()
-    agent.pause()
-    cluster.ok("POST", "/v1/secrets/key/versions", b"third")
-    wait_until(is_named, "status names the node")
-    assert cluster.node("n1")["state"] == "ready"
-    agent.resume()
-    wait_until(lambda: not is_named(), "the finding ends")
-    large.await_file(agent, "pay", "key", b"third")

@@ -207,26 +207,6 @@ def test_a_node_removed_while_away_wipes_when_it_is_back(cluster: RunningCluster
     agent.kill()
 
 
-@pytest.mark.slow
-def test_the_tasks_of_a_node_that_is_down_move_after_patience(cluster: RunningCluster) -> None:
-    """Its agent killed: at first nothing moves, for it may come back; then the other node serves.
-    When it is back, it gives up what moved."""
-    cluster.create_secret("moving", b"value")
-    cluster.create_service("moves", 21_090, "moving")
-    (before,) = [a for a in cluster.agents if a.running and a.read("moves", "moving")]
-    before.kill()
-    assert _nodes_of(cluster, "moves") == {before.name}
-    wait_until(lambda: cluster.node(before.name)["state"] == "down", "the node is down")
-    wait_until(
-        lambda: before.name not in _nodes_of(cluster, "moves"), "its task moved", patience_s=120
-    )
-    (after,) = _nodes_of(cluster, "moves")
-    (other,) = [agent for agent in cluster.agents if agent.name == after]
-    wait_until(lambda: other.read("moves", "moving") == b"value", "the other node serves")
-    before.start()
-    wait_until(lambda: before.read("moves", "moving") is None, "the first one gave it up")
-
-
 def test_sighup_ends_neither_manager_nor_agent(cluster: RunningCluster) -> None:
     for daemon in (cluster.managers[0], cluster.add_agent()):
         for count in (1, 2):

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.command_line import CommandLine
+from tests.support.command_line import CommandLine, admin_shell
 from tests.support.running import (
     AgentProcess,
     ManagerProcess,
@@ -67,10 +67,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture(scope="module")
 def shell(cluster: RunningCluster) -> CommandLine:
-    shell = CommandLine(cluster.base / "shell")
-    socket = str(cluster.managers[0].admin_socket)
-    shell.ok("operator", "renew", "admin", "--admin-socket", socket)
-    return shell
+    return admin_shell(cluster)
 
 
 def test_request_id_leads_from_the_command_to_the_nodes_log(

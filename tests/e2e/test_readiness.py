@@ -18,6 +18,7 @@ from tests.support.processes import children_of
 from tests.support.running import (
     ManagerProcess,
     RunningCluster,
+    empty_cluster,
     running_cluster,
     wait_until,
 )
@@ -121,17 +122,27 @@ def follow(cluster: RunningCluster, manager: ManagerProcess, told: Told, data: P
     wait_until(lambda: told.metric("strongroom_duty_holder") == 1, "it takes the duties again")
 
 
+def start_three(cluster: RunningCluster) -> dict[str, Told]:
+    """Start three managers that serve metrics."""
+    told = {}
+    for port in free_ports(3):
+        cluster.manager_flags = ("--metrics-listen", f"127.0.0.1:{port}")
+        if cluster.managers:
+            cluster.join_manager(cluster.add_manager())
+        else:
+            cluster.found()
+        name = cluster.managers[-1].name
+        told[name] = Told(port)
+        wait_until(told[name].is_ready, f"{name} is ready")
+    return told
+
+
 @pytest.mark.slow
 def test_survivor_without_a_majority_is_not_ready_and_says_why() -> None:
     """Two of three managers die; the third lives, reads nothing new, and is ready with them."""
-    with running_cluster(managers=3, engine="etcd") as cluster:
-        survivor, *others = cluster.managers
-        survivor.stop()
-        (port,) = free_ports(1)
-        survivor.argv += ["--metrics-listen", f"127.0.0.1:{port}"]
-        told = Told(port)
-        survivor.start()
-        cluster.unlock_all()
+    with empty_cluster("etcd") as cluster:
+        told = start_three(cluster)["m1"]
+        others = cluster.managers[1:]
         wait_until(lambda: told.reason() is None, "all three are there")
         wait_until(lambda: told.metric('strongroom_managers{state="ready"}') == 3, "all are seen")
         wait_until(lambda: told.metric("strongroom_duty_held") == 1, "the duties are held")
@@ -157,19 +168,13 @@ def test_survivor_without_a_majority_is_not_ready_and_says_why() -> None:
 def test_duties_go_to_a_manager_that_can_write() -> None:
     """The engine hangs where the duties are, as on a disk that does not answer; the others place
     services as before."""
-    with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
-        told: dict[str, Told] = {}
-        for manager in cluster.managers:
-            manager.stop()
-            (port,) = free_ports(1)
-            manager.argv += ["--metrics-listen", f"127.0.0.1:{port}"]
-            told[manager.name] = Told(port)
-            manager.start()
-            cluster.unlock_all()
-            wait_until(told[manager.name].is_ready, f"{manager.name} is ready")
+    with empty_cluster("etcd") as cluster:
+        told = start_three(cluster)
+        cluster.add_agent()
         name = str(wait_until(lambda: holder_of(told), "somebody holds the duties"))
         (holder,) = [one for one in cluster.managers if one.name == name]
         others = {other: one for other, one in told.items() if other != name}
+        cluster.managers.sort(key=lambda one: one is holder)  # requests go to the others first
         (engine,) = children_of(holder.pid)
 
         os.kill(engine, signal.SIGSTOP)

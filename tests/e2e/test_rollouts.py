@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.command_line import CommandLine
+from tests.support.command_line import CommandLine, admin_shell
 from tests.support.running import RunningCluster, running_cluster, wait_until
 
 UID = 22_301
@@ -31,9 +31,7 @@ def cluster() -> Iterator[RunningCluster]:
 @pytest.fixture(scope="module")
 def shell(cluster: RunningCluster) -> CommandLine:
     """A shell, and on every node a service that refuses a credential which is not good."""
-    shell = CommandLine(cluster.base / "shell")
-    socket = str(cluster.managers[0].admin_socket)
-    shell.ok("operator", "renew", "admin", "--admin-socket", socket)
+    shell = admin_shell(cluster)
     shell.ok("secret", "create", "credential", "-", stdin=b"good 1")
     shell.ok(
         "service", "create", "app", "--secret", "credential", "--global", "--uid", str(UID),

@@ -6,7 +6,7 @@ import pytest
 
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
-from tests.support.command_line import CommandLine
+from tests.support.command_line import admin_shell
 from tests.support.running import ManagerProcess, empty_cluster, wait_until
 
 pytestmark = pytest.mark.slow
@@ -26,9 +26,7 @@ def test_cluster_works_on_while_its_root_key_is_replaced() -> None:
         agent = cluster.add_agent()
         cluster.create_secret("shared", b"0")
         cluster.create_service("red", 28_001, "shared")
-        shell = CommandLine(cluster.base / "home", cluster.env)
-        socket = str(cluster.managers[0].admin_socket)
-        shell.ok("operator", "renew", "admin", "--admin-socket", socket)
+        shell = admin_shell(cluster)
         old = root_key(cluster.managers[0], cluster.unlock_key)
         (holder,) = [one for one in cluster.managers if "duty.taken" in one.text()]
         away = next(one for one in cluster.managers if one is not holder)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.support.command_line import CommandLine
+from tests.support.command_line import CommandLine, admin_shell
 from tests.support.database import MANAGERS, SECRET, describe, redis, redis_admits, redis_says
 from tests.support.postgresql import postgresql
 from tests.support.running import RunningCluster, empty_cluster, wait_until
@@ -69,9 +69,7 @@ def in_overlap(server: Server) -> Iterator[Overlap]:
         cluster.ok("PATCH", f"/v1/secrets/{SECRET}", {"overlap_s": 7 * 86_400, "keep": 0})
         cluster.ok("PUT", f"/v1/secrets/{SECRET}/schedule", {"generator": "password", "hook": "db"})
         cluster.create_service("web", 20_003, SECRET, replicas=2)
-        shell = CommandLine(cluster.base / "shell")
-        socket = str(cluster.managers[0].admin_socket)
-        shell.ok("operator", "renew", "admin", "--admin-socket", socket)
+        shell = admin_shell(cluster)
         overlap = Overlap(cluster, shell, admits)
         shell.ok("secret", "rotate", SECRET, "--generate", "--overlap", "0s", *PATIENT)
         overlap.first = overlap.delivered()

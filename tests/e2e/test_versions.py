@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.command_line import CommandLine
+from tests.support.command_line import CommandLine, admin_shell
 from tests.support.running import AgentProcess, RunningCluster, running_cluster, wait_until
 
 TARGET = "db"
@@ -27,10 +27,7 @@ def agent(cluster: RunningCluster) -> AgentProcess:
 
 @pytest.fixture(scope="module")
 def shell(cluster: RunningCluster) -> CommandLine:
-    shell = CommandLine(cluster.base / "shell")
-    socket = str(cluster.managers[0].admin_socket)
-    shell.ok("operator", "renew", "admin", "--admin-socket", socket)
-    return shell
+    return admin_shell(cluster)
 
 
 def served(shell: CommandLine, name: str, uid: int, reference: str) -> None:

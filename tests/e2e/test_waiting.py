@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.command_line import CommandLine
+from tests.support.command_line import CommandLine, admin_shell
 from tests.support.running import RunningCluster, running_cluster, wait_until
 
 
@@ -21,10 +21,7 @@ def cluster() -> Iterator[RunningCluster]:
 @pytest.fixture(scope="module")
 def shell(cluster: RunningCluster) -> CommandLine:
     """A shell with a context of its own."""
-    shell = CommandLine(cluster.base / "shell")
-    socket = str(cluster.managers[0].admin_socket)
-    shell.ok("operator", "renew", "admin", "--admin-socket", socket)
-    return shell
+    return admin_shell(cluster)
 
 
 def test_rotate_returns_when_every_file_has_it(cluster: RunningCluster, shell: CommandLine) -> None:

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import math
 import select
+import socket
 import ssl
 import threading
 import time
@@ -58,6 +59,11 @@ class SimulatedWaits:
                 stack.enter_context(mock.patch.object(owner, name, either))
             yield
 
+    def on_plain_sockets(self) -> contextlib.AbstractContextManager[object]:
+        """Also simulate waits for a response without TLS, as from an admin socket."""
+        receive = self._choose(socket.socket.recv, self._use_socket)
+        return mock.patch.object(socket.socket, "recv", receive)
+
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
         """Wait in real time, for another process."""
@@ -79,7 +85,7 @@ class SimulatedWaits:
         self._wait(readers, writers, timeout_s)
         return real(readers, writers, others, 0)
 
-    def _use_socket(self, real: Callable[..., Any], connection: ssl.SSLSocket, *args: Any) -> Any:
+    def _use_socket(self, real: Callable[..., Any], connection: socket.socket, *args: Any) -> Any:
         timeout_s = connection.gettimeout()
         if timeout_s == 0:
             return real(connection, *args)
@@ -88,7 +94,7 @@ class SimulatedWaits:
             while True:
                 try:
                     return real(connection, *args)
-                except ssl.SSLWantReadError:
+                except (ssl.SSLWantReadError, BlockingIOError):
                     is_ready = self._wait([connection], (), timeout_s)
                 except ssl.SSLWantWriteError:
                     is_ready = self._wait((), [connection], timeout_s)

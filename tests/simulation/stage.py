@@ -3,11 +3,9 @@
 import asyncio
 import contextlib
 import hashlib
-import io
 import itertools
 import os
 import shutil
-import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import replace
@@ -18,18 +16,17 @@ from unittest import mock
 from websockets.asyncio.client import connect
 from websockets.exceptions import WebSocketException
 
-from strongroom.cluster.cli.main import main
 from strongroom.cluster.manager.duties import DUTY
 from strongroom.cluster.protocol import dev_paths, wire
 from tests.simulation.blocking import SimulatedWaits
 from tests.simulation.cluster import Cluster
-from tests.simulation.skipping_loop import LoopClock, SkippingLoop
+from tests.simulation.processes import InProcessCommandLine, blocking_cluster
+from tests.simulation.skipping_loop import SkippingLoop
 from tests.stories.model import HOUR, Model, Observation
 from tests.stories.recovery import Place
 from tests.stories.redis_server import RedisServer
 from tests.stories.stage import ACCOUNTS, Stage
 from tests.support.attacker import hello
-from tests.support.command_line import CommandLine, Done
 from tests.support.running import Credential
 
 BEHIND_S: Final = 16 * HOUR
@@ -37,20 +34,6 @@ BEHIND_S: Final = 16 * HOUR
 _LAGS_S: Final = {"lagging": 2.0, "far-behind": 20.0}
 _LATE_WRITES_S: Final = (10.001, 0.0, 12.0)
 """Just after the timeout; at once, but without a response; and after the manager has asked."""
-
-
-class _Shell(CommandLine):
-    """Runs `strongroom` in this process."""
-
-    def run(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> Done:
-        assert program == "strongroom"
-        said, errors, typed = io.StringIO(), io.StringIO(), io.TextIOWrapper(io.BytesIO(stdin))
-        with mock.patch.multiple("sys", stdin=typed, stdout=said, stderr=errors):
-            try:
-                code = main(words)
-            except SystemExit as ending:
-                code = ending.code
-        return Done(int(code), said.getvalue(), errors.getvalue())
 
 
 class _Redis(RedisServer):
@@ -82,7 +65,7 @@ class SimulatedStage(Stage):
     pauses_s = (0.5, 1.0, 2.0, 3.0, 4.0)
 
     def __init__(self, root: Path, cluster: Cluster, redis: _Redis) -> None:
-        super().__init__(root, _Shell(root / "home"), redis)
+        super().__init__(root, InProcessCommandLine(root / "home"), redis)
         self._cluster = cluster
         self._complete = cluster.loop.run_until_complete
         self._faults: dict[str, tuple[str, contextlib.ExitStack]] = {}
@@ -221,10 +204,6 @@ class SimulatedStage(Stage):
 @contextlib.contextmanager
 def new_stage(seed: int) -> Iterator[SimulatedStage]:
     """Give a cluster that is set up, with five managers for every third seed, else three."""
-
-    async def create_cluster() -> Cluster:
-        return Cluster(root, seed, members, LoopClock(time.time() // HOUR * HOUR - BEHIND_S))
-
     calls = itertools.count()
 
     def draw_bytes(size: int) -> bytes:
@@ -232,16 +211,12 @@ def new_stage(seed: int) -> Iterator[SimulatedStage]:
         return hashlib.shake_128(f"{seed}/{next(calls)}".encode()).digest(size)
 
     with contextlib.ExitStack() as stack:
-        root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
+        stack.enter_context(mock.patch("os.urandom", draw_bytes))
+        start_s = time.time() // HOUR * HOUR - BEHIND_S
+        cluster, waits = stack.enter_context(blocking_cluster(seed, start_s))
+        root = cluster.root
         (root / dev_paths.CONTEXTS).mkdir(mode=0o700, parents=True)
         stack.enter_context(mock.patch.dict(os.environ, {dev_paths.VARIABLE: str(root)}))
-        stack.enter_context(mock.patch("os.urandom", draw_bytes))
-        runner = stack.enter_context(asyncio.Runner(loop_factory=SkippingLoop))
-        members = contextlib.AsyncExitStack()
-        cluster = runner.run(create_cluster())
-        stack.callback(lambda: runner.run(members.aclose()))
-        waits = SimulatedWaits(cluster.loop, cluster.clock)
-        stack.enter_context(waits.installed())
         stage = SimulatedStage(root, cluster, _Redis(root / "redis", cluster.loop, waits))
         stack.callback(stage.close)
         stage.start(5 if seed % 3 == 0 else 3)

@@ -46,7 +46,7 @@ async def deliver(cluster, *references):
         await cluster.send(secrets.create_secret(name=reference.source, body=SecretBytes(b"one")))
     draft = ServiceDraft(name="red", references=references, constraints=["node.name==n1"])
     await cluster.send(services.create_service(body=draft))
-    await asyncio.sleep(2)
+    await asyncio.sleep(20)  # placement may not know yet of a manager that has just joined
     assert files(cluster) == {reference.source: b"one" for reference in references}
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.preloaded import can_run, run_preloaded
-from tests.support.running import SCRIPTS, Process
+from tests.support.running import SCRIPTS, Process, RunningCluster
 
 RUN_TIMEOUT_S = 120.0
 
@@ -75,3 +75,12 @@ class CommandLine:
         process = Process(words[0], argv, self.home / f"{words[0]}.log", self.env)
         process.start()
         return process
+
+
+def admin_shell(cluster: RunningCluster, kind: type[CommandLine] = CommandLine) -> CommandLine:
+    """Return the shell of the cluster's first admin."""
+    shell = kind(cluster.base / "shell")
+    if not any(shell.home.iterdir()):  # a second renewal would revoke the cluster's own certificate
+        socket = str(cluster.managers[0].admin_socket)
+        shell.ok("operator", "renew", "admin", "--admin-socket", socket)
+    return shell

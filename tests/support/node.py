@@ -4,7 +4,6 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -15,21 +14,13 @@ from strongroom.agent.workload.socket import ControlServer, WorkloadServer
 from strongroom.cluster.protocol.errors import PermissionDenied, SecretNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec
+from tests.support.command_line import Done
 from tests.support.mounts import mounts_taken_away
 from tests.support.ports import WORKER
 
 PYTHON = "/usr/bin/python3"
 """The system's: a dropped uid may not be able to enter the home of another interpreter."""
 EXEC_TIMEOUT_S = 60.0
-
-
-@dataclass(frozen=True, slots=True)
-class Done:
-    """A finished command."""
-
-    code: int
-    stdout: str
-    stderr: str
 
 
 class Held(LocalApi):

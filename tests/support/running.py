@@ -365,10 +365,7 @@ class RunningCluster:
 
     def add_manager(self) -> ManagerProcess:
         """Start one more manager process, empty."""
-        name = f"m{len(self.managers) + 1}"
-        etcd = need_etcd() if self.engine == "etcd" else None
-        manager = ManagerProcess(name, self.base / name, self.env, etcd, self.scripts)
-        manager.argv += self.manager_flags
+        manager = self._new_manager(f"m{len(self.managers) + 1}")
         self.managers.append(manager)
         manager.start()
         return manager
@@ -386,8 +383,7 @@ class RunningCluster:
     ) -> AgentProcess:
         """Join and start an agent, and wait until the managers call it ready."""
         name = name or f"n{len(self.agents) + 1}"
-        agent = AgentProcess(name, self.base / name, self.env, self.scripts)
-        agent.argv += flags
+        agent = self._new_agent(name, flags)
         self.agents.append(agent)
         token = self.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
         agent.join(token, [manager.join for manager in self.managers])
@@ -395,6 +391,17 @@ class RunningCluster:
         wait_until(lambda: self.node(name)["state"] == "ready", f"{name} is ready")
         if labels:
             self.ok("PATCH", f"/v1/nodes/{name}", {"add_labels": dict(labels)})
+        return agent
+
+    def _new_manager(self, name: str) -> ManagerProcess:
+        etcd = need_etcd() if self.engine == "etcd" else None
+        manager = ManagerProcess(name, self.base / name, self.env, etcd, self.scripts)
+        manager.argv += self.manager_flags
+        return manager
+
+    def _new_agent(self, name: str, flags: Sequence[str]) -> AgentProcess:
+        agent = AgentProcess(name, self.base / name, self.env, self.scripts)
+        agent.argv += flags
         return agent
 
     # --- using ---

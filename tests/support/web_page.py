@@ -3,17 +3,14 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from tests.support.command_line import CommandLine
+from tests.support.command_line import admin_shell
 from tests.support.running import Process, RunningCluster, wait_until
 
 
 @contextmanager
 def served_page(cluster: RunningCluster, *words: str) -> Iterator[tuple[Process, str]]:
     """Give the running command and its one-time address."""
-    shell = CommandLine(cluster.base / "shell")
-    if not any(shell.home.iterdir()):  # a second renewal would revoke the cluster's own certificate
-        admin_socket = str(cluster.managers[0].admin_socket)
-        shell.ok("operator", "renew", "admin", "--admin-socket", admin_socket)
+    shell = admin_shell(cluster)
     (shell.home / "ui.log").unlink(missing_ok=True)  # with the address of an earlier run
     command = shell.start("ui", "--quiet", *words)
     try:

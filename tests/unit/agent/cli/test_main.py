@@ -13,13 +13,14 @@ import pytest
 from strongroom.agent.cli import zipapp
 from strongroom.agent.cli.main import main
 from strongroom.agent.cli.verbs import VERBS
+from tests.support.command_line import Done
 from tests.support.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
     mounts_taken_away,
     reachable_directory,
 )
-from tests.support.node import PYTHON, Done, Node, finished, running_node, start_agent_command
+from tests.support.node import PYTHON, Node, finished, running_node, start_agent_command
 
 
 @pytest.fixture

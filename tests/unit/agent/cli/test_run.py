@@ -13,9 +13,10 @@ import pytest
 
 from strongroom.agent.workload import call
 from strongroom.cluster.pki.join_token import JoinToken
+from tests.support.command_line import Done
 from tests.support.entropy import SeededEntropy
 from tests.support.mounts import mounts_taken_away, reachable_directory
-from tests.support.node import Done, finished, start_agent_command
+from tests.support.node import finished, start_agent_command
 from tests.support.running_agent import until
 from tests.support.scripted_peer import service
 from tests.support.tls_peer import TlsPeer, served

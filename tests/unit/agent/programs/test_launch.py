@@ -21,8 +21,9 @@ from strongroom.agent.programs.launch import Launch, default_environment, exec_s
 from strongroom.agent.workload.local_api import ServiceDescription
 from strongroom.cluster.protocol.errors import TooManyRequests
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.support.command_line import Done
 from tests.support.mounts import reachable_directory
-from tests.support.node import PYTHON, Done, Node, finished, running_node, start_agent_command
+from tests.support.node import PYTHON, Node, finished, running_node, start_agent_command
 
 
 @pytest.fixture

@@ -25,7 +25,8 @@ from strongroom.agent.programs.log_keeper import (
 from strongroom.agent.workload.call import ask
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.system import Clock
-from tests.support.node import Done, Node, finished, running_node, start_agent_command
+from tests.support.command_line import Done
+from tests.support.node import Node, finished, running_node, start_agent_command
 
 PATIENCE_S = 60.0
 SAYS = "echo out; echo err >&2; "

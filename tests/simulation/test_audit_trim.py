@@ -1,15 +1,13 @@
 """The audit is trimmed while a cluster runs, and a restart finds its store as the audit tells."""
 
 import json
-import subprocess
 
 import pytest
 
+from tests.simulation.processes import InProcessCommandLine, simulated_cluster
 from tests.support.running import (
-    SCRIPTS,
     ManagerProcess,
     RunningCluster,
-    running_cluster,
     wait_until,
 )
 
@@ -36,15 +34,14 @@ def _archives(manager: ManagerProcess) -> list[str]:
 
 def _audit(manager: ManagerProcess, verb: str, *arguments: str) -> str:
     socket = ("--admin-socket", str(manager.admin_socket))
-    command = [str(SCRIPTS / "strongroom"), "audit", verb, *arguments, *socket]
-    return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+    return InProcessCommandLine(manager.base / "root").ok("audit", verb, *arguments, *socket)
 
 
 @pytest.mark.slow
 def test_old_key_epoch_goes_and_the_restarted_cluster_is_sound() -> None:
     """After `key rotate` the links under the old epoch are exported; all managers, started again,
     are ready and issue what they held."""
-    with running_cluster(managers=3, engine="etcd", agents=1) as cluster:
+    with simulated_cluster(managers=3, agents=1) as cluster:
         cluster.create_secret("credential", b"one")
         cluster.create_service("twitter", 20_031, "credential")
         cluster.ok("POST", "/v1/keys/rotate")

@@ -5,14 +5,15 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.command_line import CommandLine
-from tests.support.running import RunningCluster, running_cluster
+from tests.simulation.processes import InProcessCommandLine, simulated_cluster
+from tests.support.command_line import admin_shell
+from tests.support.running import RunningCluster
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cluster() -> Iterator[RunningCluster]:
-    """One manager on SQLite and two agents; `wide` on both, `narrow` on the first."""
-    with running_cluster(agents=2) as running:
+    """One manager and two agents; `wide` on both, `narrow` on the first."""
+    with simulated_cluster(agents=2) as running:
         for name in ("credential", "key", "unused"):
             running.create_secret(name, name.encode())
         running.create_service("wide", 23_001, "credential", replicas=2)
@@ -20,10 +21,9 @@ def cluster() -> Iterator[RunningCluster]:
         yield running
 
 
+@pytest.mark.slow
 def test_a_compromised_node_is_evicted_with_what_it_held(cluster: RunningCluster) -> None:
-    shell = CommandLine(cluster.base / "shell")
-    socket = str(cluster.managers[0].admin_socket)
-    shell.ok("operator", "renew", "admin", "--admin-socket", socket)
+    shell = admin_shell(cluster, InProcessCommandLine)
 
     where = json.loads(shell.ok("secret", "where", "credential", "--format", "json"))
     assert {(row["node"], row["service"], row["version"]) for row in where["receipts"]} == {

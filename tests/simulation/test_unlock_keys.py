@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_manager_removal import admin_shell
-from tests.support.command_line import CommandLine
-from tests.support.running import ManagerProcess, running_cluster, wait_until
+from tests.simulation.processes import InProcessCommandLine, simulated_cluster
+from tests.support.command_line import CommandLine, admin_shell
+from tests.support.running import ManagerProcess, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -27,12 +27,12 @@ def _refuses(manager: ManagerProcess, unlock_key: str) -> bool:
 
 @pytest.mark.threat("T-90")
 def test_a_manager_that_was_down_takes_the_change_over() -> None:
-    with running_cluster(managers=3, engine="etcd") as cluster:
-        shell = admin_shell(cluster)
+    with simulated_cluster(managers=3) as cluster:
+        shell = admin_shell(cluster, InProcessCommandLine)
         leader = cluster.leader()
         away, stays = (one for one in cluster.managers if one is not leader)
         wait_until(lambda: not _waiting(shell), "all managers have reported their key")
-        away.kill()
+        away.stop()
 
         said = shell.ok("key", "unlock", "add", "bob", "--output", "bob.key")
         assert f"without this change: {away.name}" in said
@@ -47,7 +47,7 @@ def test_a_manager_that_was_down_takes_the_change_over() -> None:
         assert f"still opens {away.name}" in refused
 
         # A manager that took the change over has forgotten the old key; the other has not heard.
-        stays.kill()
+        stays.stop()
         stays.start()
         assert _refuses(stays, old)
         stays.unlock(new)
@@ -55,7 +55,7 @@ def test_a_manager_that_was_down_takes_the_change_over() -> None:
         assert _refuses(away, new)
         away.unlock(old)
         wait_until(lambda: not _waiting(shell), "the manager has taken over the change")
-        away.kill()
+        away.stop()
         away.start()
         assert _refuses(away, old)
         away.unlock(new)
