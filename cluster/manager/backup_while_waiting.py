@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
+from typing import Final, NoReturn, TypeVar
 
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.export_copies import ExportCopies
@@ -21,6 +21,7 @@ from strongroom.cluster.manager.engine_start import (
     start_engine,
     start_private,
 )
+from strongroom.cluster.manager.pausing import PausableManager
 from strongroom.cluster.manager.quorum_recovery import OPEN_S, RecoveryDirectory, inspect_loss
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError, NoQuorum, Unavailable
@@ -28,9 +29,6 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.sealed_store import SealedStore
-
-if TYPE_CHECKING:
-    from strongroom.cluster.manager.lifecycle import Lifecycle
 
 T = TypeVar("T")
 
@@ -41,7 +39,7 @@ QUEUED_PARTS: Final = 4
 class BackupWhileWaiting:
     """One such backup."""
 
-    life: "Lifecycle"
+    life: PausableManager
     lock: asyncio.Lock
     """Shared with other code that changes the manager's state."""
 

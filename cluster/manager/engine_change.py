@@ -9,11 +9,11 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
 
 from strongroom.cluster.config import Config
 from strongroom.cluster.manager.engine_start import StartedEngine
 from strongroom.cluster.manager.migration import Migration, require_migratable, run_migration
+from strongroom.cluster.manager.pausing import PausableManager
 from strongroom.cluster.manager.quorum_recovery import (
     Recovery,
     RecoveryDirectory,
@@ -30,10 +30,6 @@ from strongroom.cluster.protocol.api.admin import LostQuorum, MigrateRequest, Re
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey
 from strongroom.cluster.system import Clock, Entropy
-
-if TYPE_CHECKING:
-    from strongroom.cluster.manager.lifecycle import Lifecycle
-
 
 ReportProgress = Callable[[str | Step], None]
 """Receives each step, or its name."""
@@ -87,7 +83,7 @@ Changed = tuple[StartedEngine, Exception | None]
 class EngineChanges:
     """The changes that a client can request for one manager's engine."""
 
-    life: "Lifecycle"
+    life: PausableManager
     config: Config
     clock: Clock
     entropy: Entropy

@@ -35,10 +35,16 @@ from strongroom.cluster.manager import routes_admin
 from strongroom.cluster.manager.applications import create_loopback_api
 from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
-from strongroom.cluster.manager.unlocking import unlock_by_itself
+from strongroom.cluster.manager.unlocking import (
+    FIRST_WAIT_S,
+    LONGEST_WAIT_S,
+    KeySource,
+    fetch_unlock_key,
+    key_source,
+)
 from strongroom.cluster.protocol import memory
 from strongroom.cluster.protocol.daemon import handle_signals
-from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
 from strongroom.cluster.protocol.system_calls import require_memory_files
 from strongroom.cluster.system import Clock, Entropy
 
@@ -126,6 +132,28 @@ async def _keep_unlocked(life: Lifecycle) -> None:
     """Unlock the manager if something gives it the key; does not return."""
     await unlock_by_itself(life)
     await asyncio.Event().wait()
+
+
+async def unlock_by_itself(life: Lifecycle) -> None:
+    """Unlock a locked manager, if something gives it the key; return once it is unlocked.
+
+    The waits between attempts grow, because what gives the key may start later than the manager.
+    An operator can unlock it meanwhile.
+    """
+    source = key_source(life.config)
+    if source is KeySource.OPERATOR:
+        return
+    wait_s = FIRST_WAIT_S
+    while life.state is State.LOCKED:
+        try:
+            await life.unlock_with(await fetch_unlock_key(life.config))
+        except (OSError, ClusterError) as error:
+            # Messages of ours quote neither a file nor what a command printed.
+            reason = error.message if isinstance(error, ClusterError) else type(error).__name__
+            life.not_unlocked_because = reason
+            log.warning("unlock.provider_failed", source=source.value, reason=reason)
+            await asyncio.sleep(wait_s)
+            wait_s = min(2 * wait_s, LONGEST_WAIT_S)
 
 
 def _prepare_directories(config: Config) -> None:

@@ -1,9 +1,7 @@
 """The manager's seal file: unlocking it without a person, and keeping it in step with the cluster.
 
-A command, a file or a systemd credential has the unlock key. While no key comes that opens the seal
-file, the manager asks again with growing waits, because what gives the key may start later than the
-manager. An operator can unlock it meanwhile. Source: systemd.exec(5), "Credentials";
-docs/how-to/managers.md#unlock-without-a-person.
+A command, a file or a systemd credential has the unlock key. Source: systemd.exec(5),
+"Credentials"; docs/how-to/managers.md#unlock-without-a-person.
 
 All changes of the file go through `SealFile`, one at a time. A manager that was down is unlocked
 with a key that its own file knows, then takes over the cluster's list of unlock keys. Each step may
@@ -16,7 +14,7 @@ import base64
 from collections.abc import Callable, Iterable, Mapping
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 import structlog
@@ -30,7 +28,6 @@ from strongroom.cluster.control.operations.keys import (
     unlock_key_entry,
 )
 from strongroom.cluster.hook.program import check_directory, check_owned, read_output
-from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api.managers import Unlocking
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import ManagerId
@@ -52,9 +49,6 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View, ViewChange
 from strongroom.cluster.system import Entropy
-
-if TYPE_CHECKING:
-    from strongroom.cluster.manager.lifecycle import Lifecycle
 
 log = structlog.get_logger(__name__)
 
@@ -164,7 +158,7 @@ class UnlockKeyFollower:
         if self._store.keyring.format < FORMAT_3 or self._source_read_for == names:
             return
         try:
-            self._source_key_id = (await _ask(config)).half.id
+            self._source_key_id = (await fetch_unlock_key(config)).half.id
         except (OSError, ClusterError):
             # A source may give the key only at a start, such as a file that is deleted after it.
             self._source_key_id = self._source_key_id or self._file.seal_key.opener.id
@@ -262,25 +256,7 @@ def protection(source: str) -> Unlocking:
     return {"by": source, "stolen_disk": disk, "stolen_machine": machine, "root": root}
 
 
-async def unlock_by_itself(life: "Lifecycle") -> None:
-    """Unlock a locked manager, if something gives it the key; return once it is unlocked."""
-    source = key_source(life.config)
-    if source is KeySource.OPERATOR:
-        return
-    wait_s = FIRST_WAIT_S
-    while life.state is State.LOCKED:
-        try:
-            await life.unlock_with(await _ask(life.config))
-        except (OSError, ClusterError) as error:
-            # Messages of ours quote neither a file nor what a command printed.
-            reason = error.message if isinstance(error, ClusterError) else type(error).__name__
-            life.not_unlocked_because = reason
-            log.warning("unlock.provider_failed", source=source.value, reason=reason)
-            await asyncio.sleep(wait_s)
-            wait_s = min(2 * wait_s, LONGEST_WAIT_S)
-
-
-async def _ask(config: Config) -> UnlockKey:
+async def fetch_unlock_key(config: Config) -> UnlockKey:
     """Return the key from its source. Raises ClusterError."""
     if config.unlock_command:
         check_program(Path(config.unlock_command[0]))

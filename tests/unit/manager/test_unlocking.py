@@ -13,7 +13,8 @@ from structlog.testing import capture_logs
 from strongroom.cluster.config import Config
 from strongroom.cluster.manager import unlocking
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
-from strongroom.cluster.manager.unlocking import KeySource, key_source, protection, unlock_by_itself
+from strongroom.cluster.manager.process import unlock_by_itself
+from strongroom.cluster.manager.unlocking import KeySource, key_source, protection
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
 from tests.unit.manager.test_lifecycle import config, founded, lifecycle, stands
