@@ -18,6 +18,7 @@ SERVER_CODE = (
     "strongroom.cluster.store",
     "strongroom.cluster.seal",
     "strongroom.cluster.cli",
+    "strongroom.cluster.features",
 )
 SERVER_PACKAGES = ("fastapi", "uvicorn", "pydantic")
 
