@@ -27,6 +27,7 @@ from strongroom.cluster.control.duties.authorities import AuthorityDuty
 from strongroom.cluster.control.duties.placement import PlacementDuty
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.duties.rotations import RotationDuty
+from strongroom.cluster.control.duties.unchecked_people import end_unchecked_access
 from strongroom.cluster.control.operations.upgrade import (
     ALIVE_PREFIX,
     live_managers,
@@ -188,6 +189,7 @@ class Duties:
     """Whether this manager can write, and is not damaged beside an intact one; if not,
     it leaves the duties to others."""
     feature_duties: Mapping[str, Duty] = field(default_factory=dict)
+    """By the name of their task. Without one named "directory", its people lose access."""
     _alive: frozenset[ManagerId] = frozenset()
     _orphaned_since: dict[NodeId, float] = field(default_factory=dict)
 
@@ -236,14 +238,12 @@ class Duties:
             lambda: self._alive,
         )
         rotation = RotationDuty(holder, self.entropy, self.hooks)
+        further: dict[str, Duty] = {"directory": end_unchecked_access, **self.feature_duties}
         tasks = (
             self._start("placement", PlacementDuty(holder).run),
             self._start("authorities", AuthorityDuty(holder).run),
             self._start("rotation", rotation.run),
-            *(
-                self._start(name, partial(duty, holder))
-                for name, duty in self.feature_duties.items()
-            ),
+            *(self._start(name, partial(duty, holder)) for name, duty in further.items()),
             self._start("orphans", lambda: self._watch_orphans(guard)),
             asyncio.create_task(leadership.lost(), name="duty"),
             asyncio.create_task(self._until(able=False), name="able"),

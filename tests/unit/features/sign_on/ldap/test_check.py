@@ -1,11 +1,14 @@
 """The periodic check ends the access of leavers, and of nobody else."""
 
+import asyncio
 import shutil
 
 import pytest
 
 from strongroom.cluster.features.sign_on.ldap import check
 from strongroom.cluster.features.sign_on.ldap.reader import Reader
+from strongroom.cluster.manager.duties import Duties
+from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.protocol.errors import PermissionDenied
 from tests.support.directory import GROUPS, PEOPLE, SUFFIX, Slapd
 
@@ -31,6 +34,34 @@ LEAVING = {
     "disabled": lambda server: server.change(BOB, "add", LOCK, "000001010000Z"),
     "not-required": lambda server: server.change(f"cn=frontend,{GROUPS}", "delete", "member", BOB),
 }
+
+
+@pytest.mark.parametrize(
+    ("feature_duties", "expected"),
+    [(FEATURES.duties, UNCHANGED | {"bob": None}), ({}, dict.fromkeys(UNCHANGED))],
+    ids=["with the feature", "without it"],
+)
+async def test_the_holder_of_the_duties_leaves_no_leaver_access(
+    scene, office, feature_duties, expected
+):
+    scene.server.delete(BOB)
+    store, cases = scene.founded.store, scene.founded.cases
+    others = [stored for stored in store.view.operators.values() if not stored.record.person]
+    duties = Duties(
+        store.engine,
+        store,
+        cases.own,
+        scene.founded.clock,
+        cases.manager_id,
+        feature_duties=feature_duties,
+    )
+    async with asyncio.timeout(30), asyncio.TaskGroup() as group:
+        running = group.create_task(duties.run())
+        while office() != expected:  # noqa: ASYNC110  # the duty has no event
+            await asyncio.sleep(0.02)
+        running.cancel()
+    assert others
+    assert all(store.view.operators[stored.record.id] == stored for stored in others)
 
 
 @pytest.mark.threat("T-161")

@@ -1,0 +1,48 @@
+"""Ends the access of a directory's people on a manager that cannot check them.
+
+Whoever leaves a connected directory loses access at its next check, which a feature performs. This
+duty runs in its place if that feature was deleted, so that no leaver retains access unnoticed.
+"""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from strongroom.cluster.control.duties.reconcile_loop import (
+    DutyHolder,
+    Pause,
+    ReconcileLoop,
+    changes_of,
+)
+from strongroom.cluster.control.policy import Action, Resource
+from strongroom.cluster.store.records import SIGN_ON_ID, Kind
+from strongroom.cluster.store.steps import Replace, Write
+from strongroom.cluster.store.view import View
+
+_PAUSE: Final = Pause(60.0)
+
+
+async def end_unchecked_access(holder: DutyHolder) -> None:
+    """Revoke the certificates of one person in each pass; the write causes the next pass."""
+
+    async def reconcile() -> Pause:
+        await holder.store.update(lambda view: _revoke_next(holder, view))
+        return _PAUSE
+
+    await ReconcileLoop(holder.store.view, changes_of(Kind.SIGN_ON, Kind.OPERATOR), reconcile).run()
+
+
+def _revoke_next(holder: DutyHolder, view: View) -> Write | None:
+    settings = view.sign_on.get(SIGN_ON_ID)
+    if settings is None or settings.record.directory is None:
+        return None
+    for stored in view.operators.intact():
+        operator, person = stored.record, stored.record.person
+        if operator.serials and person and person.issuer == settings.record.issuer:
+            return holder.write(
+                [Replace(stored, replace(operator, serials=(), enrolment=None))],
+                Action.OPERATOR_CHECK,
+                Resource(Kind.OPERATOR.value, operator.id),
+                "access ended: this manager cannot check the directory",
+            )
+    return None
