@@ -70,6 +70,7 @@ class ReceiptTable(Table[ReceiptRecord]):
 
     Several records may have the same receipt, because a version was issued again, or by two
     managers at once. The one that tells most is shown: one that is not dropped, else the latest.
+    An acked one goes first: the node's former manager may write its copy after the only ack.
     """
 
     def __init__(self) -> None:
@@ -221,8 +222,10 @@ def _source(stored: Stored[ReceiptRecord]) -> str:
     return stored.delivery if isinstance(stored, StoredReceipt) else ""
 
 
-def _telling(stored: Stored[ReceiptRecord]) -> tuple[bool, float, str]:
-    return stored.record.dropped_at is None, stored.record.issued_at, _source(stored)
+def _telling(stored: Stored[ReceiptRecord]) -> tuple[bool, bool, float, str]:
+    receipt = stored.record
+    is_open = receipt.dropped_at is None
+    return is_open, is_open and receipt.acked_at is not None, receipt.issued_at, _source(stored)
 
 
 def is_holding(rollout: RolloutRecord) -> bool:

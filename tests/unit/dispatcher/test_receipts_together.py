@@ -24,7 +24,7 @@ from strongroom.cluster.store.view import View
 from tests.support.stores import StoreLab
 from tests.unit.dispatcher.lab import DispatchLab, Talk
 from tests.unit.dispatcher.test_health_notes import notes, report
-from tests.unit.dispatcher.test_receipts import PAIR, ack, assigned
+from tests.unit.dispatcher.test_receipts import PAIR, ack, assigned, lagging_manager
 from tests.unit.dispatcher.test_receipts_many import ensured
 
 COUNT = 5
@@ -231,3 +231,22 @@ async def test_receipts_of_one_record_end_version_by_version(lab: DispatchLab) -
     lab.clock.advance(timedelta(seconds=KEPT_S))
     await sweep()
     assert len(lab.view.deliveries) == len(lab.view.receipts) == 0
+
+
+async def test_late_receipt_of_a_lagging_manager_does_not_undo_the_ack(lab, stores):
+    nodes = await everywhere(lab, 1)
+    (service_id,) = assigned(lab, nodes[0])
+    async with lagging_manager(lab, stores) as (behind, engine):
+        await ensured(lab, nodes)
+        said = ack(service_id, lab.key_of("db"), lab.key_of("key"))
+        await lab.receipts.acknowledge(nodes[0], said, {})
+        stores.clock.advance(timedelta(seconds=1))
+        issuing = asyncio.create_task(ensured(behind, nodes))
+        await lab.view.wait_for(lab.view.revision + 1, 30)
+        engine.flowing.set()
+        await issuing
+    await lab.store.barrier()
+    assert len(lab.view.deliveries) == 2
+    assert [one.record.acked_at is not None for one in lab.view.receipts.values()] == [True] * 2
+    await lab.receipts.acknowledge(nodes[0], wire.Ack(PAIR, (), (service_id,)), {})
+    assert all(one.record.dropped_at is not None for one in lab.view.receipts.values())
