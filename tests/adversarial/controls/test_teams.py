@@ -45,9 +45,9 @@ async def test_team_keeps_nothing_unsaid(
     await lab.services.create(ann, drafted("web", "shared-db", labels=BLUE))
     await lab.settle(lab.duty())
     with pytest.raises(Conflict):
-        await team.change(grants={"env=shared": Level.NONE})
+        await team.change(grants={"env=shared": "none"})
     monkeypatch.setattr(teams, "check_team_change", lambda *_: None)
-    await team.change(grants={"env=shared": Level.NONE})
+    await team.change(grants={"env=shared": "none"})
     await lab.secrets.rotate(lab.context(), "shared-db", SecretBytes(b"new"))
     assert await issue(lab, node_id, "web", "shared-db") == (2, b"new")
 

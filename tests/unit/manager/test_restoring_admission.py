@@ -15,6 +15,7 @@ from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.admission import NodeCertificate
 from strongroom.cluster.pki.csr import OldLeaf, make_csr, new_key, sign_return_request
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api.enrolment import ReturnRequest
 from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, Unauthenticated
 from strongroom.cluster.protocol.identity import Caller
@@ -100,7 +101,8 @@ async def test_copy_of_a_node_is_noticed(lab: BackupLab) -> None:
 async def test_node_whose_certificate_expired_returns_once_admitted(lab: BackupLab) -> None:
     node, enrolment = await restored(lab), lab.founded.cases.enrolment
     csr = make_csr(new_key())
-    proof = node.certificate, csr, sign_return_request(node.key, csr), "192.0.2.1"
+    signature = sign_return_request(node.key, csr)
+    proof = "192.0.2.1", ReturnRequest(certificate=node.certificate, csr=csr, signature=signature)
     with pytest.raises(PermissionDenied):
         await enrolment.return_node(*proof)
     await enrolment.admit_node(lab.context(), "n1")

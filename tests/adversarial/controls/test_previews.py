@@ -1,0 +1,55 @@
+"""A preview tells an operator nothing about what is outside their rights."""
+
+import pytest
+
+from strongroom.cluster.control import policy
+from strongroom.cluster.store.records import Level, OperatorRecord, OperatorRole
+from tests.unit.api.lab import ApiLab
+
+RED = {"team": "red"}
+PROBES = {
+    "node": ("nodes/n1", {"availability": "drain"}),
+    "secret": ("secrets/db", {}),
+    "terms": ("secrets/db", {"terms": {"keep": 1}}),
+    "schedule": ("secrets/db", {"ends_schedule": True}),
+    "service": ("services/pay", {"spec": {"labels": RED}}),
+    "reference": (
+        "services/own",
+        {"is_new": True, "spec": {"name": "own", "labels": RED, "references": [{"source": "db"}]}},
+    ),
+}
+
+
+@pytest.mark.control("T-101", without="cluster/control/policy.py::level_on")
+async def test_previews_are_the_same_with_and_without_objects_of_others(stores, monkeypatch):
+    lab = ApiLab(stores, await stores.open("m1"))
+    await lab.initialise()
+    await lab.control.write(
+        OperatorRecord(
+            id="ann", role=OperatorRole.MEMBER, created_at=0.0, serials=("1",), not_after=9e9
+        )
+    )
+    team = {"name": "red", "members": {"ann": "control"}, "grants": {"team=red": "control"}}
+    assert (await lab.ask("POST", "/v1/teams", team)).status == 201
+
+    async def preview(operator):
+        responses = {}
+        for probe, (path, body) in PROBES.items():
+            response = await lab.ask("POST", f"/v1/{path}/preview", body, as_=operator)
+            responses[probe] = response.status, response.body
+        return responses
+
+    async def accepted(operator):
+        return {probe for probe, (status, _) in (await preview(operator)).items() if status == 200}
+
+    while_absent = await preview("ann")
+    await lab.node("n1")
+    await lab.control.secret("db", team="blue")
+    await lab.control.service("pay", "db", labels={"team": "blue"})
+    await lab.control.settle(lab.control.duty())
+    assert await accepted("ada") == set(PROBES)
+    assert await accepted("ann") == set()
+    assert await preview("ann") == while_absent
+
+    monkeypatch.setattr(policy, "level_on", lambda *_: Level.CONTROL)
+    assert await accepted("ann") == set(PROBES) - {"node"}, "nodes need a role, not a label"
