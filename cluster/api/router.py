@@ -210,6 +210,20 @@ class Router(APIRouter):
         """Register a handler that returns JSON lines; it authenticates the caller itself."""
         return self._register(operation, pass_request, None)
 
+    def progress(
+        self, operation: Operation[P, Iterator[Line_co]], error_event: str
+    ) -> Callable[[Callable[P, AsyncIterator[Line_co]]], None]:
+        """Register a handler that gets no caller and yields the `Lines` of its response."""
+
+        def register(handler: Callable[P, AsyncIterator[Line_co]]) -> None:
+            @functools.wraps(handler)
+            def respond(*args: P.args, **kwargs: P.kwargs) -> Response:
+                return Lines(handler(*args, **kwargs), error_event)
+
+            self._register(operation, None, None)(respond)
+
+        return register
+
     def file(
         self, operation: Operation[P, bytes], *, head: bool = False
     ) -> Register[Request, P, Response]:

@@ -19,6 +19,11 @@ _CONTROL: Final = """\
 def test_one_outcome():
     assert True
 """
+_HANDLER: Final = """\
+@router.read(api.list_teams)
+async def passed_on(principal):
+    return teams.list(principal)
+"""
 _ALERT: Final = """\
       - alert: Planted
         expr: strongroom_planted > strongroom_manager_state{state="planted"}
@@ -40,6 +45,7 @@ APPENDED: Final = {
     "agent/cli/ls.py": "import msgspec\n",
     "agent/cli/main.py": "import json\n",
     "agent/unlisted/__init__.py": "def serve():\n    import yaml\n",
+    "cluster/api/routes_planted.py": _HANDLER * 21,
     "cluster/cli/main.py": "import ssl\n",
     "cluster/manager/pausing.py": "def late():\n    import strongroom.cluster.manager.lifecycle\n",
     "cluster/planted_pb2.py": "# Protobuf Python Version: 99.0\n",
@@ -109,6 +115,7 @@ NAMED: Final = {
     "test_every_row_has_a_test_and_every_attack_a_row": "T-998",
     "test_every_row_names_an_existing_mechanism": "cluster/gone.py",
     "test_every_test_that_is_named_exists": "tests/test_gone.py",
+    "test_few_handlers_only_pass_on": "routes_planted.py::passed_on",
     "test_fish_completes": "planted",
     "test_generated_code_runs_on_the_oldest_protobuf_that_is_allowed": "planted_pb2.py",
     "test_help_loads_nothing_heavy": "'ssl'",

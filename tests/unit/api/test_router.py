@@ -58,3 +58,8 @@ async def test_absent_query_parameters_cost_no_calls(lab: ApiLab) -> None:
         await lab.ask("POST", "/v1/secrets?name=second", b"value")
     calls = pstats.Stats(profile).get_stats_profile().func_profiles
     assert calls["_validate_value_with_model_field"].ncalls == "1", "the name, of 8 parameters"
+
+
+async def test_request_cannot_set_a_parameter_that_only_the_method_has(lab: ApiLab) -> None:
+    await lab.node("n1")
+    assert (await lab.ask("PATCH", "/v1/nodes/n1?only_if=text", {})).status == 200
