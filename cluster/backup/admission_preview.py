@@ -9,8 +9,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from strongroom.cluster.control.rules.constraints import parse_constraint, unfit
+from strongroom.cluster.control.rules.delivery import (
+    Path,
+    explain_unplaceable,
+    find_refusals,
+    needs_of,
+)
 from strongroom.cluster.control.rules.placement import short_of_tasks
-from strongroom.cluster.control.rules.restrictions import confined_secrets, explain_refusal
 from strongroom.cluster.dispatcher.assignments import assignments_of, files_of
 from strongroom.cluster.dispatcher.lost_files import LostFiles
 from strongroom.cluster.protocol.api.lost import NewDelivery
@@ -58,7 +63,8 @@ def _list_for_node(
     placeable: Sequence[ServiceRecord],
     damaged: frozenset[str],
 ) -> Iterator[NewDelivery]:
-    assigned = assignments_of(view, NodeId(node.id), without=damaged)
+    refused = damaged.union(find_refusals(view, Path.REPORT, NodeId(node.id)))
+    assigned = assignments_of(view, NodeId(node.id), refused=refused)
     known = report or LostFiles(NodeId(node.id))
     held = known.issued | {
         (f.service_id, f.secret_id, f.version) for f in known.unissued if not f.is_lapsed
@@ -95,10 +101,8 @@ def _list_for_node(
 
 
 def _fits(view: View, node: NodeRecord, service: ServiceRecord) -> bool:
-    spec = service.spec
-    if unfit(node, [parse_constraint(text) for text in spec.constraints]):
-        return False
-    return not explain_refusal(node, spec.labels, confined_secrets(view, spec))
+    constraints = map(parse_constraint, service.spec.constraints)
+    return not (unfit(node, constraints) or explain_unplaceable(needs_of(view, service), node))
 
 
 def _list_files(view: View, service: ServiceRecord) -> Iterator[FileSpec]:

@@ -1,10 +1,10 @@
 """Computes which files a node must hold, and the difference to what it was sent. Pure.
 
-Only this module decides on least privilege: a secret version reaches a node only through a running
-task of a service that refers to it, and only if no reservation or confinement forbids that.
+A secret version reaches a node only through a running task of a service that refers to it, and only
+if no rule of `control.rules.delivery` refuses that.
 
-It also decides which health check the node gets, and which results count: only those for the spec
-and versions in the task's status. An agent reports a change of the mounted versions first (Ack),
+This module also decides which health check the node gets, and which results count: those for the
+spec and versions in the task's status. An agent reports a change of mounted versions first (Ack),
 which resets the result, and repeats a result of `on-change` that still holds with another spec.
 """
 
@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.rules.restrictions import explain_withholding
+from strongroom.cluster.control.rules.delivery import Path, find_refusals, running_tasks
 from strongroom.cluster.protocol.ids import NodeId, VersionNumber
 from strongroom.cluster.protocol.wire import (
     FileSpec,
@@ -34,7 +34,6 @@ from strongroom.cluster.store.records import (
     SecretReference,
     ServiceRecord,
     TaskRecord,
-    TaskState,
     TaskStatusRecord,
     VersionedRecord,
     VersionState,
@@ -165,19 +164,20 @@ def assignments_of(
     view: View,
     node_id: NodeId,
     assigned_before: Assigned | None = None,
-    without: Container[str] = (),
+    refused: Container[str] | None = None,
 ) -> dict[str, ServiceAssignment]:
     """Return what the node must hold, by service id.
 
     A reference whose secret or version is gone yields no file; operations on records prevent that
-    case. `assigned_before`: a cache shared with other nodes. `without`: ids of services to omit.
+    case. `assigned_before`: a cache shared with other nodes. `refused`: the result of
+    `find_refusals` for the caller's path; without it the assignments are only for a report.
     """
     known = Assigned() if assigned_before is None else assigned_before
     assigned: dict[str, ServiceAssignment] = {}
-    for task in (stored.record for stored in view.tasks_of_node(node_id)):
-        is_wanted = task.state is TaskState.RUNNING and task.service_id not in without
-        service = view.services.get(task.service_id) if is_wanted else None
-        if service is not None and not explain_withholding(view, task, service.record):
+    if refused is None:
+        refused = find_refusals(view, Path.REPORT, node_id)
+    for task in running_tasks(view, node_id):
+        if task.service_id not in refused and (service := view.services.get(task.service_id)):
             assigned[service.record.id] = _assignment(view, task, service.record, known)
     return assigned
 
@@ -309,4 +309,4 @@ def difference(sent: Assignments, desired: Assignments) -> Difference:
 
 def versions_of(assignment: ServiceAssignment) -> frozenset[VersionKey]:
     """Return the versions that an assignment needs."""
-    return frozenset(VersionKey(file.secret_id, file.version) for file in assignment.files)
+    return frozenset([VersionKey(file.secret_id, file.version) for file in assignment.files])

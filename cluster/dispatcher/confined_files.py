@@ -27,18 +27,18 @@ class ConfinedFiles:
     ) -> dict[str, ServiceAssignment]:
         """Return the assignments without the failed services that have a forbidden file."""
         node = view.nodes.get(node_id) if view.has_confined_secrets else None
+        if node is None:
+            self._is_watching = False
+            return assignments
         # Receipts can outlive their files, and only an ack of the service closes them.
         holding = {
             service_id
             for service_id in assignments
-            if node is not None
-            and (self._present is None or service_id in self._present)
+            if (self._present is None or service_id in self._present)
             and holds_forbidden_secret(view, node.record, service_id)
         }
         self._is_watching = bool(holding)
         failed = {service_id for service_id in holding if _has_failed(view, node_id, service_id)}
-        if not failed:
-            return assignments
         return {i: service for i, service in assignments.items() if i not in failed}
 
     def note_ack(self, sent: Iterable[str]) -> bool:

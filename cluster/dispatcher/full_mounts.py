@@ -44,5 +44,7 @@ class FullMounts:
 
     def refuse(self, assignments: dict[str, ServiceAssignment]) -> dict[str, ServiceAssignment]:
         """Return the assignments, with placeholders for those that failed and are unchanged."""
+        if not self._failed:
+            return assignments
         self._failed = {i: one for i, one in self._failed.items() if assignments.get(i) == one[0]}
         return assignments | {i: placeholder(*one) for i, one in self._failed.items()}

@@ -7,15 +7,15 @@ caller shows no image.
 """
 
 from dataclasses import dataclass, field
-from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.rules.delivery import ONLY_VOLUMES, AgentFacts, Path, find_refusals
 from strongroom.cluster.dispatcher.assignments import Assigned, assignments_of
+from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.dispatcher.manifests import sealed_values
 from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.dispatcher.sessions import DECISIONS
-from strongroom.cluster.dispatcher.signing import SigningAssignments
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, Unavailable
@@ -23,9 +23,8 @@ from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import ServiceAssignment
 from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Entropy
-
-_ONLY_VOLUMES: Final = "the service has a signing policy; read the file in its volume"
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,9 +42,9 @@ class Issue:
     store: SealedStore
     receipts: Receipts
     entropy: Entropy
+    lost: LostReports
     _assigned: Assigned = field(default_factory=Assigned)
     """Each request looks twice, and a service asks again and again."""
-    _signing: SigningAssignments = field(default_factory=SigningAssignments)
 
     async def issue(
         self, node_id: NodeId, service: str, secret: str, recipient: Recipient
@@ -73,13 +72,15 @@ class Issue:
 
     def _find(self, node_id: NodeId, service: str, secret: str) -> ServiceAssignment:
         """Return the service's assignment narrowed to the one file asked for."""
-        node = self.store.view.nodes.get(node_id)
-        if node is None or node.record.revoked_at is not None:
-            raise PermissionDenied
-        for assignment in assignments_of(self.store.view, node_id, self._assigned).values():
+        view = self.store.view
+        lost_policies = {policy.service for policy in self.lost.list_policies(node_id)}
+        caller = AgentFacts(checks_images=False, lost_policies=lost_policies)
+        refusals = find_refusals(view, Path.ISSUE, node_id, caller)
+        for service_id, refusal in refusals.items():
+            if refusal.reason == ONLY_VOLUMES and _has_name(view, service_id, service):
+                raise PermissionDenied(ONLY_VOLUMES)
+        for assignment in assignments_of(view, node_id, self._assigned, refusals).values():
             if assignment.name == service:
-                if self._signing.policy_of(self.store.view, node_id, assignment) is not None:
-                    raise PermissionDenied(_ONLY_VOLUMES)
                 # A secret comes before a config of the same name.
                 for file in sorted(assignment.files, key=lambda file: file.config):
                     if secret in {file.name, file.target}:
@@ -87,3 +88,8 @@ class Issue:
                             raise InvalidRequest(f"{secret} is rendered on the node; read its file")
                         return msgspec.structs.replace(assignment, files=(file,))
         raise PermissionDenied
+
+
+def _has_name(view: View, service_id: str, name: str) -> bool:
+    stored = view.services.get(service_id)
+    return stored is not None and stored.record.name == name

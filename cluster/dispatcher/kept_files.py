@@ -20,7 +20,7 @@ from strongroom.cluster.control.rules.claims import (
     is_permitted,
     reported_claims,
 )
-from strongroom.cluster.control.rules.placement import needs_image_check
+from strongroom.cluster.control.rules.delivery import AgentFacts, Path, find_refusals, needs_of
 from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
@@ -86,14 +86,18 @@ class KeptFiles:
             await link.send(wire.UseRequest(self._number, tuple(sorted({i for i, _ in asked}))))
         return all(claim.service.id in self._uses for claim in own)
 
-    def placeholders(self, view: View) -> dict[str, ServiceAssignment]:
+    def placeholders(self, view: View, agent: AgentFacts) -> dict[str, ServiceAssignment]:
         """Return assignments for the services whose files the node keeps, by service id."""
         if not view.has_claims_concerning(self.node_id):
             return {}
+        claims = claims_of_node(view, self.node_id)
+        tasks = [claim.as_task() for claim in claims]
+        refusals = find_refusals(view, Path.SESSION, self.node_id, agent, tasks)
+        taken = {service_id for service_id, refusal in refusals.items() if not refusal.keeps_files}
         return {
             claim.service.id: self._placeholder(view, claim)
-            for claim in claims_of_node(view, self.node_id)
-            if self._judge(view, claim) is not ClaimState.CLOSED
+            for claim in claims
+            if claim.service.id not in taken and self._judge(view, claim) is not ClaimState.CLOSED
         }
 
     def _claims_against(self, view: View) -> Iterator[Claim]:
@@ -116,7 +120,7 @@ class KeptFiles:
             not self.held.isdisjoint(issued)
             and len(kept) == len(issued)
             and not any(version.wipe_on_lease_loss for version in kept)
-            and not needs_image_check(view, claim.service)
+            and not needs_of(view, claim.service).has_policy
         )
         return ClaimState.UNKNOWN if may_keep else ClaimState.CLOSED
 

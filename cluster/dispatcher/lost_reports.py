@@ -146,9 +146,14 @@ class LostReports:
         return [
             (node.name, policy)
             for node in (stored.record for stored in view.nodes.intact(frozenset(self._files)))
-            if node.revoked_at is None and (lost := self._get_current(node.id)) is not None
-            for policy in lost.policies.select_missing(view)
+            if node.revoked_at is None
+            for policy in self.list_policies(node.id)
         ]
+
+    def list_policies(self, node_id: str) -> list[wire.HeldPolicy]:
+        """Return the signing policies that a node has reported here, and the store lacks."""
+        lost = self._get_current(node_id) if node_id in self._files else None
+        return [] if lost is None else lost.policies.select_missing(self.store.view)
 
     def with_lost_versions(self, status: NodeStatusRecord, lost: LostFiles) -> NodeStatusRecord:
         """Return a node's status with its lost versions as they are now."""

@@ -105,7 +105,7 @@ class Presence:
         """Register a session and record that its node is ready."""
         self._sessions.setdefault(session.node_id, []).append(session)
         self.acks.note_sent(session.node_id)
-        self.lost.note_session(session.lost)
+        self.lost.note_session(session.assignments.lost)
         session.agent = (hello.boot_id, *(key.public_key for key in hello.envelope_keys))
         has_format_2 = self.store.keyring.format >= FORMAT_2
         status = NodeStatusRecord(
@@ -121,7 +121,9 @@ class Presence:
             boot_id=hello.boot_id[:64],
             agent=_digest(session.agent) if has_format_2 else "",
             serial=session.serial if has_format_2 else "",
-            checks_images=session.checks_images if self.store.view.format >= FORMAT_3 else None,
+            checks_images=session.assignments.checks_images
+            if self.store.view.format >= FORMAT_3
+            else None,
         )
         await self.store.update(partial(self._write_ready, session, status))
         self._statuses[session.session_id] = status
@@ -135,7 +137,7 @@ class Presence:
         # A new session does not show that the node applies anything.
         since = seen.unacknowledged_since if seen and seen.state is NodeState.READY else None
         after = msgspec.structs.replace(status, lost=lost, unacknowledged_since=since)
-        return _write(before, self.lost.with_lost_versions(after, session.lost))
+        return _write(before, self.lost.with_lost_versions(after, session.assignments.lost))
 
     async def advance_revision(self, node_id: NodeId) -> None:
         """Write a node's status again, unchanged, so that its next manifest has a new revision."""
@@ -188,7 +190,7 @@ class Presence:
                     session.parts.receipts.hurry(node_id)
 
     def _has_lost_files(self, node_id: NodeId) -> bool:
-        return any(session.lost.files for session in self._sessions.get(node_id, ()))
+        return any(session.assignments.lost.files for session in self._sessions.get(node_id, ()))
 
     def note_incarnation(self, node_id: NodeId, obeyed: Incarnation) -> None:
         """Remember, for `strongroom status`, that a node says it obeys a later incarnation.
@@ -410,7 +412,8 @@ def _with_image_check(session: "AgentSession", view: View) -> Write | None:
     ):
         return None
     return _write(
-        stored, msgspec.structs.replace(stored.record, checks_images=session.checks_images)
+        stored,
+        msgspec.structs.replace(stored.record, checks_images=session.assignments.checks_images),
     )
 
 

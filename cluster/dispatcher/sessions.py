@@ -19,37 +19,31 @@ import msgspec
 import structlog
 
 from strongroom.cluster.control.rules.admission import check_not_replaced
+from strongroom.cluster.control.rules.delivery import Path, find_node_refusal
 from strongroom.cluster.control.rules.restored import is_copy
 from strongroom.cluster.dispatcher.assignments import (
-    Assigned,
     Assignments,
     Difference,
     assignments_of,
     difference,
     versions_of,
 )
-from strongroom.cluster.dispatcher.capacity import Capacity
-from strongroom.cluster.dispatcher.confined_files import ConfinedFiles
-from strongroom.cluster.dispatcher.damage import retained_assignments
 from strongroom.cluster.dispatcher.engine_reports import EngineNote
-from strongroom.cluster.dispatcher.full_mounts import FullMounts
 from strongroom.cluster.dispatcher.health_notes import HealthNotes, Report
 from strongroom.cluster.dispatcher.inventory import MAX_FILES, receive_inventory
 from strongroom.cluster.dispatcher.kept_files import KeptFiles
 from strongroom.cluster.dispatcher.link import Link
 from strongroom.cluster.dispatcher.log_calls import LogCalls
 from strongroom.cluster.dispatcher.lost_files import LostFiles
-from strongroom.cluster.dispatcher.manifests import AgentAbilities, manifest_of, sealed_values
+from strongroom.cluster.dispatcher.manifests import manifest_of, sealed_values
+from strongroom.cluster.dispatcher.node_assignments import AssignmentCaches, NodeAssignments
 from strongroom.cluster.dispatcher.presence import Presence, managers_of
 from strongroom.cluster.dispatcher.receipts import Receipts
+from strongroom.cluster.dispatcher.renewals import Renewals
 from strongroom.cluster.dispatcher.rounds import Round, Rounds
-from strongroom.cluster.dispatcher.signing import SigningAssignments
-from strongroom.cluster.dispatcher.template_support import TemplateSupport
-from strongroom.cluster.pki.csr import OldLeaf
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import (
-    ClusterError,
     Conflict,
     Evicted,
     IntegrityError,
@@ -69,8 +63,8 @@ from strongroom.cluster.protocol.ids import (
 )
 from strongroom.cluster.protocol.message_parts import split_manifest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records import NodeRecord
 from strongroom.cluster.store.sealed_store import SealedStore
-from strongroom.cluster.store.signing import has_policies
 from strongroom.cluster.system import Clock, Entropy
 
 if TYPE_CHECKING:
@@ -82,8 +76,6 @@ log = structlog.get_logger(__name__)
 WIPE_TIMEOUT_S: Final = 2.0
 """How long an evicted agent may take to ack the Wipe before it is disconnected."""
 HELLO_TIMEOUT_S: Final = 10.0
-RENEWALS: Final = 4
-"""Limit of certificate renewals in one session: each one adds an audit entry."""
 RETRY_S: Final = 0.5
 SUSPENDED_S: Final = 5.0
 """The pause after a delivery that needed a damaged record."""
@@ -103,10 +95,26 @@ class SessionParts:
     clock: Clock
     entropy: Entropy
     manager_id: str
-    assigned: Assigned = field(default_factory=Assigned)
-    """Computed assignments, cached for all sessions."""
-    templates: TemplateSupport = field(default_factory=TemplateSupport)
-    signing: SigningAssignments = field(default_factory=SigningAssignments)
+    caches: AssignmentCaches = field(default_factory=AssignmentCaches)
+
+
+@dataclass(slots=True)
+class _Sent:
+    """What the agent was sent, and so what the next manifest builds on."""
+
+    assignments: dict[str, wire.ServiceAssignment] = field(default_factory=dict)
+    revision: wire.RevisionPair | None = None
+    acked_revision: wire.RevisionPair | None = None
+    held: set[wire.VersionKey] = field(default_factory=set)
+    """The versions that the agent has."""
+    managers: wire.Managers | None = None
+    """The managers' addresses."""
+    snapshot_due: bool = True
+    manifest_due: bool = False
+    """Whether receipts were written since the last manifest. The ack of the next closes those of
+    versions that are not in it."""
+    resyncs: int = 0
+    """Number of Resyncs so far. A delivery that began before a Resync cannot answer it."""
 
 
 @dataclass(slots=True)
@@ -123,58 +131,31 @@ class AgentSession:
     agent: tuple[object, ...] = ()
     """Distinguishes the agent's process from others; its boot id comes first."""
     engine: EngineNote = field(default_factory=EngineNote)
-    checks_images: bool = False
-    """Whether the agent enforces signing policies."""
-    lost: LostFiles = field(init=False)
-    """The node's files that a restored store did not deliver."""
+    assignments: NodeAssignments = field(init=False)
     received: int = 0
     """The number of messages since the Hello; a new one shows that the agent is still there."""
+    _admitted: NodeRecord | None = None
+    """The node's record when it last passed `_require_admitted`, which a delivery calls often."""
     _probe: bool = False
     """Whether an ack of the next manifest means that two agents run with the node's identity."""
-    _sent: dict[str, wire.ServiceAssignment] = field(default_factory=dict)
-    _held: set[wire.VersionKey] = field(default_factory=set)
-    _managers: wire.Managers | None = None
-    """The managers' addresses that were sent last."""
-    _renewing: frozenset[str] = frozenset()
-    """The services whose certificates the agent was asked to renew early, until it does."""
-    _is_from_other_incarnation: bool = False
-    """Whether the services' certificates may be of an authority that this store does not have."""
-    _own_serials: set[str] = field(default_factory=set)
-    """Of the certificate that the agent showed, and of those issued in this session."""
-    _renews_in: str = ""
-    """The step of a rotation in which the agent was asked to renew the node's certificate."""
-    _base: wire.RevisionPair | None = None
-    _snapshot_due: bool = True
-    _resyncs: int = 0
-    """Number of Resyncs so far. A delivery that began before a Resync cannot answer it."""
+    _sent: _Sent = field(default_factory=_Sent)
+    _renewals: Renewals = field(init=False)
     _recipient: Recipient = field(init=False)
     """The key that values are sealed to; chosen from the Hello."""
-    _abilities: AgentAbilities = field(init=False)
-    """What the agent can find out about ids on its node, by its Hello."""
-    _capacity: Capacity = field(init=False)
     _rounds: Rounds = field(init=False)
-    _confined_files: ConfinedFiles = field(default_factory=ConfinedFiles)
-    _kept: KeptFiles = field(init=False)
-    _full_mounts: FullMounts = field(init=False)
-    _acked_revision: wire.RevisionPair | None = None
-    _present: frozenset[str] | None = None
-    """The services of the last acked manifest; tracked only while signing policies exist."""
     _wake: asyncio.Event = field(default_factory=asyncio.Event)
     _wiped: asyncio.Event = field(default_factory=asyncio.Event)
-    _renewals: int = 0
     _is_message_wanted: bool = False
     _health: HealthNotes = field(init=False)
     _logs: LogCalls = field(default_factory=LogCalls)
-    _manifest_due: bool = False
-    """Whether receipts were written since the last manifest. The ack of the next closes those of
-    versions that are not in it."""
     _settling: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while an ack is written, which may close receipts that a decision depends on."""
 
     def __post_init__(self) -> None:
-        self.lost = LostFiles(self.node_id)
         self._health = HealthNotes(self.parts.store, self.parts.clock, self.node_id)
-        self._own_serials = {self.serial} if self.serial else set()
+        self._renewals = Renewals(
+            self.parts.renewal, self.parts.certificates, self.node_id, self.link, self.serial
+        )
 
     def wake(self) -> None:
         """Signal that something about the node changed."""
@@ -185,13 +166,13 @@ class AgentSession:
 
         `is_probe`: another agent has opened a session as this node; an ack shows that both run.
         """
-        self._snapshot_due, self._base = True, None
+        self._sent.snapshot_due, self._sent.revision = True, None
         self._probe |= is_probe
         self.wake()
 
     def request_message(self) -> None:
         """Have the agent send a lease request now; an older agent sends it when it is due."""
-        self._is_message_wanted = wire.MAJORITY in self._abilities.capabilities
+        self._is_message_wanted = wire.MAJORITY in self.assignments.abilities.capabilities
         self.wake()
 
     async def fetch_logs(
@@ -236,28 +217,26 @@ class AgentSession:
                 )
             )
             raise SessionExpired
+        store = self.parts.store
         if hello.highest is not None:
             # An agent must not get a state older than one it has seen.
             highest = _revision(hello.highest)
             self.parts.presence.note_incarnation(self.node_id, highest.incarnation)
-            await self.parts.store.catch_up(highest)
-            self._is_from_other_incarnation = highest.incarnation != self.parts.store.incarnation
-        if is_copy(view := self.parts.store.view):
-            self.lost = await receive_inventory(self.link, view, self.node_id, hello, MAX_FILES)
+            await store.catch_up(highest)
+            self._renewals.is_from_other_incarnation = highest.incarnation != store.incarnation
+        lost = LostFiles(self.node_id)
+        if is_copy(view := store.view):
+            lost = await receive_inventory(self.link, view, self.node_id, hello, MAX_FILES)
         self.session_id = self.parts.entropy.id()
         self._recipient = Recipient.choose(hello.envelope_keys, self.node_id, self.session_id)
-        self._abilities, self._capacity = AgentAbilities.of(hello), Capacity.of(hello)
-        self.checks_images = wire.SIGNED_IMAGES in hello.capabilities
-        self._rounds = Rounds(self.node_id, self._capacity.accepts_parts)
-        self._full_mounts = FullMounts.of(hello)
-        cluster = self.parts.store.cluster
-        managers = self._managers = managers_of(self.parts.store.view)
+        self._rounds = Rounds(self.node_id, wire.PARTS in hello.capabilities)
+        managers = self._sent.managers = managers_of(store.view)
         await self.link.send(
             wire.Welcome(
                 format=wire.FORMAT,
                 session_id=self.session_id,
                 manager_id=self.parts.manager_id,
-                lease_s=cluster.lease_s,
+                lease_s=store.cluster.lease_s,
                 managers=managers.managers,
                 join_addresses=managers.join_addresses,
                 suite=self._recipient.suite,
@@ -267,16 +246,17 @@ class AgentSession:
         )
         hello = await self._receive_held(hello)
         # A number that another incarnation issued says nothing about the bytes.
-        unissued = {wire.VersionKey(file.secret_id, file.version) for file in self.lost.unissued}
-        self._held = set(hello.held) - unissued
-        self._kept = KeptFiles(
-            self.parts.store,
+        unissued = {wire.VersionKey(file.secret_id, file.version) for file in lost.unissued}
+        self._sent.held = set(hello.held) - unissued
+        kept = KeptFiles(
+            store,
             self.parts.clock,
             self.node_id,
             self.session_id,
-            self._abilities.capabilities,
-            frozenset(() if wire.USE in hello.capabilities else self._held),
+            frozenset(hello.capabilities),
+            frozenset(() if wire.USE in hello.capabilities else self._sent.held),
         )
+        self.assignments = NodeAssignments(store, self.parts.caches, hello, lost, kept)
         log.info("session.opened", session_id=self.session_id, node_id=self.node_id)
         return hello
 
@@ -288,7 +268,7 @@ class AgentSession:
         if hello.held_parts <= 0:
             return hello
         store = self.parts.store
-        assignments = assignments_of(store.view, self.node_id, self.parts.assigned)
+        assignments = assignments_of(store.view, self.node_id, self.parts.caches.assigned)
         assigned = {key for one in assignments.values() for key in versions_of(one)}
         held = dict.fromkeys(hello.held)
         for _ in range(min(hello.held_parts, wire.MAX_HELD_PARTS)):
@@ -308,9 +288,10 @@ class AgentSession:
         another manager only after this one has refused it.
         """
         majority = self.parts.store.majority
+        is_older = wire.MAJORITY not in self.assignments.abilities.capabilities
         while True:
             await majority.wait_until_lost()
-            if self._base is None or wire.MAJORITY not in self._abilities.capabilities:
+            if self._sent.revision is None or is_older:
                 raise NoQuorum
             await self.link.send(wire.MajorityState(is_lost=True))
             await majority.wait_until_reached()
@@ -328,12 +309,12 @@ class AgentSession:
                     with self.parts.store.view.suspensions.skip_if_damaged("acknowledgements"):
                         await self._acked(ack)
                 case wire.Resync(held=held):
-                    self._held = set(held)
-                    self._snapshot_due = True
-                    self._resyncs += 1
+                    self._sent.held = set(held)
+                    self._sent.snapshot_due = True
+                    self._sent.resyncs += 1
                     self.wake()
                 case wire.SigningRequest(csr=csr):
-                    await self._renew(csr)
+                    await self._renewals.renew_node(csr)
                 case wire.LeaseRequest(number=number):
                     await self._prolong(number)
                 case wire.Hello() | wire.Held() | wire.Inventory():
@@ -353,80 +334,56 @@ class AgentSession:
 
     def _note(self, report: Report | wire.EngineReport | wire.UseReport) -> None:
         if isinstance(report, wire.HealthReport):
-            report = self._abilities.reported(report, self._sent)
+            report = self.assignments.abilities.reported(report, self._sent.assignments)
         if isinstance(report, wire.EngineReport):
             self.engine.take(report)
         elif isinstance(report, wire.UseReport):
-            self._kept.take(report)
+            self.assignments.kept.take(report)
             self.engine.take_programs(report)
         else:
             self._health.take(report)
         self.wake()
 
     async def _acked(self, ack: wire.Ack) -> None:
+        sent = self._sent
         if not (ack.services or ack.dropped):
             # An empty ack answers a Wipe; acks that were in transit before it name services.
             if not self._is_admitted():
                 await self.parts.receipts.wiped(self.node_id)
             self._wiped.set()
-        if self._probe and ack.revision == self._base:
+        if self._probe and ack.revision == sent.revision:
             self._probe = False
             await self.parts.presence.record_rival(self)
         for result in ack.services:
-            if (assignment := self._sent.get(result.service_id)) is not None:
-                self._held |= versions_of(assignment).intersection(result.mounted)
+            if (assignment := sent.assignments.get(result.service_id)) is not None:
+                sent.held |= versions_of(assignment).intersection(result.mounted)
         self._note_progress(ack)
         if self.parts.presence.is_contested(self.node_id):
             return
         async with self._settling:
-            explained = self._abilities.acked(ack, self._sent)
-            await self.parts.receipts.acknowledge(self.node_id, explained, self._sent, self._base)
-        if ack.revision == self._base and self._confined_files.note_ack(self._sent):
+            explained = self.assignments.abilities.acked(ack, sent.assignments)
+            await self.parts.receipts.acknowledge(
+                self.node_id, explained, sent.assignments, sent.revision
+            )
+        if self.assignments.note_ack(sent.assignments, is_last=ack.revision == sent.revision):
             self.wake()
-        if not has_policies(self.parts.store.view):
-            self._present = None
-        elif ack.revision == self._base:
-            self._present = frozenset(self._sent)
-            self.wake()  # a secret that the node has dropped no longer adds its policy
 
     def _note_progress(self, ack: wire.Ack) -> None:
         """Record that the agent has applied a manifest, and begin the next round after the last."""
-        is_last = ack.revision == self._base
-        if is_last or ack.revision != self._acked_revision:
+        is_last = ack.revision == self._sent.revision
+        if is_last or ack.revision != self._sent.acked_revision:
             self.parts.presence.acks.note_ack(self.node_id, is_last=is_last)
-        self._acked_revision = ack.revision
+        self._sent.acked_revision = ack.revision
         if is_last:
             self._rounds.unacknowledged_bytes = 0
-            if self._full_mounts.note(ack, self._sent) or self._rounds.has_more:
+            has_failed = self.assignments.full_mounts.note(ack, self._sent.assignments)
+            if has_failed or self._rounds.has_more:
                 self.wake()
 
-    async def _renew(self, csr: bytes) -> None:
-        self._renewals += 1
-        if self._renewals > RENEWALS:
-            raise SessionExpired("too many certificate renewals in one session")
-        try:
-            certificate = await self.parts.renewal.renew_node(self.node_id, csr, self._own_serials)
-        except ClusterError as error:
-            await self.link.send(wire.Refusal(error.code, error.message))
-            return
-        if self._own_serials:
-            self._own_serials.add(OldLeaf.parse(certificate.chain[0]).serial)
-        await self.link.send(certificate)
-
     async def _sign_service(self, asked: wire.ServiceSigningRequest) -> None:
-        """Answer a request for a service's certificate; a refusal does not end the session."""
-        certificate: wire.ServiceCertificate | wire.ServiceCertificateRefused
-        try:
-            certificate = await self.parts.certificates.issue(
-                self.node_id, ServiceId(asked.service_id), asked.csr
-            )
-        except ClusterError as error:
-            certificate = wire.ServiceCertificateRefused(asked.service_id, error.code)
-        await self.link.send(certificate)
-        if isinstance(certificate, wire.ServiceCertificate):
-            # If the next step of a rotation has begun, the agent is asked again.
-            self._renewing -= {asked.service_id}
-            self.wake()
+        agent = self.assignments.describe_agent(self._sent.assignments)
+        if await self._renewals.sign_service(asked, agent):
+            self.wake()  # if the next step of a rotation has begun, the agent is asked again
 
     async def _prolong(self, number: int) -> None:
         """Prolong the lease after a new barrier.
@@ -456,7 +413,7 @@ class AgentSession:
             try:
                 await self._deliver()
                 self.parts.store.view.suspensions.resume_deliveries(self.node_id)
-                await self.parts.presence.lost.record(self.lost, self.session_id)
+                await self.parts.presence.lost.record(self.assignments.lost, self.session_id)
                 await self._health.write()
                 await self.engine.write(self.parts.store, self.node_id, self.session_id)
             except Evicted:
@@ -489,26 +446,26 @@ class AgentSession:
             self._require_admitted()
             await self._tell_managers()
             with self.parts.store.view.suspensions.skip_if_damaged("early renewals"):
-                await self._ask_renewals()
-            if not await self._kept.settle(self.link):
+                await self._renewals.request_due(self.assignments.abilities.renews_early)
+            if not await self.assignments.kept.settle(self.link):
                 return
-            if self._is_blocked():
+            if self.assignments.is_blocked():
                 self.parts.presence.acks.note_ack(self.node_id, is_last=True)  # none is due
                 return
-            desired = self._plan_round(self._desired()).assignments
-            plan = difference(self._sent, desired)
-            if not (plan or self._snapshot_due or self._manifest_due):
+            _, (desired, _) = self._plan_round()
+            plan = difference(self._sent.assignments, desired)
+            if not (plan or self._sent.snapshot_due or self._sent.manifest_due):
                 return
-            assignments = tuple(desired.values()) if self._snapshot_due else plan.changed
-            begun, resyncs = self.parts.store.moment(), self._resyncs
-            self._manifest_due = True
+            assignments = tuple(desired.values()) if self._sent.snapshot_due else plan.changed
+            begun, resyncs = self.parts.store.moment(), self._sent.resyncs
+            self._sent.manifest_due = True
             if self._needs_revision(plan, self.parts.store.view.revision):
                 await self.parts.presence.advance_revision(self.node_id)
             await self.parts.receipts.ensure(self.node_id, assignments)
             async with self._settling:
                 pass  # wait for a running ack here, so that the barrier below is still recent
             number = await self.parts.store.barrier(since=begun)
-            if resyncs != self._resyncs:
+            if resyncs != self._sent.resyncs:
                 continue
             if await self._send_decided(number):
                 return
@@ -517,25 +474,9 @@ class AgentSession:
     async def _tell_managers(self) -> None:
         """Send the managers' addresses if they changed: the agent needs them to fail over."""
         managers = managers_of(self.parts.store.view)
-        if managers != self._managers:
-            self._managers = managers
+        if managers != self._sent.managers:
+            self._sent.managers = managers
             await self.link.send(managers)
-
-    async def _ask_renewals(self) -> None:
-        """Ask the agent to renew what the rotation of an authority waits for, and after a restore
-        the certificates of all its services.
-
-        Agents of an earlier release renew by themselves, later.
-        """
-        late = self.parts.certificates.to_renew(self.node_id)
-        new, self._renewing = late - self._renewing, late
-        if self._is_from_other_incarnation:
-            new |= self.parts.certificates.certified_on(self.node_id)
-            self._is_from_other_incarnation = False
-        step = self.parts.renewal.step_to_renew_in(self.node_id, self._own_serials)
-        node, self._renews_in = step not in {"", self._renews_in}, step
-        if (new or node) and self._abilities.renews_early:
-            await self.link.send(wire.RenewEarly(tuple(sorted(new)), node))
 
     async def _send_decided(self, number: int) -> bool:
         """Decide again from the view after the barrier, and send.
@@ -544,34 +485,34 @@ class AgentSession:
         Nothing awaits between the decision and the seal of the last value, so nothing can change in
         between.
         """
-        if self._settling.locked() or self._is_blocked():
+        if self._settling.locked() or self.assignments.is_blocked():
             return False
         self._require_admitted()
-        whole = self._desired()
-        desired, size_bytes = self._plan_round(whole)
-        plan = difference(self._sent, desired)
-        if len(plan.changed) > 1 and not self._snapshot_due:
+        sent = self._sent
+        whole, (desired, size_bytes) = self._plan_round()
+        plan = difference(sent.assignments, desired)
+        if len(plan.changed) > 1 and not sent.snapshot_due:
             desired, plan = self._postpone_unissued(desired, plan)
-        assignments = tuple(desired.values()) if self._snapshot_due else plan.changed
+        assignments = tuple(desired.values()) if sent.snapshot_due else plan.changed
         if self.parts.receipts.missing(self.node_id, assignments):
             return False
         revision = self._pair(max(number, self.parts.store.view.revision))
         if self._needs_revision(plan, revision.number):
             return False
-        needed = {key for assignment in assignments for key in versions_of(assignment)} - self._held
+        needed = {key for assignment in assignments for key in versions_of(assignment)} - sent.held
         messages = self._seal(sorted(needed, key=lambda key: (key.secret_id, key.version)))
-        base = None if self._snapshot_due else self._base
+        base = None if sent.snapshot_due else sent.revision
         view, node_id = self.parts.store.view, self.node_id
-        manifest = manifest_of(view, node_id, (base, revision), desired, plan, self._sent)
+        manifest = manifest_of(view, node_id, (base, revision), desired, plan, sent.assignments)
         if base != revision:  # else the agent ignores it
             self.parts.presence.acks.note_sent(self.node_id)
         self._rounds.unacknowledged_bytes += size_bytes
-        self._sent, self._base = desired, revision
-        self.lost.forget_released(desired)
-        self._snapshot_due = self._manifest_due = False
+        sent.assignments, sent.revision = desired, revision
+        self.assignments.lost.forget_released(desired)
+        sent.snapshot_due = sent.manifest_due = False
         # The agent drops all other versions; if assigned again, they must be sent again.
-        self._held &= {key for one in whole.values() for key in versions_of(one)}
-        *parts, last = split_manifest(manifest) if self._capacity.accepts_parts else (manifest,)
+        sent.held &= {key for one in whole.values() for key in versions_of(one)}
+        *parts, last = split_manifest(manifest) if self._rounds.accepts_parts else (manifest,)
         for message in (*messages, *parts):
             await self.link.send(message)
             self._require_admitted()  # an eviction stops a delivery between two messages
@@ -592,63 +533,24 @@ class AgentSession:
             return desired, plan
         self.wake()
         now = {i: one for i, one in desired.items() if i not in late}
-        now |= {i: self._sent[i] for i in late & self._sent.keys()}
+        now |= {i: self._sent.assignments[i] for i in late & self._sent.assignments.keys()}
         # The agent drops a version that only a postponed service refers to.
-        self._held &= {key for one in now.values() for key in versions_of(one)}
-        return now, difference(self._sent, now)
+        self._sent.held &= {key for one in now.values() for key in versions_of(one)}
+        return now, difference(self._sent.assignments, now)
 
     def _needs_revision(self, plan: Difference, number: int) -> bool:
         """Return whether a Delta would have the revision of the last manifest, as a later round
         can. Agents take that for a repetition.
         """
-        return bool(plan) and not self._snapshot_due and self._base == self._pair(number)
-
-    def _plan_round(self, desired: Assignments) -> Round:
-        sent = None if self._snapshot_due else self._sent
-        return self._rounds.plan(self.parts.store.view, desired, sent, self._held)
-
-    def _desired(self) -> dict[str, wire.ServiceAssignment]:
-        view = self.parts.store.view
-        sent = {} if self._snapshot_due else self._sent
-        retained = retained_assignments(view, self.node_id, sent)
-        if retained and view.suspensions.has_intact_peer:
-            raise IntegrityError("a service of the node needs a damaged record")
-        assigned = assignments_of(view, self.node_id, self.parts.assigned, without=retained)
-        assigned = self._confined_files.withhold(view, self.node_id, assigned)
-        retained |= self._kept.placeholders(view)
-        if retained or has_policies(view):
-            assigned, retained = self._with_policies(assigned), self._with_policies(retained)
-        assigned = self.lost.policies.enforce(view, assigned)
-        adapted = self._abilities.assigned(assigned, self.parts.store.cluster.service_ids)
-        capabilities = self._abilities.capabilities
-        adapted = self.parts.templates.refuse_unsupported(self.parts.store, adapted, capabilities)
-        adapted = self._full_mounts.refuse(adapted)
-        desired = self._capacity.refuse_excess(view, self.node_id, adapted, self._held) | retained
-        if not self.lost.files:
-            return desired
-        return self.lost.protect(self.lost.select_retained(view, self._assigned()), desired)
-
-    def _is_blocked(self) -> bool:
-        """Return whether the node receives no manifest, because it would lose a retained file."""
-        view = self.parts.store.view
-        return bool(self.lost.files) and self.lost.blocks_manifests(view, self._assigned())
-
-    def _assigned(self) -> Assignments:
-        """Return the node's assignments that no damage affects, before they are adapted to it."""
-        view = self.parts.store.view
-        damaged = retained_assignments(view, self.node_id, self._sent)
-        return assignments_of(view, self.node_id, self.parts.assigned, without=damaged)
-
-    def _with_policies(
-        self, assignments: dict[str, wire.ServiceAssignment]
-    ) -> dict[str, wire.ServiceAssignment]:
-        return self.parts.signing.enforce(
-            self.parts.store.view,
-            self.node_id,
-            assignments,
-            checks_images=self.checks_images,
-            present=self._present,
+        return (
+            bool(plan) and not self._sent.snapshot_due and self._sent.revision == self._pair(number)
         )
+
+    def _plan_round(self) -> tuple[Assignments, Round]:
+        """Return all that the node is to have, and the next round towards that."""
+        sent = None if self._sent.snapshot_due else self._sent.assignments
+        whole = self.assignments.compute(sent or {}, self._sent.held)
+        return whole, self._rounds.plan(self.parts.store.view, whole, sent, self._sent.held)
 
     def _seal(self, needed: Iterable[wire.VersionKey]) -> list[wire.Values]:
         def open_value(key: wire.VersionKey) -> SecretBytes:
@@ -661,18 +563,25 @@ class AgentSession:
         return wire.RevisionPair(incarnation.counter, incarnation.unique, number)
 
     def _require_admitted(self) -> None:
-        if not self._is_admitted():
+        node = self.parts.store.view.nodes.get(self.node_id)
+        if node is not None and node.record is self._admitted:
+            return
+        if node is None or not self._is_admitted():
             raise Evicted
         self._require_own_certificate()
+        self._admitted = node.record
 
     def _require_own_certificate(self) -> None:
         node = self.parts.store.view.nodes.get(self.node_id)
-        if node is not None and node.record.revoked_at is None:
-            check_not_replaced(node.record, self._own_serials)
+        if node and node.record is not self._admitted and node.record.revoked_at is None:
+            check_not_replaced(node.record, self._renewals.own_serials)
 
     def _is_admitted(self) -> bool:
-        node = self.parts.store.view.nodes.get(self.node_id)
-        return node is not None and node.record.revoked_at is None
+        view = self.parts.store.view
+        if (node := view.nodes.get(self.node_id)) and node.record is self._admitted:
+            return True
+        refusal = find_node_refusal(view, Path.SESSION, self.node_id)
+        return refusal is None or refusal.keeps_files
 
     async def _wipe(self) -> None:
         """Order the wipe, and wait up to `WIPE_TIMEOUT_S` for the agent's ack."""

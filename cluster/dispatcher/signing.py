@@ -1,19 +1,20 @@
-"""Adds signing policies to a node's assignments, and withholds them from agents that cannot check.
+"""Adds signing policies to a node's assignments, for the agent to enforce.
 
 A service's policy comes from the secrets that the node is assigned, and from those that it may
 still have. Otherwise an update that drops a secret and fails on the node would leave the old file
 there without its policy.
 
-A service is left out for an agent that cannot check, because a placeholder would leave its files in
-place. A damaged policy is unknown: the service then gets no new files, and loses none.
+A damaged policy is unknown: the service then gets no new files, and loses none.
 """
 
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.rules.delivery import AgentFacts
+from strongroom.cluster.dispatcher.assignments import Assignments
 from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId
@@ -47,34 +48,21 @@ class SigningAssignments:
     _state: tuple[int, int] = (0, 0)
     _teams: dict[str, TeamSignatures] = field(default_factory=dict)
 
-    def enforce(
-        self,
-        view: View,
-        node_id: NodeId,
-        assignments: dict[str, ServiceAssignment],
-        *,
-        checks_images: bool,
-        present: Container[str] | None,
+    def add_policies(
+        self, view: View, node_id: NodeId, assignments: Assignments, agent: AgentFacts
     ) -> dict[str, ServiceAssignment]:
-        """Return the assignments that the agent may have, each with its present policy.
-
-        `present`: the services of the last manifest that the agent acked; None: not known.
-        """
+        """Return the assignments, each with its present policy."""
         enforced: dict[str, ServiceAssignment] = {}
         for service_id, service in assignments.items():
-            # Receipts can outlive their files, and only an ack of this service closes them.
-            may_hold = checks_images or present is None or service_id in present
-            policy = self.policy_of(view, node_id, service, may_hold=may_hold)
-            if policy is not None and not checks_images and policy.fault != _DAMAGED:
-                continue
+            policy = self._policy_of(view, node_id, service, may_hold=agent.may_hold(service_id))
             is_unchanged = policy is None and service.signing is None
             after = service if is_unchanged else msgspec.structs.replace(service, signing=policy)
             fault = "" if policy is None else policy.fault
             enforced[service_id] = placeholder(after, fault) if fault else after
         return enforced
 
-    def policy_of(
-        self, view: View, node_id: NodeId, service: ServiceAssignment, *, may_hold: bool = True
+    def _policy_of(
+        self, view: View, node_id: NodeId, service: ServiceAssignment, *, may_hold: bool
     ) -> SigningPolicy | None:
         """Return the policy of a service on a node, or None if it has none.
 

@@ -130,6 +130,6 @@ class UseCases:
                 entropy=entropy,
                 manager_id=manager_id,
             ),
-            issue=Issue(store, receipts, entropy),
+            issue=Issue(store, receipts, entropy, presence.lost),
             audit=AuditQuery(requests),
         )

@@ -21,7 +21,9 @@ BUGS: Final = {
         "dict.fromkeys(one.secret_id for one in spec.references if not one.version))",
     ),
     "reservation-needs-a-confined-secret": _bug(
-        _RESTRICTIONS, "if not accepts(node, labels):", "if secrets and not accepts(node, labels):"
+        "cluster/control/rules/delivery.py",
+        "if needs.labels is None or restrictions",
+        "if not needs.confined or needs.labels is None or restrictions",
     ),
     "rollback-delivers-newest": _bug(
         "cluster/dispatcher/assignments.py",

@@ -15,6 +15,7 @@ from websockets.exceptions import ConnectionClosed
 
 from strongroom.agent.identity import DataDirectory
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
+from strongroom.cluster.control.rules import delivery
 from strongroom.cluster.engine.interface import Entry, Put
 from strongroom.cluster.manager.duties import DUTY
 from strongroom.cluster.pki.csr import make_csr, new_key
@@ -61,17 +62,28 @@ TABLE = {
     "evicted":          Row("evicted",     "evicted", "evicted", "",       EVICTED,  NO),
     "reserved":         Row("nothing",     DENIED,    DENIED,    RESERVED, RESERVED, NO),
     "confined":         Row("nothing",     DENIED,    DENIED,    CONFINED, CONFINED, NO),
-    "signed":           Row("nothing",     DENIED,    "issued",  "",       SIGNED,   NO),
+    "signed":           Row("nothing",     DENIED,    DENIED,    "",       SIGNED,   NO),
     "signed checking":  Row("with policy", DENIED,    "issued",  "",       "stays",  YES),
-    "lost":             Row("with policy", "value",   "issued",  "",       "stays",  YES),
-    "lost checking":    Row("with policy", "value",   "issued",  "",       "stays",  YES),
+    "lost":             Row("nothing",     DENIED,    DENIED,    "",       "stays",  YES),
+    "lost checking":    Row("with policy", DENIED,    "issued",  "",       "stays",  YES),
     "waiting":          Row(UNKNOWN,       UNKNOWN,   UNKNOWN,   "",       "stays",  NO),
     "damaged":          Row("placeholder", BROKEN,    "issued",  "",       "stays",  NO),
     "damaged_policy":   Row("placeholder", DENIED,    "issued",  "",       "stays",  NO),
     "reserved damaged": Row("placeholder", DENIED,    DENIED,    RESERVED, "stays",  NO),
-    "signed damaged":   Row("nothing",     DENIED,    "issued",  "",       "stays",  NO),
+    "signed damaged":   Row("nothing",     DENIED,    DENIED,    "",       "stays",  NO),
 }  # fmt: skip
 """By the methods of `Conditions` that are applied."""
+
+CELLS_OF_RULES = {
+    "_Evicted": ("evicted", {"new_task"}),
+    "_Reserved": ("reserved", set(Row._fields)),
+    "_Confined": ("confined", set(Row._fields)),
+    "_Signed": ("signed", set(Row._fields) - {"service_ps"}),
+    "_LostPolicy": ("lost", {"session", "issue", "certificate"}),
+    "_Waiting": ("waiting", {"old_task"}),
+    "_Damaged": ("damaged", {"session", "certificate", "new_task"}),
+}
+"""What changes without each rule. Evicted and waiting nodes also fail to authenticate."""
 
 
 class ScriptedNode:
@@ -233,7 +245,8 @@ def observe(case, seed):
                     session = certificate = "no response"
                 issue = await node.issue()
                 tasks, _ = await list_on_node(cluster, "web")
-            await asyncio.sleep(DOWN_AFTER_S + 10 if case == "waiting" else 10)
+            # The grace period begins again when the manager takes the duties back.
+            await asyncio.sleep(2 * DOWN_AFTER_S + 10 if case == "waiting" else 10)
             _, ended = await list_on_node(cluster, "web")
             old_task = ended[0]["reason"].partition(";")[0] if ended else "stays"
             new_task = any(await list_on_node(cluster, "new"))
@@ -246,3 +259,11 @@ def observe(case, seed):
 @pytest.mark.parametrize("case", TABLE)
 def test_each_path_follows_the_table(case, seed):
     assert observe(case, seed) == TABLE[case]
+
+
+@pytest.mark.parametrize("rule", delivery.RULES, ids=lambda rule: type(rule).__name__)
+def test_table_fails_without_each_rule(rule, seed, monkeypatch):
+    monkeypatch.setattr(delivery, "RULES", [other for other in delivery.RULES if other is not rule])
+    case, cells = CELLS_OF_RULES[type(rule).__name__]
+    changed = observe(case, seed)._asdict().items() - TABLE[case]._asdict().items()
+    assert dict(changed).keys() == cells

@@ -24,8 +24,13 @@ from strongroom.cluster.control.duties.node_states import NodeStates
 from strongroom.cluster.control.duties.unhealthy_tasks import UnhealthyTasks
 from strongroom.cluster.control.rules.constraints import NodePool
 from strongroom.cluster.control.rules.damage import without_services
-from strongroom.cluster.control.rules.placement import Changes, Part, Plan, needs_image_check
-from strongroom.cluster.control.rules.restrictions import confined_secrets
+from strongroom.cluster.control.rules.delivery import (
+    Path,
+    find_node_refusal,
+    is_service_frozen,
+    needs_of,
+)
+from strongroom.cluster.control.rules.placement import Changes, Part, Plan
 from strongroom.cluster.control.rules.task_history import nodes_to_avoid, nodes_with_claims
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
 from strongroom.cluster.store.records import (
@@ -161,7 +166,7 @@ class Planner:
         self.down = sorted(i for i in scope.nodes if self._nodes.states.get(i) is NodeState.DOWN)
         self.computing_s += self._clock.monotonic_s() - started_s
         ids = {task.service_id for task in (*changes.create, *changes.remove)}
-        return without_services(changes, self._view.services_with_damage(ids))
+        return without_services(changes, {i for i in ids if is_service_frozen(self._view, i)})
 
     def _refresh(self, scope: _Changed) -> None:
         """Take in what changed, and add it to `scope`."""
@@ -198,7 +203,8 @@ class Planner:
         view, known = self._view, self._nodes.states
         judged = node_ids | self.node_states.counting()
         statuses = [one.record for i in judged if (one := view.node_statuses.get(i))]
-        waiting = {i for i in judged if (node := view.nodes.get(i)) and node.record.waits}
+        refusals = {i: find_node_refusal(view, Path.PLACEMENT, i) for i in judged}
+        waiting = {i for i, refusal in refusals.items() if refusal and refusal.keeps_files}
         self.node_states.forget(judged.difference(status.id for status in statuses))
         states = self.node_states.judge(
             statuses, self._managers, self._clock.monotonic_s(), waiting
@@ -235,9 +241,7 @@ class Planner:
         )  # fmt: skip
         plan.set_health(self._to_move, nodes_to_avoid(view, self._clock.now_s(), ids))
         plan.set_claims(nodes_with_claims(view, ids))
-        signed = {one.id for one in services if needs_image_check(view, one)}
-        plan.set_signing(signed, nodes.checks_images)
-        plan.set_confinements({one.id: confined_secrets(view, one.spec) for one in services})
+        plan.set_needs({one.id: needs_of(view, one) for one in services}, nodes.checks_images)
         return plan
 
     def _generations_of(self, service_ids: Iterable[str]) -> dict[str, int | None]:
@@ -274,7 +278,7 @@ class _Nodes:
         """Service id -> the nodes of its tasks."""
         self.shared_uids: set[str] = set()
         self.checks_images: dict[str, bool | None] = {}
-        self.pool = NodePool(())
+        self.pool = NodePool()
 
     def refresh(self, view: View, node_id: str, state: NodeState | None) -> None:
         """Take in one node. `state`: None if it has no status."""
@@ -293,7 +297,7 @@ class _Nodes:
             self.records[node_id] = node.record
             self.load[node_id] = len(self.services.get(node_id, ()))
             if state is NodeState.READY:
-                self.pool.add(node.record)
+                self.pool.add(node.record, self.checks_images[node_id])
 
     def _refresh_tasks(self, view: View, node_id: str) -> None:
         for service_id in self.services.pop(node_id, ()):

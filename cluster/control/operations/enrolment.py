@@ -59,9 +59,9 @@ from strongroom.cluster.control.rules.authorities import (
     services_to_renew,
     step_mark,
 )
+from strongroom.cluster.control.rules.delivery import AgentFacts, Path, find_refusals
 from strongroom.cluster.control.rules.leftovers import choose_creator
 from strongroom.cluster.control.rules.restored import has_former_certificate
-from strongroom.cluster.control.rules.restrictions import explain_withholding
 from strongroom.cluster.control.rules.trust_tokens import trusted_node_id
 from strongroom.cluster.pki.csr import OldLeaf, verify_return_request
 from strongroom.cluster.pki.join_token import JoinToken
@@ -430,22 +430,24 @@ class ServiceCertificates:
         self._issued_at_s: dict[TaskId, tuple[float, ...]] = {}
         """By task: when the last certificates were issued, at most `PER_LIFE` of them."""
 
-    async def issue(self, node_id: NodeId, service_id: ServiceId, csr: bytes) -> ServiceCertificate:
+    async def issue(
+        self, node_id: NodeId, service_id: ServiceId, csr: bytes, agent: AgentFacts | None = None
+    ) -> ServiceCertificate:
         """Return a certificate for the key in `csr` (DER), once its record is committed.
 
         Raises PermissionDenied with one message for a service that is not placed on the node, has
-        no certificate or does not exist; InvalidRequest for a bad request; TooManyRequests; and
-        Unavailable if the record cannot be written.
+        no certificate, is refused by a delivery rule or does not exist; InvalidRequest for a bad
+        request; TooManyRequests; and Unavailable if the record cannot be written.
         """
-        request = Request.of(csr)
+        request, agent = Request.of(csr), agent or AgentFacts(checks_images=False)
         store = self._requests.store
         identity = SpiffeId(get_cluster(store.view).trust_domain, IdentityKind.NODE, node_id)
         principal = Principal(identity, str(identity), Role.NODE)
         try:
-            service, _ = _placement(store.view, node_id, service_id)
+            service, _ = _placement(store.view, node_id, service_id, agent)
             task = task_id(service_id, node_id)
             self._check_rate(store.view, task)
-            issued, anchors = await self._record(principal, node_id, service_id, request)
+            issued, anchors = await self._record(principal, node_id, service_id, request, agent)
             # Failed attempts do not count: nodes repeat their request while the store is read-only.
             now_s = self._requests.clock.monotonic_s()
             self._issued_at_s[task] = (*self._issued_at_s.get(task, ()), now_s)[-PER_LIFE:]
@@ -465,7 +467,12 @@ class ServiceCertificates:
         return certified_services(self._requests.store.view, node_id)
 
     async def _record(
-        self, principal: Principal, node_id: NodeId, service_id: ServiceId, request: Request
+        self,
+        principal: Principal,
+        node_id: NodeId,
+        service_id: ServiceId,
+        request: Request,
+        agent: AgentFacts,
     ) -> tuple[Issued, tuple[bytes, ...]]:
         """Commit the audit entry that names the serial; return the certificate that it names, and
         the anchors of the same moment."""
@@ -474,7 +481,7 @@ class ServiceCertificates:
 
         def write(view: View) -> Write:
             nonlocal issued, anchors
-            service, steps = _placement(view, node_id, service_id)
+            service, steps = _placement(view, node_id, service_id, agent)
             anchors = workload_anchors(view)
             if not anchors:
                 raise Conflict("the cluster has no workload authority for services' certificates")
@@ -503,17 +510,17 @@ class ServiceCertificates:
 
 
 def _placement(
-    view: View, node_id: NodeId, service_id: ServiceId
+    view: View, node_id: NodeId, service_id: ServiceId, agent: AgentFacts
 ) -> tuple[ServiceRecord, Iterable[Step]]:
     """Return the service and the steps that require it, its node and its task to be unchanged."""
     node = view.nodes.get(node_id)
     task = view.tasks.get(task_id(service_id, node_id))
     service = view.services.get(service_id)
-    if node is None or node.record.revoked_at is not None or task is None or service is None:
+    if node is None or task is None or service is None:
         raise PermissionDenied
     if task.record.state is not TaskState.RUNNING or not service.record.spec.certificate:
         raise PermissionDenied
-    if explain_withholding(view, task.record, service.record):
+    if find_refusals(view, Path.CERTIFICATE, node_id, agent, [task.record]):
         raise PermissionDenied
     return service.record, (Require(node), _renewed(view, task), Require(service))
 

@@ -17,7 +17,7 @@ from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.requests import R, RequestContext, Requests
 from strongroom.cluster.control.rules.claims import kept_tasks
 from strongroom.cluster.control.rules.constraints import parse_constraint, unfit
-from strongroom.cluster.control.rules.restrictions import confined_secrets, explain_refusal
+from strongroom.cluster.control.rules.delivery import explain_unplaceable, needs_of
 from strongroom.cluster.protocol.api import previews as api
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.secrets import VersionTerms
@@ -117,9 +117,7 @@ def _excluded_services(view: View, node: NodeRecord) -> Iterator[ServiceRecord]:
     }
     tasks |= {task.service_id: task for task in kept_tasks(view) if task.node_id == node.id}
     for service in (stored.record for stored in view.services.intact(frozenset(tasks))):
-        secrets = confined_secrets(view, service.spec)
-        if (held := view.holds.spec(tasks[service.id])) is not None:
-            secrets += confined_secrets(view, held.spec)
+        needs = needs_of(view, service, tasks[service.id])
         constraints = map(parse_constraint, service.spec.constraints)
-        if unfit(node, constraints) or explain_refusal(node, service.spec.labels, secrets):
+        if unfit(node, constraints) or explain_unplaceable(needs, node):
             yield service

@@ -13,14 +13,10 @@ from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.claims import kept_tasks
+from strongroom.cluster.control.rules.delivery import Needs, explain_unplaceable
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.reserved_labels import tagged_services
-from strongroom.cluster.control.rules.restrictions import (
-    accepts,
-    check_confinement,
-    check_reservation,
-    may_hold,
-)
+from strongroom.cluster.control.rules.restrictions import check_confinement, check_reservation
 from strongroom.cluster.protocol.api import restrictions as api
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
@@ -101,7 +97,11 @@ def _reserve(
     ids = frozenset(task.record.service_id for task in view.tasks_of_node(NodeId(node.id)))
     ids |= {task.service_id for task in kept_tasks(view) if task.node_id == node.id}
     services = (one.record for one in view.services.intact(ids))
-    leaving = [(service, node) for service in services if not accepts(node, service.spec.labels)]
+    leaving = [
+        (service, node)
+        for service in services
+        if explain_unplaceable(Needs(labels=service.spec.labels), node)
+    ]
     tagged = tagged_services(view, set(labels) - set(before.reserved_for))
     retaining = [node.name] if labels and any(_retained(view, node)) else []
     response: api.Reservation = {
@@ -123,7 +123,8 @@ def _confine(
     require_format(view, FORMAT_3, "confining a secret")
     secret = replace(before, confined_to=constraints)
     nodes = [one.record for one in view.nodes.values() if one.record.revoked_at is None]
-    excluded = {node.id: node for node in nodes if not may_hold(node, secret)}
+    needs = Needs(confined=[secret])
+    excluded = {node.id: node for node in nodes if explain_unplaceable(needs, node)}
     leaving = [
         (service, excluded[node_id])
         for service, node_id in _tasks_with(view, secret)

@@ -21,14 +21,14 @@ import msgspec
 
 from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.rules.constraints import parse_constraint, unfit
-from strongroom.cluster.control.rules.findings import about, weak
-from strongroom.cluster.control.rules.placement import SHORT_NAMED, needs_image_check
-from strongroom.cluster.control.rules.restored import is_inherited
-from strongroom.cluster.control.rules.restrictions import (
-    confined_secrets,
-    explain_refusal,
-    explain_withholding,
+from strongroom.cluster.control.rules.delivery import (
+    explain_unplaceable,
+    is_service_frozen,
+    needs_of,
 )
+from strongroom.cluster.control.rules.findings import about, weak
+from strongroom.cluster.control.rules.placement import SHORT_NAMED
+from strongroom.cluster.control.rules.restored import is_inherited
 from strongroom.cluster.control.rules.task_history import Ending, in_place_of, with_endings
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
@@ -139,13 +139,11 @@ def is_permitted(view: View, claim: Claim) -> bool:
     node, status = view.nodes.get(task.node_id), view.node_statuses.get(task.node_id)
     if node is None or status is None or view.tasks.get(task.id) is not None:
         return False
-    replicas = service.spec.replicas
+    replicas, checks_images = service.spec.replicas, bool(status.record.checks_images)
     is_complete = replicas is not None and len(view.tasks_of_service(task.service_id)) >= replicas
     return not (
         unfit(node.record, map(parse_constraint, service.spec.constraints))
-        or explain_refusal(node.record, service.spec.labels, confined_secrets(view, service.spec))
-        or explain_withholding(view, task, service)
-        or (needs_image_check(view, service) and not status.record.checks_images)
+        or explain_unplaceable(needs_of(view, service, task), node.record, checks_images)
         or (status.record.mounts != "given" and _is_uid_taken(view, service, task.node_id))
         or (is_complete and not find_replacements(view, claim))  # it was scaled down
     )
@@ -167,7 +165,7 @@ def decide_at_replacement(
     if (
         node_id not in replacements
         or not is_permitted(view, claim)
-        or view.services_with_damage([claim.service.id])
+        or is_service_frozen(view, claim.service.id)
         # The store may lack what ended the claim: a restore neither gives nor takes.
         or is_inherited(view, claim.ended.ended_at)
     ):

@@ -86,11 +86,9 @@ _NO_NODES: Final = frozenset[str]()
 
 
 def unfit(node: NodeRecord | None, constraints: Iterable[Constraint]) -> str:
-    """Return why a node may not run a service with these constraints, or ""."""
+    """Return why a node is drained or fails these constraints, or "". See also `delivery`."""
     if node is None:
         return "its node is gone"
-    if node.revoked_at is not None:
-        return f"node {node.name} was evicted"
     if node.availability is not Availability.ACTIVE:
         by = f" by {node.availability_by}" if node.availability_by else ""
         return f"node {node.name} is drained{by}"
@@ -107,22 +105,25 @@ class NodePool:
     that fit nowhere.
     """
 
-    def __init__(self, nodes: Iterable[NodeRecord]) -> None:
-        """`nodes`: those that are ready; evicted and drained ones are left out."""
+    def __init__(self) -> None:
         self._ids: set[str] = set()
         self._matching = defaultdict[tuple[str, str, str], set[str]](set)
         """(field, key, value) as in a constraint -> the ids of the nodes with that value."""
         self._reserved: set[str] = set()
-        for node in nodes:
-            self.add(node)
+        self.evicted: set[str] = set()
+        self.checking_images: set[str] = set()
 
-    def add(self, node: NodeRecord) -> None:
-        """Add a node that is ready, unless it is evicted or drained."""
+    def add(self, node: NodeRecord, checks_images: bool | None) -> None:
+        """Add a node that is ready, unless it is drained."""
         if unfit(node, ()):
             return
         self._ids.add(node.id)
         if node.reserved_for:
             self._reserved.add(node.id)
+        if node.revoked_at is not None:
+            self.evicted.add(node.id)
+        if checks_images:
+            self.checking_images.add(node.id)
         for term in _terms(node):
             self._matching[term].add(node.id)
 
@@ -130,8 +131,8 @@ class NodePool:
         """Remove a node, given as it was added, if it is there."""
         if node.id not in self._ids:
             return
-        self._ids.discard(node.id)
-        self._reserved.discard(node.id)
+        for node_ids in (self._ids, self._reserved, self.evicted, self.checking_images):
+            node_ids.discard(node.id)
         for term in _terms(node):
             self._matching[term].discard(node.id)
             if not self._matching[term]:

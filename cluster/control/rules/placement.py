@@ -4,7 +4,7 @@ Rules, in this order:
 
 - A task stays while its node may keep it; no task moves just to improve the spread.
 - A task leaves a node that is drained, removed, or no longer satisfies the constraints.
-- No task is on a node that is reserved for other labels, or that one of its secrets may not go to.
+- No task is on a node that a rule of `delivery` closes to its service.
 - A task on a node that is down is replaced on another node. If none fits, it is kept, because the
   node may return with it.
 - A node that has returned and may still run the program gets the service's next task; `claims`
@@ -12,7 +12,6 @@ Rules, in this order:
 - An unhealthy task moves if its service asks for that, but only to a node not tried before.
 - New tasks go to nodes with a session: first by the preferences, then to the least loaded node. The
   oldest service chooses first.
-- A service under a signing policy runs only on nodes whose agents check images.
 - Two services with the same uid never share a node, because the uid separates services there. The
   service that had the uid first keeps the node; the other waits, even if it is older.
 
@@ -20,7 +19,7 @@ Source: docs/how-to/services.md#tasks.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from heapq import nsmallest
@@ -34,16 +33,17 @@ from strongroom.cluster.control.rules.constraints import (
     unfit,
     worst_first,
 )
-from strongroom.cluster.control.rules.findings import about, unhealthy
-from strongroom.cluster.control.rules.restrictions import (
-    MANUAL,
-    confined_secrets,
-    explain_exclusion,
-    explain_refusal,
+from strongroom.cluster.control.rules.delivery import (
+    TO_CHECK_IMAGES,
+    Needs,
+    explain_unplaceable,
+    needs_of,
+    select_nodes,
 )
+from strongroom.cluster.control.rules.findings import about, unhealthy
+from strongroom.cluster.control.rules.restrictions import MANUAL, explain_exclusion
 from strongroom.cluster.control.rules.task_history import MAX_NODES_TRIED, Ending, in_place_of
 from strongroom.cluster.protocol.api.status import Finding
-from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.store.records import (
     ClaimState,
@@ -51,13 +51,11 @@ from strongroom.cluster.store.records import (
     NodeRecord,
     NodeState,
     NodeStatusRecord,
-    SecretRecord,
     ServiceRecord,
     TaskRecord,
     TaskState,
     task_id,
 )
-from strongroom.cluster.store.signing import required_teams
 from strongroom.cluster.store.view import View
 
 # Why a service has fewer tasks than requested, as text for operators.
@@ -68,18 +66,6 @@ from strongroom.cluster.store.view import View
 
 SHORT_NAMED: Final = 10
 """The most services that `status` names; finding each reason takes a look at all nodes."""
-_TO_CHECK_IMAGES: Final = "upgrade the agent, and run it as Docker's plugin with --engine-socket"
-NO_IMAGE_CHECK: Final = (
-    f"it has a signing policy, and this node's agent cannot check images; {_TO_CHECK_IMAGES}"
-)
-
-
-def needs_image_check(view: View, service: ServiceRecord) -> bool:
-    """Return whether a service has a signing policy; False if that is unknown, as after damage."""
-    try:
-        return bool(required_teams(view, service))
-    except IntegrityError:
-        return False  # the tasks of such a service are neither added nor moved
 
 
 def uid_seniority(service: ServiceRecord) -> tuple[float, float, str]:
@@ -123,14 +109,14 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
     able = [n.record for n in view.nodes.values() if not unfit(n.record, constraints)]
     fitting = {node.id for node in _permitted(view, service, able)}
     ready = {i for i in fitting - here if i in statuses and statuses[i].state is NodeState.READY}
-    unchecked = _without_image_check(view, service, statuses) & ready
+    unchecked = _without_image_check(view, service, ready)
     ready -= unchecked
     in_conflict = len(ready & taken)
     if service.spec.replicas is None:
         if unchecked:
             return (
                 f"it is missing on {len(unchecked)} of the nodes that fit: it has a signing "
-                f"policy, and their agents cannot check images; {_TO_CHECK_IMAGES}"
+                f"policy, and their agents cannot check images; {TO_CHECK_IMAGES}"
             )
         if not (here & fitting or ready):
             return f"it runs on no node: {_obstacle(view, service, statuses)}"
@@ -147,18 +133,19 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
 
 
 def _permitted(view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]) -> list[NodeRecord]:
-    """Return the nodes that no reservation or confinement closes to a service."""
-    secrets = confined_secrets(view, service.spec)
-    return [node for node in nodes if not explain_refusal(node, service.spec.labels, secrets)]
+    """Return the nodes that may have a service, given a suitable agent."""
+    needs = needs_of(view, service)
+    return [node for node in nodes if not explain_unplaceable(needs, node)]
 
 
-def _without_image_check(
-    view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord]
-) -> set[str]:
-    """Return the nodes that get no new task of a service because of its signing policy."""
-    if not needs_image_check(view, service):
+def _without_image_check(view: View, service: ServiceRecord, node_ids: set[str]) -> set[str]:
+    """Return those of the permitted, ready nodes that get no new task because of their agents."""
+    needs, pool = needs_of(view, service), NodePool()
+    if not needs.has_policy:
         return set()
-    return {node_id for node_id, status in statuses.items() if not status.checks_images}
+    for node_id in node_ids:
+        pool.add(view.nodes[node_id].record, view.node_statuses[node_id].record.checks_images)
+    return node_ids - select_nodes(needs, pool, node_ids)
 
 
 def _obstacle(  # one for each condition
@@ -201,8 +188,8 @@ def _obstacle_among(
     if not ready:
         step = "it waits for admission" if all(node.waits for node in nodes) else "start its agent"
         return f"no active {which} is ready; {step}, see `strongroom node ls`"
-    if ready & _without_image_check(view, service, statuses):
-        return f"it has a signing policy, and no free {which} can check images; {_TO_CHECK_IMAGES}"
+    if _without_image_check(view, service, ready):
+        return f"it has a signing policy, and no free {which} can check images; {TO_CHECK_IMAGES}"
     return f"every ready {which} has a task of it already"
 
 
@@ -284,7 +271,7 @@ class Changes:
 
 
 def place(
-    services: Iterable[ServiceRecord],
+    services: Collection[ServiceRecord],
     nodes: Iterable[NodeRecord],
     states: Mapping[str, NodeState],
     tasks: Iterable[TaskRecord],
@@ -294,9 +281,6 @@ def place(
     held_uids: Mapping[str, Collection[int]] | None = None,
     unhealthy: Mapping[str, str] | None = None,
     avoided: Mapping[str, Collection[str]] | None = None,
-    signed: Collection[str] = (),
-    checks_images: Mapping[str, bool | None] | None = None,
-    confined: Mapping[str, Sequence[SecretRecord]] | None = None,
 ) -> Changes:
     """Return the changes that put every task on a node that suits it.
 
@@ -305,15 +289,13 @@ def place(
     - `held_uids`: service id -> uids of previous specs that its tasks still run with.
     - `unhealthy`: task id -> why the task should move to another node.
     - `avoided`: service id -> nodes where its tasks were unhealthy.
-    - `signed`: ids of the services that have a signing policy.
-    - `checks_images`: node id -> whether its agent does; if unknown, its tasks stay.
-    - `confined`: service id -> the confined secrets that it refers to.
+
+    Of the services' needs it knows only the labels; `Plan` takes them all.
     """
     by_id = {node.id: node for node in nodes}
     plan = Plan(services, by_id, states, tasks, now_s, shared_uids, held_uids or {})
     plan.set_health(unhealthy or {}, avoided or {})
-    plan.set_signing(signed, checks_images or {})
-    plan.set_confinements(confined or {})
+    plan.set_needs({one.id: Needs(one.name, one.spec.labels) for one in services}, {})
     for _ in plan.steps():
         pass
     return plan.changes()
@@ -395,9 +377,8 @@ class Plan:
         self._unhealthy: Mapping[str, str] = {}
         self._avoided: Mapping[str, Collection[str]] = {}
         self._claimed: Mapping[str, Collection[str]] = {}
-        self._signed: Collection[str] = ()
+        self._needs: Mapping[str, Needs] = {}
         self._checks_images: Mapping[str, bool | None] = {}
-        self._confined: Mapping[str, Sequence[SecretRecord]] = {}
         self._skipped: list[Skipped] = []
         self._part: Part | None = None
         self._part_pool: NodePool | None = None
@@ -447,15 +428,11 @@ class Plan:
         """Set, by service id, the nodes that lost a task while down and may still run it."""
         self._claimed = claimed
 
-    def set_signing(
-        self, signed: Collection[str], checks_images: Mapping[str, bool | None]
+    def set_needs(
+        self, needs: Mapping[str, Needs], checks_images: Mapping[str, bool | None]
     ) -> None:
-        """Set which services need a check of images, and which agents make it; see `place`."""
-        self._signed, self._checks_images = signed, checks_images
-
-    def set_confinements(self, confined: Mapping[str, Sequence[SecretRecord]]) -> None:
-        """Set the confined secrets of each service; see `place`."""
-        self._confined = confined
+        """Set what the delivery rules ask, by service id and by node id. Required."""
+        self._needs, self._checks_images = needs, checks_images
 
     def _remove_orphans(self, service_ids: Collection[str]) -> None:
         """Remove the tasks of removed services."""
@@ -545,11 +522,9 @@ class Plan:
         """Return why a task ends although its node is suitable, or ""."""
         if task.state is not TaskState.RUNNING:
             return "it was shut down"
-        node, secrets = self._nodes[task.node_id], self._confined.get(service.id, ())
-        if refusal := explain_refusal(node, service.spec.labels, secrets):
-            return refusal
-        if service.id in self._signed and self._checks_images.get(task.node_id) is False:
-            return NO_IMAGE_CHECK
+        node, checks_images = self._nodes[task.node_id], self._checks_images.get(task.node_id)
+        if reason := explain_unplaceable(self._needs[service.id], node, checks_images):
+            return reason
         if not self._uid_free(service, task.node_id):
             return "another service has its uid on this node"
         return ""
@@ -660,18 +635,17 @@ class Plan:
             kept.left.clear()
 
     def _pool_of(self, node_ids: Iterable[str]) -> NodePool:
-        nodes = filter(None, map(self._nodes.get, node_ids))
-        return NodePool(node for node in nodes if self._state(node) is NodeState.READY)
+        pool = NodePool()
+        for node in filter(None, map(self._nodes.get, node_ids)):
+            if self._state(node) is NodeState.READY:
+                pool.add(node, self._checks_images.get(node.id))
+        return pool
 
     def _candidates(self, service: ServiceRecord, pool: NodePool) -> tuple[set[str], int]:
         """Return the nodes that may get a new task of a service, and the number of nodes where only
         its uid is in conflict."""
-        here = self._nodes_of(service)
-        confining = {text for one in self._confined.get(service.id, ()) for text in one.confined_to}
-        fitting = pool.fitting((*service.spec.constraints, *confining)) - here
-        fitting = pool.accepting(fitting, service.spec.labels)
-        if service.id in self._signed:
-            fitting = set(filter(self._checks_images.get, fitting))
+        fitting = pool.fitting(service.spec.constraints) - self._nodes_of(service)
+        fitting = select_nodes(self._needs[service.id], pool, fitting)
         free = fitting.difference(*(self._holders[uid] for uid in self._uids_of(service)))
         return free, len(fitting) - len(free)
 

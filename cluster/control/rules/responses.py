@@ -6,10 +6,10 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.rules.delivery import Path, find_refusals
 from strongroom.cluster.control.rules.holders import referring_services, services_in_reach
 from strongroom.cluster.control.rules.receipts import must_rotate, volumes_response
 from strongroom.cluster.control.rules.restored import retains_lost_version
-from strongroom.cluster.control.rules.restrictions import explain_withholding
 from strongroom.cluster.control.rules.revocations import owed_revocations
 from strongroom.cluster.control.rules.rollouts import desired_version
 from strongroom.cluster.control.rules.rotation import BY_HAND, GIVEN_UP, SUPERSEDED, latest_rotation
@@ -289,7 +289,8 @@ def _task(view: View, service: ServiceRecord, task: TaskRecord) -> Task:
     held = view.holds.spec(task)
     spec = held.spec if held is not None else service.spec
     health = _health(service, status)
-    withheld = explain_withholding(view, task, service)
+    refusal = find_refusals(view, Path.REPORT, task.node_id, tasks=[task]).get(service.id)
+    withheld = refusal.reason if refusal else ""
     return {
         "node": node.record.name if node is not None else task.node_id,
         "node_id": task.node_id,

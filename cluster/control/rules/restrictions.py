@@ -1,15 +1,11 @@
-"""Reserved nodes and confined secrets: may this node have this service's files? Pure.
+"""Reserved nodes and confined secrets. Pure.
 
 A *reserved* node takes only services that have one of its labels. A *confined* secret goes only to
-nodes that satisfy its constraints, whichever service refers to it. Placement asks with the
-service's present spec. Every delivery asks again, with the spec that it would send, because
-placement may lag and a rollout may hold a task at an earlier spec.
-
-The reasons name no label and no constraint: whoever sees a service may not see those. Source:
-docs/how-to/reserve-nodes.md.
+nodes that satisfy its constraints, whichever service refers to it. `delivery` applies both.
+Source: docs/how-to/reserve-nodes.md.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Final
 
@@ -26,7 +22,6 @@ from strongroom.cluster.store.records import (
     SecretRecord,
     ServiceRecord,
     ServiceSpec,
-    TaskRecord,
 )
 from strongroom.cluster.store.view import View
 
@@ -77,31 +72,6 @@ def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
         return []
     found = map(view.secrets.get_intact, dict.fromkeys(one.secret_id for one in spec.references))
     return [stored.record for stored in found if stored is not None and stored.record.confined_to]
-
-
-def explain_refusal(
-    node: NodeRecord, labels: Mapping[str, str], secrets: Sequence[SecretRecord]
-) -> str:
-    """Return why a node may not have a service with these labels and confined secrets, or ""."""
-    if not accepts(node, labels):
-        return f"node {node.name} is reserved for a label that the service lacks"
-    for secret in secrets:
-        if not may_hold(node, secret):
-            return f"secret {secret.name} is confined to other nodes than {node.name}"
-    return ""
-
-
-def explain_withholding(view: View, task: TaskRecord, service: ServiceRecord) -> str:
-    """Return why a placed task gets neither files nor a certificate, or "".
-
-    The present labels count also for a held spec, because labels are rights.
-    """
-    node = view.nodes.get(task.node_id)
-    if node is None or not (node.record.reserved_for or view.has_confined_secrets):
-        return ""
-    held = view.holds.spec(task)
-    secrets = confined_secrets(view, service.spec if held is None else held.spec)
-    return explain_refusal(node.record, service.spec.labels, secrets)
 
 
 def holds_forbidden_secret(view: View, node: NodeRecord, service_id: str) -> bool:

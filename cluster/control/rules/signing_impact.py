@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from strongroom.cluster.control.policy import Principal, in_reach
+from strongroom.cluster.control.rules.delivery import Needs, explain_unplaceable
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.store.records import (
@@ -108,11 +109,13 @@ def _service_response(
 
 
 def _unsupported_nodes(view: View, service: ServiceRecord) -> list[str]:
+    signed = Needs(has_policy=True)
     return sorted(
         _node_name(view, task)
         for task in _tasks(view, service)
         if (status := view.node_statuses.get_intact(task.node_id)) is None
-        or not status.record.checks_images
+        or (node := view.nodes.get_intact(task.node_id)) is None
+        or explain_unplaceable(signed, node.record, bool(status.record.checks_images))
     )
 
 

@@ -141,7 +141,7 @@ async def test_node_is_issued_its_own(lab: DispatchLab, monkeypatch: pytest.Monk
     with pytest.raises(PermissionDenied):
         await ask(lab, thief, "blue", "theirs")
 
-    def everybodys(view: View, node_id: NodeId, _cached: object) -> dict[str, Any]:
+    def everybodys(view: View, node_id: NodeId, *_: object) -> dict[str, Any]:
         return {**assignments_of(view, victim), **assignments_of(view, node_id)}
 
     monkeypatch.setattr(issue, "assignments_of", everybodys)

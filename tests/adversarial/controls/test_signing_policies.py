@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.control.operations import image_signatures
-from strongroom.cluster.dispatcher.signing import SigningAssignments
+from strongroom.cluster.control.rules import delivery
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store import signing as stored_signing
 from tests.unit.control.lab import DEPLOYER, drafted
@@ -37,13 +37,13 @@ async def test_secret_takes_its_policy_into_another_service(lab, signing, monkey
     assert signing.missing(OLD, service="web") == []
 
 
-@pytest.mark.control("T-122", without="cluster/dispatcher/signing.py::SigningAssignments")
+@pytest.mark.control("T-122", without="cluster/control/rules/delivery.py::_Signed")
 async def test_no_value_goes_where_no_image_is_checked(lab, signing, monkeypatch):
     await signing.require("secret", "password", "release")
     with pytest.raises(PermissionDenied):
         await issue(lab, signing.node_id, "db", "password")
     assert (await signing.snapshot(checks_images=False))[1] == 0
-    monkeypatch.setattr(SigningAssignments, "policy_of", lambda *_, **__: None)
+    monkeypatch.setattr(delivery._Signed, "explain", lambda *_: "")
     assert await issue(lab, signing.node_id, "db", "password") == (1, b"hunter2")
     assert (await signing.snapshot(checks_images=False))[1] == 1
 

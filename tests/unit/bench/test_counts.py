@@ -146,7 +146,7 @@ async def test_the_first_issue_is_a_receipt_and_each_further_one_a_barrier(
     assert first.reads == again.reads == 0
     assert again.opened == 1, "the value, and nothing else"
     assert again.sealed == 0
-    assert again.work <= 160
+    assert again.work <= 175, "each of two decisions asks the delivery rules"
     assert first.work <= 530, "a write also looks for urgent nodes, groups and steps"
 
 
@@ -256,7 +256,7 @@ async def test_sessions_that_open_together_share_transactions(
     assert counts.barriers <= TOGETHER // 10
     assert counts.operations <= TOGETHER + counts.transactions, "a status each"
     assert counts.reads == counts.opened == 0
-    assert counts.work <= 360 * TOGETHER
+    assert counts.work <= 400 * TOGETHER
 
 
 async def test_the_counts_do_not_depend_on_which_thread_answers_first(

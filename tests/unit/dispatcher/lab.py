@@ -167,7 +167,7 @@ class DispatchLab(ControlLab):
         own = ManagerId(manager_id)
         self.receipts = Receipts(store, self.clock, own, self.entropy)
         self.presence = Presence(store, self.clock, own)
-        self.issue = Issue(store, self.receipts, self.entropy)
+        self.issue = Issue(store, self.receipts, self.entropy, self.presence.lost)
         self.parts = SessionParts(
             store=store,
             receipts=self.receipts,

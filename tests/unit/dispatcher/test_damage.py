@@ -8,9 +8,9 @@ import pytest
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.rules.delivery import DAMAGED
 from strongroom.cluster.control.rules.rollout_steps import rollback_steps
 from strongroom.cluster.dispatcher import unacknowledged
-from strongroom.cluster.dispatcher.damage import REASON
 from strongroom.cluster.manager.damage import damage_findings
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
@@ -69,7 +69,7 @@ async def test_new_session_gets_a_placeholder_and_the_other_service(
     await damage(lab, kind, node_id)
     async with lab.talk(node_id) as talk:
         snapshot = await talk.link.next(wire.Snapshot)
-        assert {one.name: one.fault for one in snapshot.services} == {"red": REASON, "blue": ""}
+        assert {one.name: one.fault for one in snapshot.services} == {"red": DAMAGED, "blue": ""}
         assert talk.link.values() == [b"blue"]
 
 

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from strongroom.cluster.control.rules.placement import NO_IMAGE_CHECK
+from strongroom.cluster.control.rules.delivery import NO_IMAGE_CHECK
 from strongroom.cluster.dispatcher import signing as dispatched
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
@@ -99,7 +99,7 @@ async def test_policy_stays_while_the_node_may_have_a_dropped_secret(lab, signin
         failed = wire.ServiceResult(service.service_id, (lab.key_of("password"),), "full", 2)
         talk.link.say(wire.Ack(delta.revision, (failed,)))
         await talk.heard()
-        assert lab.parts.signing.policy_of(lab.view, signing.node_id, service) is not None
+        assert talk.session.assignments.compute({}, set())[service.service_id].signing is not None
         await talk.carry_out(delta)
         assert (await next_change(talk)).signing is None
 

@@ -1,0 +1,132 @@
+"""What one session assigns to its node.
+
+The delivery rules decide which services the node may have. The steps here then adapt these to what
+the agent has declared, reported and acknowledged in this session; none of them adds a file. Source:
+docs/explanation/sessions.md#delivery-rules.
+"""
+
+from dataclasses import dataclass, field
+
+from strongroom.cluster.control.rules.delivery import AgentFacts, Path, find_refusals
+from strongroom.cluster.dispatcher.assignments import Assigned, Assignments, assignments_of
+from strongroom.cluster.dispatcher.capacity import Capacity
+from strongroom.cluster.dispatcher.confined_files import ConfinedFiles
+from strongroom.cluster.dispatcher.full_mounts import FullMounts
+from strongroom.cluster.dispatcher.kept_files import KeptFiles
+from strongroom.cluster.dispatcher.lost_files import LostFiles
+from strongroom.cluster.dispatcher.manifests import AgentAbilities, placeholder
+from strongroom.cluster.dispatcher.signing import SigningAssignments
+from strongroom.cluster.dispatcher.template_support import TemplateSupport
+from strongroom.cluster.protocol.errors import IntegrityError
+from strongroom.cluster.protocol.wire import SIGNED_IMAGES, Hello, ServiceAssignment, VersionKey
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.signing import has_policies
+from strongroom.cluster.store.view import View
+
+
+@dataclass(frozen=True, slots=True)
+class AssignmentCaches:
+    """What is computed once for all sessions of a manager."""
+
+    assigned: Assigned = field(default_factory=Assigned)
+    templates: TemplateSupport = field(default_factory=TemplateSupport)
+    signing: SigningAssignments = field(default_factory=SigningAssignments)
+
+
+class NodeAssignments:
+    """The steps from a node's tasks to its assignments, with their state."""
+
+    def __init__(
+        self,
+        store: SealedStore,
+        caches: AssignmentCaches,
+        hello: Hello,
+        lost: LostFiles,
+        kept: KeptFiles,
+    ) -> None:
+        self._store, self._caches, self._node_id = store, caches, lost.node_id
+        self.lost, self.kept = lost, kept
+        self.checks_images = SIGNED_IMAGES in hello.capabilities
+        self.abilities = AgentAbilities.of(hello)
+        self.full_mounts = FullMounts.of(hello)
+        self._capacity = Capacity.of(hello)
+        self._confined_files = ConfinedFiles()
+        self._present: frozenset[str] | None = None
+        """The services of the last acked manifest; tracked only while signing policies exist."""
+
+    def describe_agent(self, sent: Assignments) -> AgentFacts:
+        """Return what the delivery rules need to know of this agent."""
+        return AgentFacts(self.checks_images, self.lost.policies.held, sent, self._present)
+
+    def compute(self, sent: Assignments, held: set[VersionKey]) -> dict[str, ServiceAssignment]:
+        """Return all that the node is to have now, by service id. Raises IntegrityError.
+
+        `sent`: what the next manifest builds on. `held`: the versions that the agent has.
+        """
+        store, view, node_id = self._store, self._store.view, self._node_id
+        assigned, unchanged = self._apply_rules(view, sent)
+        assigned = self.lost.policies.enforce(view, assigned)
+        assigned = self.abilities.assigned(assigned, store.cluster.service_ids)
+        capabilities = self.abilities.capabilities
+        assigned = self._caches.templates.refuse_unsupported(store, assigned, capabilities)
+        assigned = self.full_mounts.refuse(assigned)
+        desired = self._capacity.refuse_excess(view, node_id, assigned, held) | unchanged
+        if not self.lost.files:
+            return desired
+        return self.lost.protect(self.lost.select_retained(view, self._unadapted(view)), desired)
+
+    def is_blocked(self) -> bool:
+        """Return whether the node receives no manifest, because it would lose a retained file."""
+        view = self._store.view
+        return bool(self.lost.files) and self.lost.blocks_manifests(view, self._unadapted(view))
+
+    def note_ack(self, sent: Assignments, *, is_last: bool) -> bool:
+        """Record an ack whose receipts are written; return whether to compute again."""
+        is_due = is_last and self._confined_files.note_ack(sent)
+        if not has_policies(self._store.view):
+            self._present = None
+        elif is_last:
+            self._present = frozenset(sent)
+            return True  # a secret that the node has dropped no longer adds its policy
+        return is_due
+
+    def _apply_rules(
+        self, view: View, sent: Assignments
+    ) -> tuple[dict[str, ServiceAssignment], dict[str, ServiceAssignment]]:
+        """Return the services that get their files, and those whose files stay as they are."""
+        node_id, agent = self._node_id, self.describe_agent(sent)
+        refusals = find_refusals(view, Path.SESSION, node_id, agent)
+        unchanged = {
+            service_id: sent.get(service_id) or _placeholder_of(view, service_id, refusal.reason)
+            for service_id, refusal in refusals.items()
+            if refusal.keeps_files
+        }
+        if unchanged and view.suspensions.has_intact_peer:
+            raise IntegrityError("a service of the node needs a damaged record")
+        assigned = assignments_of(view, node_id, self._caches.assigned, refusals)
+        assigned = self._confined_files.withhold(view, node_id, assigned)
+        unchanged |= self.kept.placeholders(view, agent)
+        if unchanged or has_policies(view):
+            assigned = self._caches.signing.add_policies(view, node_id, assigned, agent)
+            unchanged = self._caches.signing.add_policies(view, node_id, unchanged, agent)
+        return assigned, unchanged
+
+    def _unadapted(self, view: View) -> Assignments:
+        """Return what the store assigns to the node, whichever agent it has."""
+        refusals = find_refusals(view, Path.SESSION, self._node_id)
+        return assignments_of(view, self._node_id, self._caches.assigned, refusals)
+
+
+def _placeholder_of(view: View, service_id: str, reason: str) -> ServiceAssignment:
+    """Raises IntegrityError if the service's own record is damaged: it has no name."""
+    service = view.services[service_id].record
+    without_files = ServiceAssignment(
+        service_id=service.id,
+        name=service.name,
+        uid=service.spec.uid,
+        gid=service.spec.gid,
+        spec_number=service.spec_number,
+        files=(),
+        certificate=service.spec.certificate,
+    )
+    return placeholder(without_files, reason)

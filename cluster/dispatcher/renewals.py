@@ -1,0 +1,81 @@
+"""The certificates that an agent requests in one session: the node's own, and its services'."""
+
+from typing import TYPE_CHECKING, Final
+
+from strongroom.cluster.control.rules.delivery import AgentFacts
+from strongroom.cluster.dispatcher.link import Link
+from strongroom.cluster.pki.csr import OldLeaf
+from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.errors import ClusterError, SessionExpired
+from strongroom.cluster.protocol.ids import NodeId, ServiceId
+
+if TYPE_CHECKING:
+    from strongroom.cluster.control.operations.enrolment import Enrolment, ServiceCertificates
+
+RENEWALS: Final = 4
+"""Limit of certificate renewals in one session: each one adds an audit entry."""
+
+
+class Renewals:
+    """Responds to the agent's signing requests, and asks for those that are due early."""
+
+    def __init__(
+        self,
+        nodes: "Enrolment",
+        services: "ServiceCertificates",
+        node_id: NodeId,
+        link: Link,
+        serial: str,
+    ) -> None:
+        self._nodes, self._services, self._node_id, self._link = nodes, services, node_id, link
+        self.own_serials = {serial} if serial else set()
+        """Of the certificate that the agent showed, and of those issued in this session."""
+        self.is_from_other_incarnation = False
+        """Whether the services' certificates may be of an authority that this store lacks."""
+        self._renewing: frozenset[str] = frozenset()
+        """The services whose certificates the agent was asked to renew early, until it does."""
+        self._renews_in = ""
+        """The step of a rotation in which the agent was asked to renew the node's certificate."""
+        self._renewals = 0
+
+    async def renew_node(self, csr: bytes) -> None:
+        """Send the node's next certificate, or a refusal. Raises SessionExpired."""
+        self._renewals += 1
+        if self._renewals > RENEWALS:
+            raise SessionExpired("too many certificate renewals in one session")
+        try:
+            certificate = await self._nodes.renew_node(self._node_id, csr, self.own_serials)
+        except ClusterError as error:
+            await self._link.send(wire.Refusal(error.code, error.message))
+            return
+        if self.own_serials:
+            self.own_serials.add(OldLeaf.parse(certificate.chain[0]).serial)
+        await self._link.send(certificate)
+
+    async def sign_service(self, request: wire.ServiceSigningRequest, agent: AgentFacts) -> bool:
+        """Send a service's certificate, or a refusal; return whether it was issued."""
+        service_id = ServiceId(request.service_id)
+        try:
+            certificate = await self._services.issue(self._node_id, service_id, request.csr, agent)
+        except ClusterError as error:
+            await self._link.send(wire.ServiceCertificateRefused(service_id, error.code))
+            return False
+        await self._link.send(certificate)
+        self._renewing -= {service_id}
+        return True
+
+    async def request_due(self, renews_early: bool) -> None:
+        """Ask the agent to renew what the rotation of an authority waits for, and after a restore
+        the certificates of all its services.
+
+        Agents of an earlier release renew by themselves, later.
+        """
+        late = self._services.to_renew(self._node_id)
+        new, self._renewing = late - self._renewing, late
+        if self.is_from_other_incarnation:
+            new |= self._services.certified_on(self._node_id)
+            self.is_from_other_incarnation = False
+        step = self._nodes.step_to_renew_in(self._node_id, self.own_serials)
+        node, self._renews_in = step not in {"", self._renews_in}, step
+        if (new or node) and renews_early:
+            await self._link.send(wire.RenewEarly(tuple(sorted(new)), node))
