@@ -5,9 +5,6 @@ commit the steps, the audit entry and the response in one transaction. A repeate
 first response. If a record changed since the decision, the decision is made again. Source:
 docs/explanation/architecture.md#store.
 
-Limits of projects and labels of others are checked here and not in the operations, so that no way
-to change an object passes them by.
-
 `Refusals` collects refusals for the audit and coalesces them, so that no caller can fill the store.
 Equal ones (caller, action, kind of resource) within a window become one entry with a count. The
 table has a fixed size, and each minute a fixed number of entries; refusals beyond these limits are
@@ -16,7 +13,6 @@ counted in one summary entry per window. Source: ADR 0011.
 
 import asyncio
 import contextlib
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -30,14 +26,11 @@ from strongroom.cluster.control.policy import (
     Action,
     Principal,
     Resource,
-    Role,
     authorize,
-    in_reach,
     refusal,
 )
-from strongroom.cluster.control.rules.closed_projects import check_projects_open
-from strongroom.cluster.control.rules.remaining_reach import record_former_labels
 from strongroom.cluster.control.rules.right_changes import describe_changes
+from strongroom.cluster.control.rules.writes import check_write
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     Conflict,
@@ -45,7 +38,6 @@ from strongroom.cluster.protocol.errors import (
     InvariantViolation,
     NotFound,
     PermissionDenied,
-    QuotaReached,
     RequestIdReused,
     TokenRefused,
     Unauthenticated,
@@ -53,8 +45,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.ids import is_id
-from strongroom.cluster.store.indexes import Use, label_of, use_of
-from strongroom.cluster.store.records import AuditEntry, Level, ProjectRecord, Record, RequestRecord
+from strongroom.cluster.store.records import AuditEntry, Record, RequestRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import (
     Create,
@@ -68,11 +59,6 @@ from strongroom.cluster.store.steps import (
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Clock
 
-_WHAT: Final = {
-    "secrets": "secrets and configs",
-    "bytes": "bytes of values",
-    "services": "services",
-}
 log = structlog.get_logger(__name__)
 
 WINDOW = timedelta(seconds=10)
@@ -91,113 +77,6 @@ Response_co = TypeVar("Response_co", bound=Mapping[str, object], covariant=True)
 
 REQUEST_TTL: Final = timedelta(minutes=10)
 """How long a response is kept; a client without a response repeats the request for a minute."""
-
-
-def sees_project(principal: Principal, project: ProjectRecord) -> bool:
-    """Return whether a project limits what is in the caller's reach."""
-    label = label_of(project.label)
-    return label in principal.labels.items() or in_reach(principal, dict([label]))
-
-
-def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step]:
-    """Return the steps that let no other manager add to the same projects at the same time.
-
-    Raises QuotaReached if `steps` would add to a project what it has no room for. What takes from a
-    project, or leaves it as it is, always passes, also if the project is over its limit.
-    """
-    if not (view.projects.rows or view.projects.has_damage):
-        return []
-    added: defaultdict[tuple[str, str], Use] = defaultdict(Use)
-    for step in steps:
-        for record, sign in changed_by(step):
-            labels, use = use_of(record)
-            for label in labels.items():
-                added[label] = added[label].plus(use, sign)
-    return charge_labels(view, principal, added)
-
-
-def charge_labels(
-    view: View, principal: Principal, added: Mapping[tuple[str, str], Use]
-) -> list[Step]:
-    """Do as `charge` does, for what is added to each label."""
-    if any(amount > 0 for more in added.values() for amount in more):
-        view.projects.check()  # a damaged project may have any label
-    charged: list[Step] = []
-    for label, more in added.items():
-        if max(more) <= 0:
-            continue
-        stored = view.projects.get(view.project_use.project_with(label) or "")
-        if stored is None:
-            continue
-        uses = more._asdict().items()
-        compared = [_check(view, principal, stored.record, *use) for use in uses]
-        if any(compared):
-            charged.append(Replace(stored, stored.record))
-    return charged
-
-
-def limit_of(project: ProjectRecord, what: str) -> int | None:
-    """Return a project's limit of a field of `Use`."""
-    limit: int | None = getattr(project, f"max_{what}")
-    return limit
-
-
-def changed_by(step: Step) -> Sequence[tuple[Record, int]]:
-    """Return the record that a step takes away, with -1, and the one that it writes, with 1."""
-    match step:
-        case Create(record):
-            return ((record, 1),)
-        case Replace(stored, record):
-            return () if stored.record is record else ((stored.record, -1), (record, 1))
-        case Remove(stored):
-            return ((stored.record, -1),)
-        case _:
-            return ()
-
-
-def _check(view: View, principal: Principal, project: ProjectRecord, what: str, more: int) -> bool:
-    """Return whether a limit had to be compared. Raises QuotaReached."""
-    limit = limit_of(project, what)
-    if more <= 0 or limit is None:
-        return False
-    used = getattr(view.project_use.of(project), what)
-    if used + more > limit:
-        if not sees_project(principal, project):
-            raise QuotaReached(
-                f"{project.label} has a project, which has no room for more {_WHAT[what]}; ask an "
-                "admin"
-            )
-        adds = f", and this adds {more:,}" if what == "bytes" else ""
-        raise QuotaReached(
-            f"project {project.id!r} ({project.label}) has {used:,} of {limit:,} "
-            f"{_WHAT[what]}{adds}; remove some, or ask an admin for `strongroom project update "
-            f"{project.id} --max-{what} N`"
-        )
-    return True
-
-
-def check_labels_of_others(view: View, principal: Principal, steps: Sequence[Step]) -> None:
-    """Raise PermissionDenied if a member sets or removes a label that others go by.
-
-    An object with the label of another team would turn up in its lists and use up its project; one
-    without its own would leave its project. Deployers may, except in closed projects. Removing an
-    object changes no label: `control` is enough for it.
-    """
-    if principal.role is not Role.MEMBER:
-        return
-    for step in steps:
-        if isinstance(step, Remove):
-            continue
-        changed: set[tuple[str, str]] = set()
-        for record, _sign in changed_by(step):
-            changed ^= set(use_of(record)[0].items())
-        for label in sorted(changed):
-            if view.gives_rights(label) and not in_reach(principal, dict([label]), Level.CONTROL):
-                text = "=".join(label)
-                raise PermissionDenied(
-                    f"label {text} belongs to a team, deployer or project; only who has `control` "
-                    "of it sets or removes it"
-                )
 
 
 def _distinction(entry: AuditEntry) -> str:
@@ -514,13 +393,8 @@ class _Attempt:
         ]
         standing = _require_operator_unchanged(principal, view)
         decision = self._decide(view)
-        check_labels_of_others(view, principal, decision.steps)
-        standing += check_projects_open(view, principal, decision.steps)
-        steps = (
-            *decision.steps,
-            *charge(view, principal, decision.steps),
-            *record_former_labels(view, principal, decision.steps),
-        )
+        steps, conditions = check_write(view, principal, decision.steps)
+        standing += conditions
         self._result = Result(decision.status, {**decision.response, **decision.shown_once})
         if self._context.previewed is not None:
             self._context.previewed.extend(decision.steps)

@@ -17,13 +17,7 @@ from strongroom.cluster.control.policy import (
     check_hook_right,
     hook_of,
 )
-from strongroom.cluster.control.requests import (
-    Decision,
-    RequestContext,
-    Requests,
-    Result,
-    charge_labels,
-)
+from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.generators import Generator, is_format, recipe
 from strongroom.cluster.control.rules.responses import rotation_response, schedule_response
@@ -43,6 +37,7 @@ from strongroom.cluster.control.rules.rotation_queue import (
 from strongroom.cluster.control.rules.rotation_report import backlog_response
 from strongroom.cluster.control.rules.unlisted_revocations import first_hook_steps
 from strongroom.cluster.control.rules.versions import check_terms, overlap_of
+from strongroom.cluster.control.rules.writes import charge_labels
 from strongroom.cluster.hook.contract import OWN_HOOKS, Credential
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.api import rotations as api
