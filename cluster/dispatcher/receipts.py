@@ -12,6 +12,10 @@ been replaced before it was sent, or its ack may be lost: then no later ack name
 receipt would stay open for ever. So an ack of the last manifest of its session also closes open
 receipts that are older than this manifest and whose versions are not in it. Newer receipts stay
 open: they belong to a later delivery, perhaps by another manager.
+
+An agent reports a removal only once, and none after a reboot. The store may have missed that ack,
+or lost it in a restore. So each session also closes the receipts of services that the node no
+longer has (`with_missed_drops`).
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -22,6 +26,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from strongroom.cluster.control.rules.restored import REPORTED
 from strongroom.cluster.dispatcher.ack_groups import AckGroups
 from strongroom.cluster.dispatcher.assignments import Assignments, versions_of, with_health
 from strongroom.cluster.dispatcher.batcher import Batcher
@@ -166,6 +171,17 @@ def after_drop(receipt: ReceiptRecord, now: float) -> ReceiptRecord:
     """Return the receipt, marked as dropped by the node."""
     dropped_at = receipt.dropped_at if receipt.dropped_at is not None else now
     return msgspec.structs.replace(receipt, dropped_at=dropped_at, error="")
+
+
+def with_missed_drops(view: View, node_id: NodeId, ack: Ack, sent: Assignments) -> Ack:
+    """Return an ack of the last manifest that also drops the services which had gone before.
+
+    The agent has removed every service that was not sent, unless it reports a failure for it.
+    """
+    receipts = (stored.record for stored in view.receipts_of_node(node_id) if _open(stored))
+    held = {receipt.service_id for receipt in receipts if not is_waiting(receipt)}
+    gone = held.difference(sent, (result.service_id for result in ack.services), [REPORTED])
+    return msgspec.structs.replace(ack, dropped=(*ack.dropped, *sorted(gone)))
 
 
 def _key(receipt: ReceiptRecord) -> VersionKey:

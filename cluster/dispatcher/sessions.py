@@ -38,7 +38,7 @@ from strongroom.cluster.dispatcher.lost_files import LostFiles
 from strongroom.cluster.dispatcher.manifests import manifest_of, sealed_values
 from strongroom.cluster.dispatcher.node_assignments import AssignmentCaches, NodeAssignments
 from strongroom.cluster.dispatcher.presence import Presence, managers_of
-from strongroom.cluster.dispatcher.receipts import Receipts
+from strongroom.cluster.dispatcher.receipts import Receipts, with_missed_drops
 from strongroom.cluster.dispatcher.renewals import Renewals
 from strongroom.cluster.dispatcher.rounds import Round, Rounds
 from strongroom.cluster.pki.node_envelope import Recipient
@@ -146,6 +146,7 @@ class AgentSession:
     _wake: asyncio.Event = field(default_factory=asyncio.Event)
     _wiped: asyncio.Event = field(default_factory=asyncio.Event)
     _is_message_wanted: bool = False
+    _has_checked_drops: bool = False
     _health: HealthNotes = field(init=False)
     _logs: LogCalls = field(default_factory=LogCalls)
     _settling: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -362,6 +363,10 @@ class AgentSession:
             return
         async with self._settling:
             explained = self.assignments.abilities.acked(ack, sent.assignments)
+            if ack.revision == sent.revision and not self._has_checked_drops:
+                self._has_checked_drops = True  # once, because it reads all receipts of the node
+                view = self.parts.store.view
+                explained = with_missed_drops(view, self.node_id, explained, sent.assignments)
             await self.parts.receipts.acknowledge(
                 self.node_id, explained, sent.assignments, sent.revision
             )

@@ -85,6 +85,22 @@ async def test_a_version_whose_ack_was_lost(lab: DispatchLab) -> None:
     ]
 
 
+@pytest.mark.parametrize("report", ["gone", "removal failed", "late"])
+async def test_a_removal_that_the_store_missed(lab, report):
+    """As after a restore, a recovery or a reboot: the agent has nothing left to drop."""
+    node_id = await lab.running("db")
+    await lab.mounted("red", node_id, {"db": 1})
+    receipt, earlier = lab.receipt(node_id, "db"), now(lab)
+    await lab.remove_service("red")
+    failure = wire.ServiceResult(receipt.service_id, (lab.key_of("db"),), "busy")
+    async with lab.talk(node_id) as talk:
+        snapshot = await talk.link.next(wire.Snapshot)
+        revision = earlier if report == "late" else snapshot.revision
+        talk.link.say(wire.Ack(revision, (failure,) if report == "removal failed" else ()))
+        await talk.heard()
+    assert (lab.view.receipts.get(receipt.id).record.dropped_at is not None) == (report == "gone")
+
+
 async def test_a_version_that_comes_back_is_issued_anew_first(lab: DispatchLab) -> None:
     node_id = await lab.running("db")
     async with lab.talk(node_id) as talk:
