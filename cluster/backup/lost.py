@@ -21,6 +21,7 @@ from strongroom.cluster.control.rules.restored import (
     is_inherited,
     is_new_version,
     is_paused,
+    is_replaced,
 )
 from strongroom.cluster.control.rules.rotation import open_rotation
 from strongroom.cluster.control.rules.rotation_queue import BEFORE_PUSH, QUEUED
@@ -156,17 +157,23 @@ class LostVersions:
 
 def findings(view: View, principal: Principal, reports: LostReports) -> Iterator[str]:
     """Yield what `status` says of lost versions; names only to operators who see every secret."""
-    rows = _rows(view, reports.collect()) if in_reach(principal, {}) else []
-    for what, chosen in (
+    listed = reports.collect() if in_reach(principal, {}) else []
+    dropped = [one for one in listed if one.lost.is_dropped]
+    for what, group in (
         (
-            "nodes have versions of secrets that this restored store lacks",
-            [row for row in rows if row["outcome"] != MUST_REVOKE],
+            "nodes have versions of secrets that this store lacks or does not assign to them",
+            [one for one in listed if not one.lost.is_dropped],
+        ),
+        (
+            "lost versions are no longer held, and their secrets must be rotated",
+            [one for one in dropped if not _is_replaced(view, one)],
         ),
         (
             "the credentials of lost versions were replaced but not revoked",
-            [row for row in rows if row["outcome"] == MUST_REVOKE],
+            [one for one in dropped if _is_replaced(view, one)],
         ),
     ):
+        chosen = _rows(view, group)
         named = "; ".join(
             f"{row['secret']} {', '.join(map(str, row['versions']))} on {', '.join(row['nodes'])}"
             for row in chosen[:NAMED]
@@ -174,7 +181,7 @@ def findings(view: View, principal: Principal, reports: LostReports) -> Iterator
         more = f"; and {len(chosen) - NAMED} more" if len(chosen) > NAMED else ""
         if chosen:
             yield f"{what}: {named}{more}; see `strongroom backup lost`"
-    if rows and (blocked := reports.list_blocked_nodes()):
+    if listed and (blocked := reports.list_blocked_nodes()):
         yield (
             "nodes that receive no change until all their lost versions are replaced or discarded: "
             f"{len(blocked)} ({', '.join(blocked[:NAMED])}); see `strongroom backup lost`"
@@ -192,12 +199,21 @@ def pause_findings(view: View) -> Iterator[str]:
 
 
 def _needs_rotation(view: View, report: Report) -> bool:
-    stored = view.secrets.get(report.lost.secret_id)
-    if stored is None or report.node.waits:
+    if view.secrets.get(report.lost.secret_id) is None or report.node.waits:
         return False
     if find_version(view, report.lost.secret_id, report.lost.version) is not None:
         return has_reused_number(view, report.lost)
-    return not is_new_version(view, stored.record.primary)
+    return not _is_replaced(view, report)
+
+
+def _is_replaced(view: View, report: Report) -> bool:
+    stored = view.secrets.get(report.lost.secret_id)
+    if stored is None:
+        return False
+    if report.lost.is_dropped:
+        return is_replaced(view, stored.record, report.lost.version)
+    # Only a version from after the last restore takes a file from a node.
+    return is_new_version(view, stored.record.primary)
 
 
 def _name_of(view: View, report: Report) -> str:
@@ -244,7 +260,7 @@ def _rows(
         if secret_id in (failed or {}):
             outcome = _Outcome(MUST_ROTATE, (failed or {})[secret_id])
         else:
-            outcome = _outcome(view, same, is_started=secret_id in started)
+            outcome = _combine_outcomes(view, same, is_started=secret_id in started)
         rows.append(
             {
                 "secret": _name_of(view, max(same, key=lambda one: one.lost.name)),
@@ -262,10 +278,24 @@ def _rows(
                         "admitted": not one.node.waits,
                     }
                     for one in sorted(same, key=lambda one: (one.node.name, one.lost.version))
+                    if not one.lost.is_dropped
                 ],
             }
         )
     return sorted(rows, key=lambda row: (row["secret"], row["secret_id"]))
+
+
+def _combine_outcomes(view: View, reports: Sequence[Report], *, is_started: bool) -> _Outcome:
+    """Return the outcome of the versions that nodes have; its detail names the other versions."""
+    held = [one for one in reports if not one.lost.is_dropped]
+    dropped = [one for one in reports if one.lost.is_dropped]
+    outcome = _outcome(view, held or dropped, is_started=is_started)
+    numbers = {one.lost.version for one in dropped} - {one.lost.version for one in held}
+    if not (held and numbers):
+        return outcome
+    word = _outcome(view, dropped, is_started=is_started).word
+    note = f"version {', '.join(map(str, sorted(numbers)))} (no longer held): {word}"
+    return _Outcome(outcome.word, "; ".join(filter(None, (outcome.detail, note))))
 
 
 def _outcome(view: View, reports: Sequence[Report], *, is_started: bool) -> _Outcome:
@@ -282,7 +312,7 @@ def _outcome(view: View, reports: Sequence[Report], *, is_started: bool) -> _Out
         return _Outcome(
             NOT_ASSIGNED,
             f"give it to its service on this node with `strongroom service create` or `service "
-            f"update --{kind}-add`, or discard it",
+            f"update` (--{kind}-add, --constraint-add), or discard it",
         )
     if not lost.name:
         return _Outcome(ABSENT, "upgrade the agent to see its name, or discard it")
@@ -320,8 +350,8 @@ def _outcome_of_secret(
         return _Outcome(ROTATING)
     if any(has_reused_number(view, one.lost) for one in reports):
         return _Outcome(MUST_ROTATE, "the store has another value under this number; rotate again")
-    if is_new_version(view, secret.primary):
-        return _outcome_of_replaced(secret, reports)
+    if all(_is_replaced(view, one) for one in reports):
+        return _outcome_of_replaced(view, secret, reports)
     if secret.schedule is not None:
         return _Outcome(
             MUST_ROTATE,
@@ -329,27 +359,31 @@ def _outcome_of_secret(
             if all(one.node.waits for one in reports)
             else "run `strongroom backup lost --rotate`",
         )
+    step = "run `strongroom secret rotate` with a new value"
     if secret.primary.exposed_by == FORMER_MANAGER:
         # The store cannot recognise this value, so storing it would end "must be rotated".
-        return _Outcome(
-            MUST_ROTATE,
-            "run `strongroom secret rotate` with a new value; the cluster's old keys can decrypt "
-            "this one too",
-        )
-    return _Outcome(
-        MUST_ROTATE,
-        "run `strongroom secret rotate` with a new value, or with this one from `strongroom-agent "
-        "export` if its lease has not ended",
-    )
+        step += "; the cluster's old keys can decrypt this one too"
+    elif not all(one.lost.is_dropped for one in reports):
+        step += ", or with this one from `strongroom-agent export` if its lease has not ended"
+    return _Outcome(MUST_ROTATE, step)
 
 
-def _outcome_of_replaced(secret: SecretRecord, reports: Sequence[Report]) -> _Outcome:
+def _outcome_of_replaced(view: View, secret: SecretRecord, reports: Sequence[Report]) -> _Outcome:
     if all(one.lost.is_dropped for one in reports):
         return _Outcome(
             MUST_REVOKE,
             "run `strongroom backup lost --revoke ROLE`, or revoke it yourself and run `strongroom "
             f"backup lost --discard {secret.name}`",
         )
+    users = view.service_ids_with_secret(secret.id)
+    for node, lost in reports:
+        if not any(task.record.service_id in users for task in view.tasks_of_node(NodeId(node.id))):
+            return _Outcome(
+                NOT_ASSIGNED,
+                f"no task on {node.name} gets the new version; place one there with `strongroom "
+                "service update`, or remove the file with `strongroom backup lost --discard "
+                f"{secret.name}:{lost.version} --node {node.name}`, which revokes nothing",
+            )
     return _Outcome(REPLACED, "the node keeps its file until it is assigned the new version")
 
 

@@ -177,6 +177,7 @@ def _print_lost(args: Namespace, rows: Sequence[api.LostSecret]) -> None:
     lines = []
     for row in rows:
         name = row["secret"] + (" (config)" if row.get("config") else "")
+        nodes = cell(row["nodes"]) + ("" if _is_held(row) else " (no longer held)")
         places: list[tuple[object, object, object]] = [
             (
                 one["version"],
@@ -184,9 +185,13 @@ def _print_lost(args: Namespace, rows: Sequence[api.LostSecret]) -> None:
                 one["services"],
             )
             for one in row.get("held", [])
-        ] or [(row["versions"], row["nodes"], "")]
+        ] or [(row["versions"], nodes, "")]
         lines += [[name, *map(cell, one), row["outcome"], cell(row["detail"])] for one in places]
     print_table(_HEADINGS, lines)
+
+
+def _is_held(row: api.LostSecret) -> bool:
+    return row.get("held") != []  # older managers lack the field
 
 
 def _discard(args: Namespace, connection: Connection) -> None:
@@ -198,9 +203,10 @@ def _discard(args: Namespace, connection: Connection) -> None:
     for row in result["discarded"]:
         line = f"discarded {row['secret']} {cell(row['versions'])} on {cell(row['nodes'])}"
         say(row["secret"] if args.quiet else line)
-    if older := [row["secret"] for row in result["discarded"] if row["outcome"] == _MUST_ROTATE]:
+    held = filter(_is_held, result["discarded"])
+    if older := [row["secret"] for row in held if row["outcome"] == _MUST_ROTATE]:
         warn(
-            f"the nodes go back to the backup's value of {cell(older)}; if a database or another "
+            f"tasks go back to the store's value of {cell(older)}; if a database or another "
             "third party no longer accepts it, logins fail until you run `strongroom secret rotate`"
         )
     if not result["discarded"]:

@@ -31,8 +31,8 @@ from strongroom.cluster.control.rules.restored import (
     is_discarded,
     is_inherited,
     is_new_version,
+    is_replaced,
 )
-from strongroom.cluster.control.rules.rotation import latest_rotation
 from strongroom.cluster.dispatcher.assignments import Assignments
 from strongroom.cluster.dispatcher.lost_policies import LostPolicies
 from strongroom.cluster.protocol.errors import IntegrityError
@@ -190,11 +190,13 @@ def needs_attention(view: View, node_id: str, lost: LostVersion) -> bool:
     secret = stored.record
     if find_version(view, lost.secret_id, lost.version) is not None:
         return False
-    if not is_new_version(view, secret.primary):
+    if not is_replaced(view, secret, lost.version):
         return True
     # After a value by hand, the operator has dealt with the third party, or stored the lost value.
-    rotation = latest_rotation(view, SecretId(secret.id))
-    is_generated = rotation is not None and not is_inherited(view, rotation.started_at)
+    is_generated = any(
+        not is_inherited(view, rotation.started_at) or (rotation.version or 0) > lost.version
+        for rotation in (one.record for one in view.rotations_of(SecretId(secret.id)))
+    )
     return view.format >= FORMAT_3 and bool(hook_of(secret)) and is_generated
 
 

@@ -212,11 +212,13 @@ class LostReports:
                 one
                 for one in recorded
                 if not is_discarded(view, node_id, one.secret_id, one.version)
+                and (not one.is_dropped or needs_attention(view, node_id, one))
             ]
         retained = lost.describe(view, assignments_of(view, NodeId(node_id)))
         keys = {(one.secret_id, one.version) for one in retained}
+        # The record may be older than the report, as after a second restore.
         return retained + [
-            one
+            msgspec.structs.replace(one, is_dropped=True) if lost.is_complete else one
             for one in recorded
             if (one.secret_id, one.version) not in keys and needs_attention(view, node_id, one)
         ]

@@ -167,11 +167,11 @@ class Disaster:
 
     def _discard(self, name: str) -> bool:
         self.admin.run("backup", "lost", "--discard", name)
-        return not any(row["secret"] == name and row["held"] for row in self._list_lost())
+        return not any(row["secret"] == name for row in self._list_lost())
 
     def _discard_all(self) -> bool:
         self.admin.run("backup", "lost", "--discard-all")
-        return not any(row["held"] for row in self._list_lost())
+        return not self._list_lost()
 
     def _list_lost(self) -> list[dict[str, Any]]:
         rows: list[dict[str, Any]] = []

@@ -24,6 +24,9 @@ def unstored_receipts(view: View, node_id: NodeId, reported: ListReported) -> li
     node, status = view.nodes.get_intact(node_id), view.node_statuses.get_intact(node_id)
     if node is None:
         return []
+    # A version is marked as dropped before the node has acknowledged its replacement. The time is
+    # not recorded; that of the node's status stands for it.
+    dropped_at = status.record.since if status and not view.receipts_waiting(node_id) else None
     receipts = {}
     for lost in (*(status.record.lost if status else ()), *reported(node_id)):
         key = SecretId(lost.secret_id), VersionNumber(lost.version)
@@ -37,6 +40,7 @@ def unstored_receipts(view: View, node_id: NodeId, reported: ListReported) -> li
             issued_at=node.record.created_at,  # the earliest possible time
             issued_by=status.record.manager_id if status else ManagerId(""),
             acked_at=float(view.cluster[CLUSTER_ID].record.incarnation_counter),
+            dropped_at=dropped_at if lost.is_dropped else None,
             secret_name=source.record.name if source else lost.name or lost.secret_id,
             node_name=node.record.name,
             service_name="(reported after a restore)",

@@ -65,6 +65,14 @@ def is_new_version(view: View, version: SecretVersion) -> bool:
     return is_copy(view) and (is_skipped_to or not is_inherited(view, version.created_at))
 
 
+def is_replaced(view: View, secret: SecretRecord, lost_number: int) -> bool:
+    """Return whether a secret was rotated after one of its versions was lost.
+
+    New versions skip the lost numbers, so a higher number still shows it after another restore.
+    """
+    return is_new_version(view, secret.primary) or secret.primary.number > lost_number
+
+
 def is_awaited(view: View, node_id: str) -> bool:
     """Return whether a node waits for admission, or has not reported to this incarnation yet."""
     node = view.nodes.get_intact(node_id)

@@ -18,7 +18,15 @@ def test_discard_warns_of_the_secrets_that_go_back_to_an_older_value(
     manager.on("POST /v1/lost-versions/discard", (200, {"discarded": rows, "lost": []}))
     done = run("backup", "lost", "--discard-all")
     assert (done.code, done.out) == (0, "discarded db 2 on n1\ndiscarded key 2 on n1\n")
-    assert "go back to the backup's value of db;" in done.err
+    assert "go back to the store's value of db;" in done.err
+
+
+def test_version_that_no_node_has_is_marked_and_its_discard_changes_no_file(run, manager, context):
+    row = {"secret": "db", "versions": [2], "nodes": ["n1"], "outcome": MUST_ROTATE, "held": []}
+    manager.on("GET /v1/lost-versions", (200, {"lost": [{**row, "detail": ""}]}))
+    manager.on("POST /v1/lost-versions/discard", (200, {"discarded": [row], "lost": []}))
+    assert "n1 (no longer held)" in run("backup", "lost").out
+    assert "go back" not in run("backup", "lost", "--discard", "db").err
 
 
 def test_list_shows_what_nodes_would_newly_get(run, manager, context):

@@ -24,6 +24,7 @@ from tests.unit.control.operations.test_nodes_evict_rotate import FakeRotations,
 from tests.unit.control.restored_lab import FORMER, admit, begin_incarnation
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of
+from tests.unit.dispatcher.test_kept_files import move
 
 GONE = "b" * 26
 
@@ -221,3 +222,63 @@ async def test_after_a_theft_no_advice_ends_with_a_stolen_value(lab: DispatchLab
     assert "export" not in db
     assert "old keys" in db
     assert "old keys" in late
+
+
+@pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
+async def test_version_of_an_earlier_report_is_not_listed_as_held(lab, is_restore):
+    def check():
+        (row,) = operations(lab).list(ADMIN)["lost"]
+        assert ([one["version"] for one in row["held"]], row["versions"]) == ([5], [2, 5])
+        has, gone = findings(lab.view, ADMIN, lab.presence.lost)
+        assert ("db 5 on" in has, "db 2 on" in gone) == (True, True)
+
+    node_id = await lab.running("db")
+    await begin_incarnation(lab, is_restore=is_restore)
+    async with connected(lab, node_id, held(lab, "db", 2)):
+        pass
+    await begin_incarnation(lab, is_restore=is_restore)
+    if is_restore:
+        await call_unadmitted(lab, node_id, held(lab, "db", 5))
+        check()
+    async with connected(lab, node_id, held(lab, "db", 5)):
+        check()
+    async with connected(lab, node_id) as talk:
+        await talk.carry_out(await talk.link.next(wire.Snapshot))
+        (row,) = operations(lab).list(ADMIN)["lost"]
+        assert (row["outcome"], row["held"]) == ("must be rotated", [])
+        assert "export" not in row["detail"]
+        receipts = lab.exposure.of_node(ADMIN, "node-of-red")["receipts"]
+        assert {one["version"]: one["held"] for one in receipts} == {1: True, 2: False, 5: False}
+
+
+@pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
+async def test_replaced_version_is_still_only_to_be_revoked_after_a_second_loss(lab, is_restore):
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    lost = LostVersions(lab.requests, rotating.scheduled, lab.presence.lost)
+    await begin_incarnation(lab, is_restore=is_restore)
+    async with connected(lab, rotating.node_id, held(lab, "db", 2, service="web")):
+        await lost.rotate(lab.context())
+    await rotating.carry_out(step_s=40)
+    await begin_incarnation(lab, is_restore=is_restore)
+    new = held(lab, "db", rotating.secret.primary.number, service="web")
+    unassigned = msgspec.structs.replace(new, service_id=GONE, service="late")
+    async with connected(lab, rotating.node_id, new, unassigned):
+        (row,) = (await lost.rotate(lab.context()))["lost"]
+        assert row["outcome"] == "not assigned"
+        assert "version 2 (no longer held): must be revoked" in row["detail"]
+        assert "not revoked: db 2 on" in list(findings(lab.view, ADMIN, lab.presence.lost))[1]
+        await lost.discard(lab.context(), Discard(secrets=[f"db:{new.version}"]))
+        assert outcomes(lab) == {"db": "must be revoked"}
+
+
+async def test_file_on_a_node_without_the_task_has_a_command_that_removes_it(lab):
+    home, _ = await move(lab)
+    await begin_incarnation(lab, is_restore=False)
+    async with connected(lab, home, held(lab, "db", 2, service="web")) as talk:
+        await lab.rotate("db", b"fresh")
+        (row,) = operations(lab).list(ADMIN)["lost"]
+        assert row["outcome"] == "not assigned"
+        assert "`strongroom backup lost --discard db:2 --node home0`" in row["detail"]
+        await operations(lab).discard(lab.context(), Discard(secrets=["db:2"], node="home0"))
+        assert (await talk.link.next(wire.Delta)).removed
