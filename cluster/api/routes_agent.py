@@ -30,8 +30,8 @@ from strongroom.cluster.protocol.ids import NodeId
 log = structlog.get_logger(__name__)
 
 _NOT_ACCEPTED: Final = (
-    "this node's certificate is not accepted; after a restore, run `strongroom node admit NAME`; "
-    f"otherwise {trust_advice('NAME')}"
+    "this node's certificate is not accepted; after a restore or recovery, run "
+    f"`strongroom node admit NAME`; otherwise {trust_advice('NAME')}"
 )
 
 

@@ -151,7 +151,7 @@ def _print_remaining_keys(root_key: api.RootKeyState) -> None:
 
 def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
     """Wait until the root key is replaced, print the progress, and return the last answer."""
-    clock, step, since_s, named = connection.clock, None, 0.0, False
+    clock, step, since_s, named = connection.clock, 0, 0.0, False
     while True:
         try:
             found = connection.send(api.inspect_root_key())
@@ -163,9 +163,10 @@ def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
             return found
         waiting = ", ".join(found["waiting"])
         if number != step:
+            # A short step can begin and end between two polls.
+            for begun in range(step + 1 if step else number, number + 1) if tells else ():
+                say(f"step {begun} of {len(_STEPS)}: {_STEPS[begun - 1]}")
             step, since_s, named = number, clock.monotonic_s(), False
-            if tells:
-                say(f"step {number} of {len(_STEPS)}: {_STEPS[number - 1]}")
         elif waiting and not named:
             named = True  # at the second look: managers that run need less than a second
             running = {str(one.get("name")) for one in fetch_ready_managers(connection)}

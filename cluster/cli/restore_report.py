@@ -69,7 +69,8 @@ def print_recovery_report(review: api.Review, admin_socket: str) -> None:
             "first repeat lost restrictions as an admin, and leave out nodes that were removed",
         )
     if unlock_keys:
-        warn("the lost managers' disks have the root key; run `strongroom key rotate --root`")
+        rotate = commands.format(["key", "rotate", "--root"])
+        warn(f"the lost managers' disks have the root key; run `{rotate}`")
 
 
 def _select_context(context: str) -> PrintedCommands:

@@ -37,7 +37,7 @@ MAX_NAMED: Final = 10
 """Objects that are named for each kind of finding."""
 MAX_NODES: Final = 3
 """Nodes that are named for each service."""
-_ADMIT: Final = "read docs/how-to/backup.md#restore, then run `strongroom node admit NAME`"
+_ADMIT: Final = "read docs/how-to/restore-running-nodes.md, then run `strongroom node admit NAME`"
 _TRUST: Final = "read docs/how-to/theft.md, then run `strongroom node trust NAME --output FILE`"
 _START_AGENT: Final[Fix] = {
     "when": "If the agent is not running, start it on the node",
@@ -156,7 +156,11 @@ def nodes_down(view: View, principal: Principal) -> Iterator[Finding]:
     needs_token = any(node.waits and has_former_certificate(view, node) for node in down)
     for waits, what, step in (
         (False, "nodes down", "see `strongroom node ls`"),
-        (True, "nodes that wait for admission after a restore", _TRUST if needs_token else _ADMIT),
+        (
+            True,
+            "nodes that wait for admission after a restore or recovery",
+            _TRUST if needs_token else _ADMIT,
+        ),
     ):
         names = sorted(node.name for node in down if node.waits is waits)
         if names and (sees_all(principal) or principal.role is Role.LOCAL_ROOT):

@@ -63,13 +63,13 @@ def lost_policies(principal: Principal, reports: LostReports) -> Iterator[Findin
     for (service, teams), names in sorted(nodes.items())[:MAX_NAMED]:
         flags = " ".join(f"--signed-by {team}" for team in teams)
         yield unhealthy(
-            f"service {service} has a signing policy that this restored store lacks, which holds "
+            f"service {service} has a signing policy that this store lacks, which holds "
             f"only on {', '.join(sorted(names)[:MAX_NAMED])}; set it again with `strongroom "
             f"service update {service} {flags}`, or on its secret",
             about("service", service),
         )
     if len(nodes) > MAX_NAMED:
-        why = f"signing policies that this restored store lacks: {len(nodes) - MAX_NAMED} more"
+        why = f"signing policies that this store lacks: {len(nodes) - MAX_NAMED} more"
         yield unhealthy(why, about("service"))
 
 

@@ -195,12 +195,16 @@ def _obstacle_among(
 
 def short_of_tasks(view: View, service: ServiceRecord) -> bool:
     """Return whether a service has fewer tasks than it should on nodes that are not down."""
-    up = 0
-    for task in view.tasks_of_service(ServiceId(service.id)):
-        status = view.node_statuses.get(task.record.node_id)
-        up += status is None or status.record.state is not NodeState.DOWN
+    up = len(view.tasks_of_service(ServiceId(service.id))) - _count_down(view, service)
     # A global service is to run wherever it fits, but at least somewhere.
     return up < (1 if service.spec.replicas is None else service.spec.replicas)
+
+
+def _count_down(view: View, service: ServiceRecord) -> int:
+    """Return how many tasks of a service are on nodes that are down."""
+    tasks = view.tasks_of_service(ServiceId(service.id))
+    statuses = (view.node_statuses.get(task.record.node_id) for task in tasks)
+    return sum(status is not None and status.record.state is NodeState.DOWN for status in statuses)
 
 
 def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding]:
@@ -214,7 +218,9 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding
             reason = shortage_reason(view, service)
         if reason:  # else placement is about to place them
             see = "" if "`" in reason else f"; see `strongroom service inspect {service.name}`"
-            why = f"service {service.name} lacks tasks: {reason}{see}"
+            down = _count_down(view, service)  # `service ls` counts these
+            placed = f" ({down} placed on nodes that are down)" if down else ""
+            why = f"service {service.name} lacks tasks{placed}: {reason}{see}"
             yield unhealthy(why, about("service", service.name))
     if len(short) > SHORT_NAMED:
         why = f"{len(short) - SHORT_NAMED} more services lack tasks; see `strongroom service ls`"

@@ -23,7 +23,7 @@ def test_steps_and_missing_managers_are_named(run: Run, manager: Canned) -> None
     manager.on(
         "GET /v1/keys/root",
         *[(200, {**DONE, "step": 1, "waiting": ["m2", "m3"]})] * 2,
-        (200, {**DONE, "step": 2}),
+        (200, {**DONE, "step": 3}),
         (200, DONE),
     )
     done = run(*COMMAND)

@@ -95,11 +95,17 @@ def test_question_recommends_waiting_but_only_the_flag_requests_it(
 
 def test_report_names_those_who_still_wait_from_an_earlier_recovery(run, admin, words):
     right = {"kind": "operator", "description": "ada", "command": ["operator", "admit", "ada"]}
-    review = {"rights": [right], "operators": ["bob"], "unlock_keys": [], "waiting_nodes": ["n1"]}
+    review = {
+        "rights": [right],
+        "operators": ["bob"],
+        "unlock_keys": ["k"],
+        "waiting_nodes": ["n1"],
+    }
     line = json.dumps({"step": "rights are suspended", "review": review}).encode()
     admin.on("POST /admin/recover-quorum", (200, line + b"\n" + STEPS))
     done = run(*words, "--yes")
     assert "all nodes" not in done.out
+    assert f"`strongroom key rotate --root --admin-socket {admin.endpoint}`" in done.err
     assert find_commands(done.out) == [
         [*command.split(), "--admin-socket", admin.endpoint]
         for command in ("operator admit ada", "backup lost", "node admit n1")

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
-from strongroom.cluster.control.rules import claims
+from strongroom.cluster.control.rules import claims, placement
 from strongroom.cluster.control.rules.held_containers import held_findings, without_files_findings
 from strongroom.cluster.control.rules.task_history import KEPT_TASKS
 from strongroom.cluster.dispatcher import kept_files
@@ -122,6 +122,12 @@ async def test_each_of_many_nodes_has_its_own_replacement(lab):
     found = [claims.claims_of_node(lab.view, home)[0] for home in nodes[:count]]
     tasks = [task for claim in found for task in claims.find_replacements(lab.view, claim)]
     assert sorted(task.node_id for task in tasks) == sorted(nodes[count:])
+
+
+async def test_status_says_that_a_task_which_cannot_move_is_still_placed(lab):
+    await lab.state(await lab.running("db"), NodeState.DOWN)
+    (finding,) = placement.shortages(lab.view, [lab.view.service_by_name("red").record])
+    assert "lacks tasks (1 placed on nodes that are down): 1 of 1" in finding["why"]
 
 
 async def test_older_agent_keeps_all_files_or_none(lab):

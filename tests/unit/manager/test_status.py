@@ -184,7 +184,7 @@ async def test_nodes_of_a_backup_are_reported_as_waiting_for_admission(founded: 
     web = ServiceRecord(id="web", name="web", spec=ServiceSpec(), created_at=0.0, updated_at=0.0)
     await write(founded, node("n1"), standing("n1", NodeState.DOWN), web)
     nodes, service = await unhealthy(founded, ADMIN)
-    assert nodes.startswith("nodes that wait for admission after a restore: 1 (n1); ")
+    assert nodes.startswith("nodes that wait for admission after a restore or recovery: 1 (n1); ")
     assert "`strongroom node admit NAME`" in nodes
     assert "waits for admission" in service
     assert "n1" not in "".join(await unhealthy(founded, RED))
