@@ -101,7 +101,7 @@ async def test_report_of_an_unadmitted_node_is_only_shown(lab: DispatchLab) -> N
     assert "db 2 on node-of-red; late 1 on node-of-red; see" in finding
     assert not list(findings(lab.view, DEPLOYER, lab.presence.lost)), "it names secrets of others"
     with pytest.raises(PermissionDenied):
-        await operations(lab).discard(AUDITOR, Discard(all=True))
+        await operations(lab).discard(lab.context(AUDITOR), Discard(all=True))
     async with connected(lab, node_id, *files):
         rows = (await operations(lab).rotate(lab.context()))["lost"]
         assert {row["secret"]: row["outcome"] for row in rows} == expected | {"db": "rotating"}

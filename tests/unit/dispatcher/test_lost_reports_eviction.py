@@ -38,7 +38,7 @@ async def test_reported_secrets_must_be_rotated(lab: DispatchLab, state: str) ->
     assert [row["secret"] for row in preview["eviction"]] == ["newer", "unassigned"]
     assert [row["version_state"] for row in preview["receipts"]] == ["lost", "lost", "primary"]
     for manager in (evictions, lab.evictions):
-        report = (await manager.evict(lab.context(), NODE, rotate=True)).body
+        report = (await manager.evict(lab.context(), NODE, Eviction(rotate=True))).body
         assert (report["must_rotate"], report["held"]) == (3, 3)
     assert {one.record.name for one in lab.view.secrets_exposed()} == {"newer", "unassigned"}
     for name in ("newer", "unassigned"):
