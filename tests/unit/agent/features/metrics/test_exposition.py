@@ -89,8 +89,9 @@ def test_what_is_not_there_is_not_told() -> None:
 
 def test_agent_that_nobody_scrapes_does_without_the_library() -> None:
     loaded = "print('prometheus_client' in sys.modules)"
-    for module, answer in (("main", "False"), ("metrics.exposition", "True")):
-        program = f"import sys, strongroom.agent.{module}; {loaded}"
+    start = "from strongroom.agent.cli.features import load_features; load_features()"
+    for module, answer in (("main", "False"), ("features.metrics.exposition", "True")):
+        program = f"import sys, strongroom.agent.{module}; {start}; {loaded}"
         ran = subprocess.run(
             [sys.executable, "-c", program], capture_output=True, text=True, check=True
         )
