@@ -67,6 +67,11 @@ test-release: test-tools ## Run every earlier release beside this checkout: its 
 	@tools/keep_ownership.sh tools/setup_release.sh "$(PYTHON)"
 	@$(PYTEST) $(RELEASE_TESTS) $(ARGS)
 
+.PHONY: test-features
+test-features: venv ## Delete each feature in a copy; run mypy and the main job there (ARGS="all NAME ..."; needs root)
+	@$(PY) -m mypy
+	@tools/keep_ownership.sh $(PY) -m tests.features $(ARGS)
+
 EXAMPLES ?= 200
 
 .PHONY: property

@@ -74,6 +74,9 @@ part-new-etcd: ## What needs etcd 3.6 and 3.7; set STRONGROOM_TEST_ETCD_36 and _
 	@$(MAKE) test-slow ARGS="-m new_etcd tests/e2e/test_etcd_upgrade.py"
 	@$(MAKE) test-release ARGS="-m new_etcd"
 
+part-features: ## Types and the main job without each feature, and without all of them
+	@$(MAKE) test-features
+
 part-inputs: ## More inputs for every property, decoder and route
 	@$(MAKE) property
 	@$(MAKE) fuzz SECONDS_EACH=1

@@ -46,6 +46,7 @@ jobs:
           - extended-release
           - new-docker
           - new-etcd
+          - features
           - inputs
           - random
           - readme

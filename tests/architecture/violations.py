@@ -12,6 +12,7 @@ import random
 import cluster.logs
 import strongroom.cluster.config
 from cryptography.fernet import Fernet
+feature = "strongroom.agent.features.dev.node"
 leaked = (secret.reveal(), secret._buffer, token == guess)
 '''
 _CONTROL: Final = """\
@@ -44,6 +45,7 @@ APPENDED: Final = {
     "agent/planted.py": _MODULE,
     "agent/cli/ls.py": "import msgspec\n",
     "agent/cli/main.py": "import json\n",
+    "agent/features/undocumented/__init__.py": "",
     "agent/unlisted/__init__.py": "def serve():\n    import yaml\n",
     "cluster/api/routes_planted.py": _HANDLER * 21,
     "cluster/cli/main.py": "import ssl\n",
@@ -116,6 +118,7 @@ NAMED: Final = {
     "test_every_row_names_an_existing_mechanism": "cluster/gone.py",
     "test_every_test_that_is_named_exists": "tests/test_gone.py",
     "test_few_handlers_only_pass_on": "routes_planted.py::passed_on",
+    "test_features_on_the_page_are_those_of_the_tree": "undocumented",
     "test_fish_completes": "planted",
     "test_generated_code_runs_on_the_oldest_protobuf_that_is_allowed": "planted_pb2.py",
     "test_help_loads_nothing_heavy": "'ssl'",
@@ -142,6 +145,7 @@ NAMED: Final = {
     "test_rows_are_numbered_once_and_in_order": "T-998",
     "test_rules_name_what_the_reference_has_and_use_it_as_its_type": "no strongroom_planted",
     "test_shipped_manual_links_to_shipped_files_only": "planted.md: ../LICENSE",
+    "test_strings_name_only_features_that_may_be_imported": "agent/planted.py: features.dev",
     "test_systemd_does_not_give_up": "StartLimitIntervalSec=0",
     "test_systemd_holds_the_engines_socket_for_the_agent": "Planted",
     "test_systemd_reads_the_unit_without_a_word": "Planted",

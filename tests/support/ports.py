@@ -10,8 +10,6 @@ import random
 import socket
 from itertools import cycle, islice
 
-from strongroom.lab import ports
-
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 _OWN = slice(WORKER, None, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
 _OF_SERVERS = range(10_000, 19_000)[_OWN]
@@ -28,7 +26,7 @@ def free_ports(count: int) -> list[int]:
 def lab_ports() -> int:
     """Return the first of 40 free ports in a row, as a lab takes them."""
     for port in _drawn.sample(_OF_LABS, len(_OF_LABS)):
-        if not ports.busy(range(port, port + 40)):
+        if all(map(_is_free, range(port, port + 40))):
             return port
     raise OSError("no free ports")
 

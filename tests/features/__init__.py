@@ -1,0 +1,1 @@
+"""Shows that every feature can be deleted: `make test-features`."""

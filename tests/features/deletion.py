@@ -1,0 +1,49 @@
+"""Which features there are, which need which, and how one is deleted from a tree.
+
+Folders of the same name in the manager's and the agent's package are one feature.
+"""
+
+import re
+import shutil
+import tomllib
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+FOLDERS: Final = ("cluster/features", "agent/features")
+LISTS: Final = ("cluster/manager/features.py", "cluster/cli/features.py", "agent/cli/features.py")
+_FEATURE: Final = re.compile(r"strongroom\.(?:(?:cluster|agent)\.features\.|(?=lab\b))(\w+)")
+
+
+def list_features(root: Path) -> set[str]:
+    return {file.parent.name for folder in FOLDERS for file in root.glob(f"{folder}/*/*.py")}
+
+
+def load_needs(root: Path) -> set[tuple[str, str]]:
+    """Return the pairs of a feature and one that import-linter allows it to import."""
+    linter = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
+    (contract,) = (one for one in linter["contracts"] if one["type"] == "independence")
+    named = (_FEATURE.findall(line) for line in contract["ignore_imports"])
+    return {(names[0], names[1]) for names in named if len(set(names)) == 2}
+
+
+def with_dependents(name: str, needs: set[tuple[str, str]]) -> set[str]:
+    found = {name}
+    while more := {feature for feature, needed in needs if needed in found} - found:
+        found |= more
+    return found
+
+
+def delete_features(names: Iterable[str], root: Path) -> None:
+    """Remove each feature's folders, and the lines of the lists that have its name as a word."""
+    for name in names:
+        for folder in FOLDERS:
+            if (root / folder / name).exists():
+                shutil.rmtree(root / folder / name)
+        if name == "lab":  # its folder has only the command
+            (root / "strongroom/lab").unlink()
+            shutil.rmtree(root / "lab")
+        for file in LISTS:
+            lines = (root / file).read_text().splitlines(keepends=True)
+            remaining = (line for line in lines if not re.search(rf"\b{name}\b", line))
+            (root / file).write_text("".join(remaining))
