@@ -14,7 +14,8 @@ import multiprocessing
 import os
 import sys
 import tempfile
-from contextlib import redirect_stderr
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stderr, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -64,10 +65,17 @@ def load_targets() -> dict[str, Any]:
 
 def load_instrumented_targets() -> dict[str, Any]:
     """Return the targets, with the product instrumented. It takes seconds, so children fork."""
+    with instrumenting_imports():
+        return load_targets()
+
+
+@contextmanager
+def instrumenting_imports() -> Iterator[None]:
+    """Instrument the product's modules that are first imported in this block."""
     atheris = importlib.import_module("atheris")  # of the venv for fuzzing alone
     module_names = io.StringIO()  # atheris prints a line for each
     with redirect_stderr(module_names), atheris.instrument_imports(include=_INSTRUMENTED):
-        return load_targets()
+        yield
 
 
 def run(target: Any, seconds: int) -> bool:
@@ -111,6 +119,9 @@ def fuzz(target: Any, seconds: int) -> None:
     corpus.mkdir(parents=True, exist_ok=True)
     for number, seed in enumerate(target.seeds):
         (corpus / f"seed-{number}").write_bytes(seed)
+        # Features and commands load at first use. libFuzzer reports a seed that fails.
+        with instrumenting_imports(), suppress(Exception):
+            target.check(seed)
     words = PLACE / f"{name}.dict"
     known = [word for word in (CANARY, *target.words) if len(word) < WORD_BYTES]
     words.write_text("".join(f'"{_escaped(word)}"\n' for word in known))
