@@ -8,6 +8,7 @@ import contextlib
 import os
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final
 
 from tests.bench.commands import fill
@@ -17,7 +18,7 @@ from tests.bench.rows import MEDIAN, Row, percentile
 from tests.bench.stage import SECRET, SERVICE, UID, VALUE_BYTES, Size, Stage
 from tests.scale.fleet import PATIENCE_S
 from tests.scale.spread import SpreadFleet
-from tests.support.running import running_cluster, wait_until
+from tests.support.running import SCRIPTS, running_cluster, wait_until
 
 PAUSE_S: Final = 0.2
 """Between rounds: what follows the last ack is no part of the next."""
@@ -61,10 +62,10 @@ def by_agents(size: Size) -> Iterator[Row]:
 
 @contextlib.contextmanager
 def fleet_stage(
-    size: Size, managers: int = 3, engine: str = "etcd"
+    size: Size, managers: int = 3, engine: str = "etcd", scripts: Path = SCRIPTS
 ) -> Iterator[tuple[Stage, SpreadFleet]]:
     with (
-        running_cluster(managers=managers, engine=engine) as cluster,
+        running_cluster(managers=managers, engine=engine, scripts=scripts) as cluster,
         SpreadFleet(cluster) as agents,
     ):
         cluster.create_secret(SECRET, os.urandom(VALUE_BYTES))
@@ -91,11 +92,13 @@ def _rotate(operator: Operator) -> tuple[float, int]:
     return started, version
 
 
-def _rotations(own: Stage, agents: SpreadFleet, count: int) -> list[Row]:
+def time_rotations(
+    own: Stage, agents: SpreadFleet, count: int, rotations: int
+) -> tuple[list[float], list[float]]:
+    """Return the milliseconds of each rotation until the last file, and until the last ack."""
     operator = Operator(own, own.cluster.leader().api)
     written, acked = [], []
-    agents.longest_lag_s()
-    for _ in range(max(own.size.deliveries // 6, own.size.rounds)):
+    for _ in range(rotations):
         started, version = _rotate(operator)
         found = agents.wait_applied(SECRET, version, since_s=started).values()
         assert len(found) == count
@@ -103,6 +106,13 @@ def _rotations(own: Stage, agents: SpreadFleet, count: int) -> list[Row]:
         acked.append(max(one.acked_s for one in found) * 1_000)
         time.sleep(PAUSE_S)
     operator.close()
+    return written, acked
+
+
+def _rotations(own: Stage, agents: SpreadFleet, count: int) -> list[Row]:
+    agents.longest_lag_s()
+    rotations = max(own.size.deliveries // 6, own.size.rounds)
+    written, acked = time_rotations(own, agents, count, rotations)
     late_ms = agents.longest_lag_s() * 1_000
     note = f"p99 of rounds; the fleet's loops were up to {late_ms:.0f} ms late"
     return [

@@ -116,7 +116,8 @@ def status_kib(pid: int, field: str) -> int:
     raise AssertionError(f"the kernel does not tell {field}")
 
 
-def processor_s(pid: int) -> float:
-    """Return the processor time a process took so far, its threads included."""
+def processor_s(pid: int, *, of_children: bool = False) -> float:
+    """Return the processor time that a process's threads took so far, or its ended children."""
     words = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(words[11]) + int(words[12])) / os.sysconf("SC_CLK_TCK")
+    user, system = words[13:15] if of_children else words[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")

@@ -76,9 +76,13 @@ KEPT_READS_FAILED: Final = (
 SOCKET_READS_FAILED: Final = "read 1 KB on the local socket, 64 callers: failed, Strongroom"
 LIST_AHEAD: Final = "list 1000 secrets by command: ahead of OpenBao"
 LIST_SPEED: Final = "list 1000 secrets by command, speed over 0.2.0"
-ROTATE_SPEED: Final = "rotate to new bytes in the file, speed over 0.2.0"
-CREATE_SPEED: Final = "create, 1 caller, speed over 0.2.0"
-CREATE_MANY_SPEED: Final = "create, 64 callers, speed over 0.2.0"
+ROTATE_SPEED: Final = "rotate to new bytes in the file, speed over 0.3.0"
+CREATE_SPEED: Final = "create, 1 caller, speed over 0.3.0"
+CREATE_MANY_SPEED: Final = "create, 64 callers, speed over 0.3.0"
+FAILOVER_SPEED: Final = "kill -9 of the leader to first write, speed over 0.3.0"
+FLEET_SPEED: Final = "rotate to the last of {agents} agents' files, speed over 0.3.0"
+MEMORY_RATIO: Final = "memory of a manager, 1000 secrets, over 0.3.0"
+REST_RATIO: Final = "processor time at rest, 10 services with health checks, over 0.3.0"
 
 _TARGETS: Final[dict[str, Target]] = {
     CREATE: Target(AT_LEAST, 200),  # a program creates 1,000 in 5 s, one after the other
@@ -110,7 +114,13 @@ _TARGETS: Final[dict[str, Target]] = {
     IN_GROUPS_GROWTH: Target(AT_MOST, 1.3),
     SECRETS_GROWTH: Target(AT_MOST, 1.2),
     SERVICES_GROWTH: Target(AT_MOST, 1.2),
-    # The speed and the leads of release 0.2.0 are to be kept.
+    LIST_SPEED: Target(AT_LEAST, 1.1),
+    FLEET_SPEED.format(agents=1_000): Target(AT_LEAST, 1.5),
+    MEMORY_RATIO: Target(AT_MOST, 0.8),
+    REST_RATIO: Target(AT_MOST, 0.5),
+    # The speed and the leads of earlier releases are to be kept.
+    FAILOVER_SPEED: Target(AT_LEAST, 1),
+    CREATE_SPEED: Target(AT_LEAST, 1),
     ROTATE_SPEED: Target(AT_LEAST, 1),
     CREATE_MANY_SPEED: Target(AT_LEAST, 1),
     "rotate to new bytes in the service's file: ahead of OpenBao": Target(AT_LEAST, 27),
