@@ -73,7 +73,7 @@ class _Manager(_Member, ManagerProcess):
     def stop(self) -> None:
         self.running = False
         self._complete(self._members.stop_manager(self.name))
-        self._listener.should_exit = True
+        self._listener.stop()
         self._complete(self._serving)
         self.admin_socket.unlink(missing_ok=True)
 
