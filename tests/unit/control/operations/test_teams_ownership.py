@@ -2,10 +2,10 @@
 
 import pytest
 
-from strongroom.cluster.control import requests
 from strongroom.cluster.control.operations import teams as team_operations
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.operations.teams import Projects, Teams
+from strongroom.cluster.control.rules import writes
 from strongroom.cluster.control.rules.generators import recipe
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.api.labels import LabelChange
@@ -84,7 +84,7 @@ async def test_without_the_check_a_deployer_fills_a_closed_project(lab, monkeypa
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
     with pytest.raises(PermissionDenied):
         await lab.secrets.create(by(lab, "ci"), "planted", SHOP | BLUE, VALUE)
-    monkeypatch.setattr(requests, "check_projects_open", lambda *_: [])
+    monkeypatch.setattr(writes, "check_projects_open", lambda *_: [])
     await lab.secrets.create(by(lab, "ci"), "planted", SHOP | BLUE, SecretBytes(b"x" * 100))
     with pytest.raises(QuotaReached):
         await lab.secrets.create(by(lab, "ann"), "own", BLUE, VALUE)
