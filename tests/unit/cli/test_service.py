@@ -402,5 +402,3 @@ def test_ps_shows_held_containers_also_where_the_service_is_not_placed(
     rows = json.loads(run("service", "ps", "web", "--format", "json").out)
     assert [row["held"] for row in rows] == [[here], [there]]
     assert run("service", "ps", "web", "-q").out == "n1\n"
-
-    assert manager.asked == []

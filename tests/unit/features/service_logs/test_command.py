@@ -121,3 +121,4 @@ def test_a_follower_comes_back_to_a_busy_manager(
 @pytest.mark.parametrize("tail", ["1001", "-1", "many"])
 def test_wrong_usage_asks_nothing(run: Run, manager: Canned, context: Context, tail: str) -> None:
     assert run("service", "logs", "web", "--tail", tail).code == 2
+    assert manager.asked == []
