@@ -302,6 +302,10 @@ class Requests:
             raise InvalidRequest("a request id takes 26 characters of base32; draw a fresh one")
         resources = resource if callable(resource) else _always(resource)
         attempt = _Attempt(self, context, action, resources, decide)
+        if context.principal.role in {Role.MEMBER, Role.DEPLOYER}:
+            # Their rights depend on what no record says yet, such as that no node is reserved for
+            # a label. A transaction cannot compare that, so the view must be current.
+            await self.store.barrier()
         try:
             revision = await self._commit(attempt.write)
         except PermissionDenied:
@@ -317,7 +321,7 @@ class Requests:
         """
         try:
             return await self.store.update(write)
-        except (NotFound, Conflict):
+        except (NotFound, Conflict, InvalidRequest):
             refused_at = self.store.view.revision
             if await self.store.barrier() <= refused_at:
                 raise

@@ -7,8 +7,10 @@ import pytest
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import enrol
-from strongroom.cluster.protocol.api import operators, secrets
+from strongroom.cluster.protocol.api import operators, restrictions, secrets, services
+from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.api.status import read_status
+from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Clock, Entropy
 from tests.simulation.cluster import simulate
@@ -20,9 +22,9 @@ def files(tmp_path, monkeypatch):
     return ContextFiles(read_settings())
 
 
-async def enrol_bob(cluster):
-    """Return the context of a new admin, who enrols with all join addresses, m1's first."""
-    body = operators.OperatorDraft(name="bob", role="admin")
+async def enrol_bob(cluster, role="admin", **more):
+    """Return the context of a new operator, who enrols with all join addresses, m1's first."""
+    body = operators.OperatorDraft(name="bob", role=role, **more)
     token = (await cluster.send(operators.add_operator(body=body), "m2"))["token"]
     addresses = [manager.config.join_address for manager in cluster.managers.values()]
     return await asyncio.to_thread(enrol, addresses, SecretBytes(token.encode()), "bob")
@@ -71,5 +73,21 @@ def test_a_manager_that_was_just_cut_off_refuses_no_write_by_its_old_records(fil
             await cluster.send(secrets.create_secret(body=SecretBytes(b"v"), name="db"), "m2")
             rotated = await command(files, secrets.rotate_secret("db", body=SecretBytes(b"w")))
             assert rotated["version"] == 2
+
+    simulate(story, 1)
+
+
+@pytest.mark.threat("T-141")
+def test_a_lagging_manager_gives_nobody_a_label_that_was_just_reserved(files):
+    async def story(cluster):
+        bob = await enrol_bob(cluster, role="deployer", labels={"team": "blue"})
+        files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
+        await asyncio.sleep(1)
+        cluster.engine("m1").lag_s = 2
+        change = restrictions.RestrictionChange(add=["pool=red"])
+        await cluster.send(restrictions.update_reservation("n3", body=change), "m2")
+        draft = ServiceDraft(name="web", labels={"team": "blue", "pool": "red"})
+        with pytest.raises(PermissionDenied, match="reserved for label pool=red"):
+            await command(files, services.create_service(body=draft))
 
     simulate(story, 1)
