@@ -26,6 +26,7 @@ from strongroom.cluster.control.policy import (
     Action,
     Principal,
     Resource,
+    Role,
     authorize,
     refusal,
 )
