@@ -75,6 +75,7 @@ class Runner:
             self._play_seed(seed)
             stories += 1
             is_over = stories == options.stories if options.stories else self._is_late()
+            is_over |= "set-up-broke" in self._failures  # every further story would fail too
             if is_over or any(options.until in {kind, "any"} for kind in self._failures):
                 break
         self._print_totals(stories)
