@@ -10,7 +10,13 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from strongroom.cluster.control.rules.delivery import ONLY_VOLUMES, AgentFacts, Path, find_refusals
+from strongroom.cluster.control.rules.delivery import (
+    ONLY_VOLUMES,
+    AgentFacts,
+    Path,
+    find_refusals,
+    running_tasks,
+)
 from strongroom.cluster.dispatcher.assignments import Assigned, assignments_of
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.dispatcher.manifests import sealed_values
@@ -79,7 +85,8 @@ class Issue:
         for service_id, refusal in refusals.items():
             if refusal.reason == ONLY_VOLUMES and _has_name(view, service_id, service):
                 raise PermissionDenied(ONLY_VOLUMES)
-        for assignment in assignments_of(view, node_id, self._assigned, refusals).values():
+        skipped = {*refusals, *_other_services(view, node_id, service)} if view.faults else refusals
+        for assignment in assignments_of(view, node_id, self._assigned, skipped).values():
             if assignment.name == service:
                 # A secret comes before a config of the same name.
                 for file in sorted(assignment.files, key=lambda file: file.config):
@@ -90,6 +97,13 @@ class Issue:
         raise PermissionDenied
 
 
+def _other_services(view: View, node_id: NodeId, name: str) -> set[str]:
+    """Return the node's services whose damage must not fail a request for the named one."""
+    service_ids: set[str] = {task.service_id for task in running_tasks(view, node_id)}
+    named = {service_id for service_id in service_ids if _has_name(view, service_id, name)}
+    return service_ids - named if named else set()
+
+
 def _has_name(view: View, service_id: str, name: str) -> bool:
-    stored = view.services.get(service_id)
+    stored = view.services.get_intact(service_id)
     return stored is not None and stored.record.name == name

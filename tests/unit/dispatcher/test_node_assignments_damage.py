@@ -20,6 +20,7 @@ from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
 from strongroom.cluster.store.records import Kind, NodeState, task_id, value_id
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab
+from tests.unit.dispatcher.test_issue import issue
 
 SOURCES = [Kind.SECRET, Kind.SECRET_VALUE]
 
@@ -217,3 +218,11 @@ async def test_only_those_who_may_verify_the_audit_are_told_to(
     assert "(red); run `strongroom audit verify`, " in status_of(lab)[0]
     assert "run `strongroom audit verify --admin-socket`" in status_of(lab, LOCAL_ROOT)[0]
     assert "integrity check; tell an admin" in status_of(lab, DEPLOYER)[0]
+
+
+@pytest.mark.parametrize("kind", SOURCES)
+async def test_other_service_of_the_node_is_issued_its_value(lab, node_id, kind):
+    await damage(lab, kind, node_id)
+    assert await issue(lab, node_id, "blue", "blue") == (1, b"blue")
+    with pytest.raises(IntegrityError):
+        await issue(lab, node_id, "red", "red")
