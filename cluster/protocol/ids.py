@@ -10,16 +10,13 @@ from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
 
 NodeId = NewType("NodeId", str)
 ManagerId = NewType("ManagerId", str)
-OperatorName = NewType("OperatorName", str)
 SecretId = NewType("SecretId", str)
 ServiceId = NewType("ServiceId", str)
 TaskId = NewType("TaskId", str)
 TokenId = NewType("TokenId", str)
 RolloutId = NewType("RolloutId", str)
-SessionId = NewType("SessionId", str)
 VersionNumber = NewType("VersionNumber", int)
 KeyEpoch = NewType("KeyEpoch", int)
-Generation = NewType("Generation", int)
 
 ID_SIZE = 16
 """Random bytes in an id; its text has 26 characters."""

@@ -489,10 +489,6 @@ class View:
         """Return the reserved names of removed services, in order."""
         return self.names.pick(self._indexes.get("name.kept", ""))
 
-    def names_of(self, taken_by: str) -> tuple[Stored[NameRecord], ...]:
-        """Return the names that count towards an operator's limit."""
-        return self.names.pick(self._indexes.get("name.taken-by", taken_by))
-
     def count_names(self, taken_by: str) -> int:
         """Return how many names count towards an operator's limit."""
         self.names.check()

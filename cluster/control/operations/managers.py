@@ -65,7 +65,7 @@ from strongroom.cluster.store.records import (
 )
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View
-from strongroom.cluster.system import Entropy, iso_time
+from strongroom.cluster.system import Entropy
 
 MAX_SHOWN_NAME: Final = 64
 
@@ -317,13 +317,6 @@ class Managers:
         resource = Resource(Kind.MANAGER.value, manager_id, owner=manager_id)
         await self._requests.admit(principal, Action.MANAGER_RENEW, resource, decide)
 
-    def list(self, principal: Principal) -> list[dict[str, object]]:
-        """Return every manager that is not removed, by name."""
-        self._requests.check(principal, Action.MANAGER_LIST, Resource(Kind.MANAGER.value))
-        records = [stored.record for stored in self._requests.store.view.managers.values()]
-        live = (record for record in records if record.state is not ManagerState.REMOVED)
-        return [_shown(record) for record in sorted(live, key=lambda record: record.name)]
-
     def _pending(
         self,
         view: View,
@@ -405,15 +398,3 @@ def _host(address: str) -> str:
     if not (host and colon and port.isascii() and port.isdigit() and 0 < int(port) <= MAX_PORT):
         raise InvalidRequest(f"an address is written host:port, not {address[:64]!r}")
     return host.removeprefix("[").removesuffix("]")
-
-
-def _shown(manager: ManagerRecord) -> dict[str, object]:
-    return {
-        "id": manager.id,
-        "name": manager.name,
-        "state": manager.state.value,
-        "api_address": manager.api_address,
-        "join_address": manager.join_address,
-        "peer_address": manager.peer_address,
-        "joined_at": iso_time(manager.joined_at),
-    }

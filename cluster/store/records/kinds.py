@@ -1,7 +1,7 @@
 """The base class, the kinds and the format of all records."""
 
 from enum import StrEnum
-from typing import ClassVar, Self, TypeVar
+from typing import ClassVar, Self
 
 import msgspec
 
@@ -65,6 +65,3 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
 
     kind: ClassVar[Kind]
     id: str
-
-
-R = TypeVar("R", bound=Record)

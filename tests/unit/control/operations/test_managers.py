@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.records import ManagerState, TokenRole
-from tests.unit.control.lab import AUDITOR, MANAGER, TRUST_DOMAIN, ControlLab
+from tests.unit.control.lab import MANAGER, TRUST_DOMAIN, ControlLab
 
 ADDRESSES = ManagerAddresses("127.0.0.2:7443", "m2.example:7444", "127.0.0.2:2380")
 
@@ -70,7 +70,7 @@ async def test_joined_manager_is_pending_until_it_caught_up(
         await lab.managers.activate(pending, ManagerId("m1"))
     await lab.managers.activate(pending, manager_id)
     assert joiner.principal(reply).role is Role.MANAGER
-    assert {m["state"] for m in lab.managers.list(AUDITOR)} == {"active"}
+    assert {stored.record.state.value for stored in lab.view.managers.values()} == {"active"}
 
 
 @pytest.mark.threat("T-23")
