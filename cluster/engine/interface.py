@@ -347,3 +347,20 @@ class ReplicatedEngine(Engine, Protocol):
     def membership(self) -> EngineMembership:
         """Its members."""
         ...
+
+
+async def list_entries(
+    engine: Engine, prefix: bytes, at_revision: int | None = None
+) -> AsyncIterator[Entry]:
+    """Yield all entries under `prefix` in key order, reading one page at a time.
+
+    Without `at_revision`, the pages may show different revisions. Raises Compacted.
+    """
+    after = None
+    while True:
+        page = await engine.list_page(prefix, after=after, at_revision=at_revision)
+        for entry in page.entries:
+            yield entry
+        if not page.more:
+            return
+        after = page.entries[-1].key

@@ -8,7 +8,7 @@ records and audit links.
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.engine.interface import Engine, list_entries
 from strongroom.cluster.protocol.disk_space import MIB, describe_shortage, free_bytes
 from strongroom.cluster.protocol.errors import Conflict
 
@@ -35,13 +35,10 @@ def estimate_engine_bytes(engine: str, content_bytes: int) -> int:
 
 async def measure_content(engine: Engine) -> int:
     """Return the size of all that an engine stores now; its file may be much larger."""
-    size, after = 0, None
-    while True:
-        page = await engine.list_page(b"", after=after)
-        size += sum(len(entry.key) + len(entry.value) for entry in page.entries)
-        if not page.more:
-            return size
-        after = page.entries[-1].key
+    size = 0
+    async for entry in list_entries(engine, b""):
+        size += len(entry.key) + len(entry.value)
+    return size
 
 
 def require_free_space(what: str, needed_bytes: int, directory: Path) -> None:

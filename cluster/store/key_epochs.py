@@ -29,6 +29,7 @@ from strongroom.cluster.engine.interface import (
     OutcomeUnknown,
     Put,
     Unchanged,
+    list_entries,
 )
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.errors import Locked, StoreRolledBack, Unavailable
@@ -195,8 +196,8 @@ async def epochs_in_use(store: "SealedStore") -> frozenset[int]:
     view = store.view
     epochs = {store.keyring.current, *record_epochs(view)}
     for stream in view.audit_streams:
-        async for epoch in _stream_epochs(store.engine, store.keyring.stream_prefix(stream)):
-            epochs.add(epoch)
+        async for entry in list_entries(store.engine, store.keyring.stream_prefix(stream)):
+            epochs.add(peek(entry.value).epoch)
     return frozenset(epochs)
 
 
@@ -250,14 +251,3 @@ def _reseal(store: "SealedStore", kind: Kind, record_id: str, view: View) -> Wri
         key = store.keyring.engine_key(kind.value, record_id)
         record = store.open_row(key, view.secret_values.rows[key])
     return Write(steps=(Replace(stored, record),))
-
-
-async def _stream_epochs(engine: Engine, prefix: bytes) -> AsyncIterator[int]:
-    after = None
-    while True:
-        page = await engine.list_page(prefix, after=after)
-        for entry in page.entries:
-            yield peek(entry.value).epoch
-        if not page.more:
-            return
-        after = page.entries[-1].key

@@ -20,10 +20,10 @@ from strongroom.cluster.engine.interface import (
     Compare,
     CompareFailed,
     Engine,
-    Entry,
     Operation,
     OutcomeUnknown,
     Put,
+    list_entries,
 )
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -82,7 +82,7 @@ def engine_source(engine: Engine, keyring: Keyring) -> Source:
         streams: list[str] = []
         head = (await engine.list_page(KEYRING_KEY, limit=1)).revision
         for kind in Kind:
-            async for entry in _listed(engine, keyring.kind_prefix(kind.value), head):
+            async for entry in list_entries(engine, keyring.kind_prefix(kind.value), head):
                 found = Sealed(kind.value, entry.key, entry.value)
                 if kind is Kind.AUDIT_STREAM:
                     streams.append(_stream_in(keyring, found))
@@ -224,14 +224,3 @@ def _unreadable(sealed: Sealed) -> errors.IntegrityError:
     return errors.IntegrityError(
         f"a record of kind {sealed.kind} cannot be opened; see docs/how-to/audit.md#integrity"
     )
-
-
-async def _listed(engine: Engine, prefix: bytes, head: int) -> AsyncIterator[Entry]:
-    after = None
-    while True:
-        page = await engine.list_page(prefix, after=after, at_revision=head)
-        for entry in page.entries:
-            yield entry
-        if not page.more:
-            return
-        after = page.entries[-1].key

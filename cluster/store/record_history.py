@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Collection
 from dataclasses import dataclass
 from typing import Final
 
-from strongroom.cluster.engine.interface import Change, Entry, WatchBatch
+from strongroom.cluster.engine.interface import Change, Entry, WatchBatch, list_entries
 from strongroom.cluster.protocol.errors import (
     Compacted,
     HistoryGone,
@@ -118,15 +118,8 @@ class RecordHistory:
             if number % YIELD_RECORDS == 0:
                 await asyncio.sleep(0)
 
-    async def _entries_at(self, kind: Kind, at: int) -> AsyncIterator[Entry]:
-        prefix, after = self._store.keyring.kind_prefix(kind.value), None
-        while True:
-            page = await self._store.engine.list_page(prefix, after=after, at_revision=at)
-            for entry in page.entries:
-                yield entry
-            if not page.more:
-                return
-            after = page.entries[-1].key
+    def _entries_at(self, kind: Kind, at: int) -> AsyncIterator[Entry]:
+        return list_entries(self._store.engine, self._store.keyring.kind_prefix(kind.value), at)
 
     def _changes_of(self, batch: WatchBatch) -> RevisionChanges:
         changes = [self._change(change) for change in batch.changes]
