@@ -28,7 +28,6 @@ import ssl
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from ipaddress import IPv6Address, IPv6Network
 from pathlib import Path
 from typing import Final, cast
 
@@ -39,6 +38,7 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from strongroom.cluster.api.refused import CountRefused, Refused, ignore_refusal
 from strongroom.cluster.protocol.addresses import Address, short_address
 from strongroom.cluster.protocol.errors import Conflict, Unavailable
+from strongroom.cluster.protocol.networks import network_of
 
 log = structlog.get_logger(__name__)
 
@@ -197,11 +197,7 @@ class AcceptLoop:
 def address_key(peer: object) -> str:
     """Return the key for a peer's address: with IPv6 its /64, which one host can use."""
     host = str(peer[0]) if isinstance(peer, tuple) and peer else "local"
-    try:
-        address = IPv6Address(host)
-    except ValueError:
-        return host
-    return str(IPv6Network((int(address), 64), strict=False))
+    return network_of(host)
 
 
 class Listener(uvicorn.Server):

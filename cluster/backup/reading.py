@@ -49,7 +49,6 @@ from strongroom.cluster.store.records import (
     Kind,
     NodeRecord,
     OperatorRecord,
-    audit_stream,
     decode,
     decode_audit,
     summary_id,
@@ -407,7 +406,7 @@ class Verification:
         """Check that a link follows the one before it in its chain."""
         opened = self._backup.open_entry(sealed)
         link = decode_audit(opened.plaintext)
-        stream = audit_stream(link.manager_id, link.boot, link.lane)
+        stream = link.stream
         heads = self._chains.heads
         if not heads:
             heads.update(self._trimmed_heads())

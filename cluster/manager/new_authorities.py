@@ -61,7 +61,6 @@ from strongroom.cluster.store.records import (
     SecretRecord,
     SecretValueRecord,
     SecretVersion,
-    audit_stream,
     decode,
     decode_audit,
     encode,
@@ -100,7 +99,7 @@ class _Survey:
             self.count += 1
             if sealed.kind == AUDIT_KIND:
                 link = decode_audit(plaintext)
-                self.last_links[_stream_of(link)] = link.sequence
+                self.last_links[link.stream] = link.sequence
             else:
                 self._take(decode(Kind(sealed.kind), plaintext), keyring)
 
@@ -249,7 +248,7 @@ class RekeyedBackup(OpenBackup):
         return self._seal(record.kind.value, key, generation, encode(record))
 
     def _seal_link(self, link: AuditRecord) -> Sealed:
-        key = self.keyring.stream_key(_stream_of(link), link.sequence)
+        key = self.keyring.stream_key(link.stream, link.sequence)
         return self._seal(AUDIT_KIND, key, link.sequence, encode(link))
 
     def _seal(self, kind: str, key: bytes, generation: int, plaintext: bytes) -> Sealed:
@@ -262,10 +261,6 @@ class RekeyedBackup(OpenBackup):
             entropy=self.entropy,
         )
         return Sealed(kind, key, value)
-
-
-def _stream_of(link: AuditRecord) -> str:
-    return audit_stream(link.manager_id, link.boot, link.lane)
 
 
 def _former(

@@ -176,7 +176,6 @@ def open_link(keyring: Keyring, stream: str, entry: Entry) -> AuditRecord:
     except OpenFailed:
         raise AuditChainBroken(f"a link of {stream} cannot be opened") from None
     sequence = int.from_bytes(entry.key[PREFIX_SIZE:])
-    named = audit_stream(record.manager_id, record.boot, record.lane)
-    if (named, record.sequence, opened.generation) != (stream, sequence, sequence):
+    if (record.stream, record.sequence, opened.generation) != (stream, sequence, sequence):
         raise AuditChainBroken(f"a link of {stream} is stored under a wrong key")
     return record

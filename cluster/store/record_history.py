@@ -27,7 +27,6 @@ from strongroom.cluster.store.records import (
     AuditRecord,
     Kind,
     Record,
-    audit_stream,
     decode,
     decode_audit,
 )
@@ -177,7 +176,7 @@ class RecordHistory:
             link = decode_audit(opened.plaintext)
         except OpenFailed:
             return None
-        stream = audit_stream(link.manager_id, link.boot, link.lane)
+        stream = link.stream
         return link if keyring.stream_key(stream, link.sequence) == entry.key else None
 
     async def _gone(self) -> HistoryGone:

@@ -15,7 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from strongroom.cluster.control.operations.exposure import node_exposure
-from strongroom.cluster.control.rules.receipts import held_versions, is_live, version_of
+from strongroom.cluster.control.rules.receipts import held_versions, is_live
+from strongroom.cluster.control.rules.versions import find_version
 from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import ClusterError
@@ -80,7 +81,7 @@ def check_marks(world: World, evicted: Sequence[str]) -> None:
         assert stored is not None
         number = VersionNumber(version)
         if node_id in ids and is_live(stored.record, number):
-            found = version_of(stored.record, number)
+            found = find_version(stored.record, number)
             assert found is not None
             assert found.exposed_at is not None
 

@@ -56,7 +56,6 @@ from strongroom.cluster.store.records import (
     AuditCheckpointRecord,
     AuditEntry,
     AuditRecord,
-    audit_stream,
     encode,
 )
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -286,7 +285,7 @@ def _entry_response(
         "count": entry.count,
         "detail": entry.detail,
         "request_id": entry.request_id,
-        "chain": audit_stream(link.manager_id, link.boot, link.lane),
+        "chain": link.stream,
         "link": link.sequence,
     }
     if delivery is not None:

@@ -21,7 +21,8 @@ from typing import Final, TypeAlias
 import msgspec
 
 from strongroom.cluster.control.policy import Principal, Role, hook_of, in_reach
-from strongroom.cluster.control.rules.receipts import is_live, must_rotate, version_of
+from strongroom.cluster.control.rules.receipts import is_live, must_rotate
+from strongroom.cluster.control.rules.versions import find_version
 from strongroom.cluster.protocol.api.secrets import ExposureWarning
 from strongroom.cluster.protocol.errors import IntegrityError, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
@@ -268,6 +269,6 @@ def _obsolete(
     """Yield the inherited records whose version is gone, so that repetitions do not add up."""
     for one in records:
         stored = view.secrets.get(one.record.secret_id)
-        version = version_of(stored.record, one.record.version) if stored is not None else None
+        version = find_version(stored.record, one.record.version) if stored is not None else None
         if one.record.inherited and (version is None or version.destroyed):
             yield one

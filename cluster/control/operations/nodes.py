@@ -47,14 +47,10 @@ from strongroom.cluster.control.rules.lost_exposure import (
     absent_outcomes,
     unstored_receipts,
 )
-from strongroom.cluster.control.rules.receipts import (
-    find_node,
-    node_state,
-    version_of,
-)
+from strongroom.cluster.control.rules.receipts import find_node, node_state
 from strongroom.cluster.control.rules.restored import may_lack_receipts
 from strongroom.cluster.control.rules.task_history import Ending, history_steps
-from strongroom.cluster.control.rules.versions import with_overlaps_ended
+from strongroom.cluster.control.rules.versions import find_version, with_overlaps_ended
 from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.api.exposure import Eviction, EvictionReport, SecretOutcome
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, NodeNotFound
@@ -439,7 +435,7 @@ def _unmarked(
 
 
 def _lacks_mark(secret: SecretRecord, number: VersionNumber) -> bool:
-    version = version_of(secret, number)
+    version = find_version(secret, number)
     return version is not None and not version.destroyed and version.exposed_at is None
 
 

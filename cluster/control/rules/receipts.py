@@ -10,6 +10,7 @@ from typing import Final
 
 from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.rules.restored import REPORTED
+from strongroom.cluster.control.rules.versions import find_version
 from strongroom.cluster.protocol.api.exposure import Receipt
 from strongroom.cluster.protocol.api.services import Volume
 from strongroom.cluster.protocol.errors import IntegrityError, NodeNotFound, SecretNotFound
@@ -102,20 +103,15 @@ def version_state(secret: VersionedRecord | None, number: VersionNumber) -> str:
     """Return a version's state, also if its secret no longer lists it."""
     if secret is None:
         return REMOVED
-    version = version_of(secret, number)
+    version = find_version(secret, number)
     if version is None or version.destroyed:
         return DESTROYED
     return version.state.value
 
 
-def version_of(secret: VersionedRecord, number: VersionNumber) -> SecretVersion | None:
-    """Return a version's metadata, or None if its secret no longer lists it."""
-    return next((version for version in secret.versions if version.number == number), None)
-
-
 def is_live(secret: VersionedRecord | None, number: VersionNumber) -> bool:
     """Return whether a version is in use."""
-    version = None if secret is None else version_of(secret, number)
+    version = None if secret is None else find_version(secret, number)
     return version is not None and version.state in LIVE
 
 
@@ -208,7 +204,7 @@ def is_source_damaged(view: View, receipt: ReceiptRecord) -> bool:
 
 
 def _state_of(secret: VersionedRecord | None, receipt: ReceiptRecord) -> str:
-    if receipt.service_id == REPORTED and not (secret and version_of(secret, receipt.version)):
+    if receipt.service_id == REPORTED and not (secret and find_version(secret, receipt.version)):
         return LOST
     return version_state(secret, receipt.version)
 

@@ -238,9 +238,8 @@ def _taken(view: View) -> Iterable[int]:
 
 
 def _left(view: View) -> Iterable[int]:
-    for stored in view.names_kept():
-        if stored.record.kept is not None:
-            yield from (stored.record.kept.uid, stored.record.kept.gid)
+    for kept in _kept(view):
+        yield from (kept.uid, kept.gid)
 
 
 def _ids_of_name(view: View, name: str) -> tuple[int, int] | None:

@@ -25,6 +25,7 @@ from strongroom.cluster.store.records import (
     SecretVersion,
     ServiceRecord,
     ServiceSpec,
+    VersionedRecord,
     VersionState,
 )
 from strongroom.cluster.system import iso_time
@@ -234,7 +235,7 @@ def made_primary(
     return msgspec.structs.replace(secret, versions=versions, updated_at=now_s)
 
 
-def find_version(secret: SecretRecord, number: int) -> SecretVersion | None:
+def find_version(secret: VersionedRecord, number: int) -> SecretVersion | None:
     """Return a version's metadata, or None if the secret does not list it."""
     return next((version for version in secret.versions if version.number == number), None)
 
@@ -283,7 +284,7 @@ def rollback_target(secret: SecretRecord, number: int | None = None) -> SecretVe
     """
     if number is None:
         return _last_primary(secret)
-    version = next((v for v in secret.versions if v.number == number), None)
+    version = find_version(secret, number)
     if version is None:
         if 0 < number < secret.next_number:
             raise Conflict(_destroyed(secret, number))

@@ -72,6 +72,11 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     writes: tuple[tuple[bytes, int], ...] = ()
     """Like `AuditEntry.writes`, for records that were written without an entry."""
 
+    @property
+    def stream(self) -> str:
+        """The name of the chain that this link belongs to."""
+        return audit_stream(self.manager_id, self.boot, self.lane)
+
 
 class AuditStreamRecord(Record, frozen=True, kw_only=True):
     """Registers an audit chain; id is `audit_stream()`.
