@@ -274,6 +274,27 @@ def add_connection(parser: Parser) -> None:
     )
 
 
+def add_format(parser: Parser) -> None:
+    """Add `--format` to a command that does not have the flags of `add_connection`."""
+    parser.add_argument(
+        "--format",
+        choices=("table", "json"),
+        default="table",
+        help="output format (default: table)",
+    )
+
+
+def add_engine(parser: Parser) -> None:
+    """Add the flag that chooses the storage engine of a new or restored cluster."""
+    parser.add_argument(
+        "--engine",
+        choices=("sqlite", "etcd"),
+        required=True,
+        help="the storage engine: sqlite for a single manager, with nothing to install; etcd for "
+        "several managers",
+    )
+
+
 def add_admin_socket(parser: Parser) -> None:
     """Add the flag that names the local manager's admin socket."""
     parser.add_argument(

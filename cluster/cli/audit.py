@@ -23,6 +23,7 @@ from strongroom.cluster.cli.arguments import (
     add_admin_socket,
     add_connection,
     add_connection_or_admin_socket,
+    add_format,
     positive,
     verbs_of,
 )
@@ -151,12 +152,7 @@ def add_commands(parser: Parser) -> None:
         "file is damaged or missing.",
     )
     add_admin_socket(archives)
-    archives.add_argument(
-        "--format",
-        choices=("table", "json"),
-        default="table",
-        help="output format (default: table)",
-    )
+    add_format(archives)
     archives.add_argument("-q", "--quiet", action="store_true", help="print names only")
     archives.set_defaults(run=_archives)
 

@@ -17,6 +17,8 @@ from strongroom.cluster.cli.arguments import (
     add_admin_socket,
     add_connection,
     add_connection_or_admin_socket,
+    add_engine,
+    add_format,
     verbs_of,
 )
 from strongroom.cluster.cli.backup_advice import ask_for_backup
@@ -100,7 +102,7 @@ def add_commands(parser: Parser) -> None:
     )
     _add_files(verify)
     add_opening_key(verify)
-    _add_format(verify)
+    _add_format_without_quiet(verify)
     verify.set_defaults(run=_verify)
 
     _add_export(verbs)
@@ -113,7 +115,7 @@ def add_commands(parser: Parser) -> None:
         default=".",
         help="the directory with the backups (default: the current directory)",
     )
-    _add_format(ls)
+    _add_format_without_quiet(ls)
     ls.set_defaults(run=_list)
 
     restore = verbs.add_parser(
@@ -140,13 +142,7 @@ def add_commands(parser: Parser) -> None:
         "mark every secret for rotation; each node then needs `strongroom-agent trust`; see "
         "docs/how-to/theft.md",
     )
-    restore.add_argument(
-        "--engine",
-        choices=("sqlite", "etcd"),
-        required=True,
-        help="the storage engine: sqlite for a single manager, with nothing to install; etcd for "
-        "several managers",
-    )
+    add_engine(restore)
     restore.add_argument(
         "--operator",
         default="admin",
@@ -223,13 +219,8 @@ def add_opening_key(parser: Parser, *, required: bool = False) -> None:
     )
 
 
-def _add_format(parser: Parser) -> None:
-    parser.add_argument(
-        "--format",
-        choices=("table", "json"),
-        default="table",
-        help="output format (default: table)",
-    )
+def _add_format_without_quiet(parser: Parser) -> None:
+    add_format(parser)
     parser.set_defaults(quiet=False)
 
 

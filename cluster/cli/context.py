@@ -4,7 +4,7 @@ from argparse import Namespace
 from datetime import UTC, datetime
 from operator import itemgetter
 
-from strongroom.cluster.cli.arguments import Parser, verbs_of
+from strongroom.cluster.cli.arguments import Parser, add_format, verbs_of
 from strongroom.cluster.cli.features import add_feature_verbs
 from strongroom.cluster.client.context_files import (
     Context,
@@ -69,12 +69,7 @@ def add_commands(parser: Parser) -> None:
                 nargs="?",
                 help="the context's name (default: the current context)",
             )
-        verb.add_argument(
-            "--format",
-            choices=("table", "json"),
-            default="table",
-            help="output format (default: table)",
-        )
+        add_format(verb)
         verb.add_argument("-q", "--quiet", action="store_true", help="print names only")
     add_feature_verbs("context", verbs)
 

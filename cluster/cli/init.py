@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, add_admin_socket, duration
+from strongroom.cluster.cli.arguments import Parser, add_admin_socket, add_engine, duration
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.credentials import (
@@ -39,13 +39,7 @@ SHORT_SERVICE_TTL_S: Final = 600.0
 def add_commands(parser: Parser) -> None:
     """Add the flags of `strongroom init`."""
     parser.epilog = _EPILOG
-    parser.add_argument(
-        "--engine",
-        choices=("sqlite", "etcd"),
-        required=True,
-        help="the storage engine: sqlite for a single manager, with nothing to install; etcd for "
-        "several managers",
-    )
+    add_engine(parser)
     parser.add_argument(
         "--trust-domain",
         default="strongroom.internal",

@@ -11,7 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from strongroom.cluster.cli.arguments import Parser, add_admin_socket
+from strongroom.cluster.cli.arguments import Parser, add_admin_socket, add_format
 from strongroom.cluster.client.context_files import read_settings
 from strongroom.cluster.client.output import ExitCode, cell, print_json, say
 from strongroom.cluster.protocol.api import admin as api
@@ -46,12 +46,7 @@ def add_commands(parser: Parser) -> None:
     )
     add_admin_socket(parser)
     parser.set_defaults(admin_socket=None)
-    parser.add_argument(
-        "--format",
-        choices=("table", "json"),
-        default="table",
-        help="output format (default: table)",
-    )
+    add_format(parser)
     parser.set_defaults(run=_doctor)
 
 
