@@ -18,6 +18,7 @@ from strongroom.cluster.control.policy import Principal, Role, sees_all
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records import Kind
 from strongroom.cluster.store.view import View
 
@@ -84,8 +85,7 @@ def damage_findings(
         step = "run `strongroom audit verify --admin-socket`"
     for kind in dict.fromkeys(fault.kind for fault in view.faults):
         names = sorted(_damaged_names(view, kind)) if may_see_names else []
-        more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
-        named = f" ({', '.join(names[:MAX_NAMED])}{more})" if names else ""
+        named = f" ({join_first(names, MAX_NAMED)})" if names else ""
         yield (
             f"stored data of kind {kind} failed its integrity check{named}; {step}, and see {PAGE}"
         )

@@ -4,7 +4,7 @@ An object is named, with a command that can be copied, only to a caller who may 
 and those after the first `MAX_NAMED`, are counted.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from strongroom.cluster.control.operations.rollouts import rollout_resource
@@ -20,6 +20,7 @@ from strongroom.cluster.control.rules.restored import has_former_certificate
 from strongroom.cluster.control.rules.rollout_steps import can_go_back
 from strongroom.cluster.control.rules.versions import pinned_by
 from strongroom.cluster.protocol.api.status import Finding, Fix
+from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
     Level,
@@ -116,7 +117,7 @@ def failed_rotations(view: View, principal: Principal) -> Iterator[Finding]:
         return
     secrets = (stored.record for stored in view.secrets.intact(failing))
     names = sorted(secret.name for secret in secrets if in_reach(principal, secret.labels))
-    which = f" ({_join(names, MAX_NAMED)})" if names else ""
+    which = f" ({join_first(names, MAX_NAMED)})" if names else ""
     yield unhealthy(
         f"secrets whose rotation failed or is refused: {len(failing)}{which}; their old versions "
         "stay; see `strongroom secret ls`",
@@ -165,7 +166,7 @@ def nodes_down(view: View, principal: Principal) -> Iterator[Finding]:
         names = sorted(node.name for node in down if node.waits is waits)
         if names and (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
             finding = unhealthy(
-                f"{what}: {len(names)} ({_join(names, MAX_NAMED)}); {step}",
+                f"{what}: {len(names)} ({join_first(names, MAX_NAMED)}); {step}",
                 *(about("node", name) for name in names[:MAX_NAMED]),
             )
             yield finding if waits else {**finding, "fixes": [_START_AGENT]}
@@ -212,7 +213,7 @@ def _task_findings(
         problem = visible[name][nodes[0]].replace("`", "'")
         where = f"node {nodes[0]}"
         if len(nodes) > 1:
-            where = f"nodes {_join(nodes, MAX_NODES)}; on {nodes[0]}"
+            where = f"nodes {join_first(nodes, MAX_NODES)}; on {nodes[0]}"
         finding = unhealthy(
             f"service {name} {named_as} on {where}: {problem}; see `strongroom service ps {name}`",
             about("service", name),
@@ -261,8 +262,3 @@ def _count_rest(what: str, counts: tuple[int, int, int], kind: str) -> Iterator[
             yield unhealthy(f"{counted}; see `strongroom {kind} ls`", about(kind))
         else:
             yield unhealthy(f"{counted}; an admin sees which")
-
-
-def _join(names: Sequence[str], limit: int) -> str:
-    more = f" and {len(names) - limit} more" if len(names) > limit else ""
-    return ", ".join(names[:limit]) + more

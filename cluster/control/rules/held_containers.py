@@ -12,6 +12,7 @@ from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_al
 from strongroom.cluster.control.rules.findings import about, unhealthy, weak
 from strongroom.cluster.protocol.api.services import HeldContainer
 from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records import EngineState, HeldStart, NodeRecord, NodeState
 from strongroom.cluster.store.view import View
 
@@ -156,5 +157,4 @@ def _identify(held: _Held) -> tuple[str, str]:
 def _name_containers(held: list[_Held]) -> str:
     """Return a subject with its verb, such as "container db on node n1 is"."""
     names = [f"{name} on node {node}" for name, node in dict.fromkeys(map(_identify, held))]
-    more = f" and {len(names) - MAX_CONTAINERS} more" if len(names) > MAX_CONTAINERS else ""
-    return f"{', '.join(names[:MAX_CONTAINERS])}{more} {'is' if len(names) == 1 else 'are'}"
+    return f"{join_first(names, MAX_CONTAINERS)} {'is' if len(names) == 1 else 'are'}"

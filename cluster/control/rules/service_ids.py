@@ -24,6 +24,7 @@ from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.service_ids import NOBODY, IdRange, check_id
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import (
@@ -264,14 +265,13 @@ def findings(view: View, principal: Principal) -> Iterator[Finding]:
     found = [service for service in found if in_reach(principal, service.spec.labels)]
     if not found:
         return
-    names = ", ".join(service.name for service in found[:_NAMED])
-    more = f" and {len(found) - _NAMED} more" if len(found) > _NAMED else ""
+    names = join_first([service.name for service in found], _NAMED)
     with suppress(Conflict):
         number = free_id(view, ServiceId(found[0].id))
         yield {
             "level": "weak",
             "why": f"services with a uid or gid outside {allowed}, whose commands do not run where "
-            f"somebody has it, nor on agents of 0.1.0: {names}{more}; run `strongroom service "
+            f"somebody has it, nor on agents of 0.1.0: {names}; run `strongroom service "
             f"update {found[0].name} --uid {number} --gid {number}`, or have an admin name an "
             "account of the nodes with `--account`",
             "objects": [about("service", service.name) for service in found[:_NAMED]],

@@ -10,6 +10,7 @@ from strongroom.cluster.features.sign_on.admission import choose_role, get_sign_
 from strongroom.cluster.features.sign_on.identity import ANY_SUBJECT
 from strongroom.cluster.protocol.api.sign_on import AdmittedOperator
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
+from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records import OperatorRecord, OperatorRole, Person, SignOnRecord
 from strongroom.cluster.store.steps import Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View
@@ -172,5 +173,4 @@ def _needs_admission(
 
 
 def _join(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _MOST_NAMED} more" if len(names) > _MOST_NAMED else ""
-    return ", ".join(sorted(names)[:_MOST_NAMED]) + more
+    return join_first(sorted(names), _MOST_NAMED)

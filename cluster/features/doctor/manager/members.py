@@ -20,6 +20,7 @@ from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.checks import Check, Strength
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import Deadline, connect_any, request
+from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records import ManagerRecord, ManagerState, OperatorRole
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Clock
@@ -76,8 +77,7 @@ class MemberChecks:
             yield Check(
                 "nodes",
                 Strength.WEAK,
-                f"certificates have expired on {', '.join(sorted(expired)[:5])}"
-                f"{f' and {len(expired) - 5} more' if len(expired) > 5 else ''}; "  # noqa: PLR2004  # as above
+                f"certificates have expired on {join_first(sorted(expired), 5)}; "
                 "see docs/how-to/nodes.md#expired-certificates",
             )
 

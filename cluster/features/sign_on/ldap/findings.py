@@ -9,6 +9,7 @@ from typing import Final
 from strongroom.cluster.control.policy import Principal, Role, sees_all
 from strongroom.cluster.features.sign_on.ldap.groups import collect_spellings
 from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records import SIGN_ON_ID
 from strongroom.cluster.store.view import View
 
@@ -56,8 +57,7 @@ def _report_leavers(view: View) -> Iterator[Finding]:
 
 def list_some(names: Sequence[str]) -> str:
     """Return the first names for a finding, and the number of the others."""
-    more = len(names) - _MAX_NAMED
-    return ", ".join(names[:_MAX_NAMED]) + (f" and {more} more" if more > 0 else "")
+    return join_first(names, _MAX_NAMED)
 
 
 def _weak(why: str) -> Finding:
