@@ -139,7 +139,10 @@ def roll_back(story: Story, secret: str, back: str, by: str) -> None:
         one.revoked.discard(value)
         one.add_unmanaged(value)
     done = story.run_and_wait(line, 0, 1, by=operator)
-    if done.code == 1:  # a value beyond `keep` is destroyed a moment after its version retires
+    # A rollback lets a queued rotation start, which may be faster than the nodes.
+    is_overtaken = one.queued and "superseded by a newer change" in done.stderr
+    if done.code == 1 and not is_overtaken:
+        # A value beyond `keep` is destroyed a moment after its version retires.
         destroyed = story.stage.observe(story.model).secrets[secret].destroyed
         expect(number in destroyed, "exit-1", done.stderr)
         return
