@@ -43,7 +43,8 @@ lab: venv ## Run `strongroom lab` (ARGS=--list names its scenarios, ARGS=--help 
 QUICK := tests/adversarial/test_canary.py tests/e2e/test_chain.py \
 	tests/architecture tests/property tests/simulation tests/unit tests/vectors
 # These unit tests start etcd, databases, directories or other programs. They are the part `servers`.
-WITH_SERVERS := $(addprefix tests/unit/,manager engine hook agent/programs features/hook_programs features/sign_on)
+WITH_SERVERS := $(addprefix tests/unit/,manager engine hook agent/programs agent/features/service_logs \
+	features/hook_programs features/sign_on)
 
 .PHONY: test
 test: venv tools ## Run the quick tests; with ARGS="PATH ...", those below PATH that are not marked slow

@@ -2,8 +2,9 @@
 
 import asyncio
 import socket
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Protocol
 
 from strongroom.agent.config import AgentConfig
@@ -13,7 +14,13 @@ from strongroom.agent.session.session import Session
 from strongroom.agent.signing_policies import SigningPolicies
 from strongroom.agent.workload.local_api import AnswerHttp, LocalApi, MayServe
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.wire import EngineReport, ServiceResult, VolumeReport
+from strongroom.cluster.protocol.wire import (
+    EngineReport,
+    LogChunk,
+    LogRequest,
+    ServiceResult,
+    VolumeReport,
+)
 from strongroom.cluster.system import Clock
 
 
@@ -79,6 +86,18 @@ class Listener(Protocol):
         """Stop listening, also after a failed start."""
 
 
+class LogReader(Protocol):
+    """Answers the managers' requests for the output of services."""
+
+    def answer(self, link: int, request: LogRequest) -> None:
+        """Start to answer a request over the same link."""
+
+    def cancel(self) -> None:
+        """Cancel all requests in progress."""
+
+
+SendLogs = Callable[[int, LogChunk], Awaitable[None]]
+BuildLogReader = Callable[[Path, MountTable, Clock, asyncio.TaskGroup, SendLogs], LogReader]
 BuildMetricsListener = Callable[[str, Counters, Callable[[], AgentState]], Listener]
 
 
@@ -87,6 +106,7 @@ class Features:
     """What the features add to an agent. None: this build lacks that feature."""
 
     answer_http: AnswerHttp | None = None
+    build_log_reader: BuildLogReader | None = None
     build_metrics_listener: BuildMetricsListener | None = None
     build_volume_driver: Callable[[AgentParts], VolumeDriver] | None = None
 

@@ -21,13 +21,18 @@ import structlog
 from strongroom.agent.certificates.certificates import SPREAD_S
 from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.counters import AgentState, Counters
-from strongroom.agent.feature_interfaces import AgentParts, Features, Listener, VolumeDriver
+from strongroom.agent.feature_interfaces import (
+    AgentParts,
+    Features,
+    Listener,
+    LogReader,
+    VolumeDriver,
+)
 from strongroom.agent.identity import DataDirectory
 from strongroom.agent.mounts.certificate_installer import CertificateInstaller
 from strongroom.agent.mounts.mounts import ServiceMount, attached_services
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.health_checks import HealthChecks
-from strongroom.agent.programs.logs import ServiceLogs
 from strongroom.agent.programs.on_change import OnChange
 from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.agent.programs.service_ids import NodeIds
@@ -53,6 +58,8 @@ from strongroom.cluster.protocol.wire import (
     USE,
     Certificate,
     FileSpec,
+    LogChunk,
+    LogRequest,
     ServiceCertificate,
     ServiceCertificateRefused,
 )
@@ -167,9 +174,7 @@ class Agent:
                         group,
                         finds_programs=not unisolated,
                     )
-                    self._logs = ServiceLogs(
-                        self._config.run_dir, self._table, self._clock, group, self._links.send
-                    )
+                    self._logs = self._build_log_reader(group)
                     self._certificates = CertificateInstaller(
                         identity.id.trust_domain,
                         self._table,
@@ -212,6 +217,18 @@ class Agent:
             for name in attached_services(self._config.volume_root):
                 ServiceMount.adopt(self._config.volume_root, name).revoke()
 
+    def _build_log_reader(self, group: asyncio.TaskGroup) -> LogReader | None:
+        build = self._features.build_log_reader
+        if build is None:
+            return None
+        return build(self._config.run_dir, self._table, self._clock, group, self._links.send)
+
+    async def _answer_logs(self, link: int, request: LogRequest) -> None:
+        if self._logs is None:
+            await self._links.send(link, LogChunk(request.number, (), 0.0, "unavailable"))
+        else:
+            self._logs.answer(link, request)
+
     def _build_metrics_listener(self) -> Listener | None:
         address, build = self._config.metrics_listen, self._features.build_metrics_listener
         if address is None or build is None:
@@ -244,7 +261,8 @@ class Agent:
                 await self._turn()
         finally:
             for part in (self._on_change, self._health, self._logs):
-                part.cancel()
+                if part is not None:
+                    part.cancel()
             await self._volumes.close()
             await self._links.close_all()
             await self._sockets.close_all()
@@ -349,7 +367,7 @@ class Agent:
                 await self._apply(effect)
                 self._lapsed_list.save(self._session.list_lapsed())
             case effects.ReadLogs(link, request):
-                self._logs.answer(link, request)
+                await self._answer_logs(link, request)
             case effects.ReportUse(link, asked):
                 report = self._use.respond(link, asked, self._clock.monotonic_s())
                 await self._links.send(link, report)

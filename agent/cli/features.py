@@ -29,11 +29,13 @@ def load_features() -> "Features":
     """Return what the features add to a running agent."""
     from strongroom.agent.feature_interfaces import Features
     from strongroom.agent.features import metrics
+    from strongroom.agent.features import service_logs
     from strongroom.agent.features import vault_api
     from strongroom.agent.features import volume_plugin
 
     return Features(
         answer_http=vault_api.answer,
+        build_log_reader=service_logs.ServiceLogs,
         build_metrics_listener=metrics.build_listener,
         build_volume_driver=volume_plugin.build_driver,
     )

@@ -23,6 +23,7 @@ from strongroom.cluster.cli.arguments import (
 )
 from strongroom.cluster.cli.backup_advice import ask_for_backup
 from strongroom.cluster.cli.backup_rights import add_rights_verbs
+from strongroom.cluster.cli.features import add_feature_verbs
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
     Columns,
@@ -100,12 +101,12 @@ def add_commands(parser: Parser) -> None:
         "restore does. Without a key, only detects a damaged file. Needs no manager "
         "and no context, and changes nothing.",
     )
-    _add_files(verify)
+    add_files(verify)
     add_opening_key(verify)
     _add_format_without_quiet(verify)
     verify.set_defaults(run=_verify)
 
-    _add_export(verbs)
+    add_feature_verbs("backup", verbs)
 
     ls = verbs.add_parser("ls", help="list the backups in a directory, the newest first")
     ls.add_argument(
@@ -127,7 +128,7 @@ def add_commands(parser: Parser) -> None:
         "signatures give no access. The command prints how to admit them again. The root "
         "key is replaced. After an error, the manager is still empty.",
     )
-    _add_files(restore)
+    add_files(restore)
     add_opening_key(restore)
     restore.add_argument(
         "--new-unlock-key-file",
@@ -162,45 +163,6 @@ def add_commands(parser: Parser) -> None:
 
     add_rights_verbs(verbs)
     _add_key_verbs(verbs)
-
-
-def _add_export(verbs: Verbs) -> None:
-    export = verbs.add_parser(
-        "export",
-        help="write the values of secrets in a backup to a pipe or a tmpfs, without a cluster",
-        description="Verifies the backup, then writes the name, labels and current value of each "
-        "secret in a form that `strongroom secret import` reads back exactly. Never writes to a "
-        "terminal, a redirected file or a disk. Needs no manager and no context; see "
-        "docs/how-to/export.md.",
-    )
-    _add_files(export)
-    add_opening_key(export, required=True)
-    export.add_argument(
-        "--secret",
-        action="append",
-        default=[],
-        metavar="NAME",
-        help="export only this secret; may be repeated (default: all secrets)",
-    )
-    export.add_argument(
-        "--output",
-        default="-",
-        metavar="DIR",
-        help="write one file (0600) for each secret into this new or empty directory on a tmpfs "
-        "(default: standard output, which must be a pipe)",
-    )
-    export.add_argument(
-        "--raw",
-        action="store_true",
-        help="write only the bytes of one --secret to the pipe, for another program",
-    )
-    export.set_defaults(run=_export)
-
-
-def _export(args: Namespace) -> int:
-    from strongroom.cluster.cli.backup_export import export_secrets
-
-    return export_secrets(args, lambda: opening_key(args))
 
 
 def add_opening_key(parser: Parser, *, required: bool = False) -> None:
@@ -254,7 +216,7 @@ def _add_key_verbs(verbs: Verbs) -> None:
     rm.set_defaults(run=_remove_key)
 
 
-def _add_files(parser: Parser) -> None:
+def add_files(parser: Parser) -> None:
     """Add the files of one backup."""
     parser.add_argument(
         "files",

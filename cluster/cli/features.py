@@ -18,6 +18,7 @@ _COMMANDS: Final[dict[str, tuple[str, str | None]]] = {
     "doctor.command": ("doctor", "secret"),
     "events.command": ("events", "token"),
     "sign_on.command": ("sign-on", "team"),
+    "hook_checks.command": ("hook", "manager"),
     "adopt.compose": ("compose", None),
     "lab.command": ("lab", None),
     "completion.command": ("completion", None),
@@ -30,6 +31,7 @@ _HELP_LINES: Final[dict[str, str]] = {
     "doctor.command": "check how well this machine's manager protects its secrets",
     "events.command": "show who created, changed or removed which objects",
     "sign_on.command": "set up single sign-on with OpenID Connect, LDAP or Active Directory",
+    "hook_checks.command": "list and test the hooks that change credentials in external systems",
     "adopt.compose": "create services from a compose file (called by docker compose)",
     "lab.command": "learn on a cluster on this machine: a guided tour, scenarios and tasks",
     "completion.command": "print the shell completion script for bash, zsh or fish",
@@ -37,6 +39,7 @@ _HELP_LINES: Final[dict[str, str]] = {
 
 _VERBS: Final[dict[str, tuple[str, list[str]]]] = {
     # A module with `add_verbs(verbs)`: a command of the core, and the verbs that it adds there.
+    "backup_export.command": ("backup", ["export"]),
     "docker_api.command": ("context", ["export"]),
     "imports.command": ("secret", ["import"]),
     "service_logs.command": ("service", ["logs"]),

@@ -40,7 +40,6 @@ _CORE_COMMANDS: Final = {
     "backup": "create, verify and restore backups of the whole cluster",
     "store": "maintain the storage engine of this machine's manager",
     "upgrade": "finish an upgrade once every manager runs the new release",
-    "hook": "list and test the hooks that change credentials in external systems",
     "manager": "run this machine's manager; list and remove managers",
 }
 

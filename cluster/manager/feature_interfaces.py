@@ -1,6 +1,6 @@
 """What a feature can add to a manager, and what it gets for that. `features.py` lists them."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Self, TypeVar, cast
 
@@ -8,12 +8,15 @@ from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.manager_interfaces import StatusSource
 from strongroom.cluster.api.request_log import RequestCounters
 from strongroom.cluster.api.router import Router
+from strongroom.cluster.backup.creating import Backups
+from strongroom.cluster.config import Config
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.hook.database import DatabaseHookReader
 from strongroom.cluster.manager.duties import Duty, Writability
 from strongroom.cluster.manager.status import FindingSource
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.admin import State
+from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.system import Clock
 
 T = TypeVar("T")
@@ -103,3 +106,9 @@ class Features:
     findings: Sequence[FindingSource] = ()
     monitor: type[Monitor] = Monitor
     read_database_hook: DatabaseHookReader | None = None
+    run_backup_schedule: Callable[[Config, Backups, UseCases], Awaitable[None]] | None = None
+
+    def check_settings(self, config: Config) -> None:
+        """Raise InvalidRequest if a setting needs a missing feature."""
+        if self.run_backup_schedule is None and config.backup_every is not None:
+            raise InvalidRequest("this build schedules no backups; remove the backup_* settings")

@@ -5,6 +5,7 @@ To delete a feature, remove its folder and every line here that has its name.
 
 from typing import Final
 
+from strongroom.cluster.features.backup_schedule import manager as backup_schedule
 from strongroom.cluster.features.docker_api import manager as docker_api
 from strongroom.cluster.features.doctor import manager as doctor
 from strongroom.cluster.features.events import manager as events
@@ -32,4 +33,5 @@ FEATURES: Final = Features(
     findings=sign_on.FINDINGS,
     monitor=metrics.PrometheusMonitor,
     read_database_hook=hook_programs.read_database_hook,
+    run_backup_schedule=backup_schedule.run,
 )

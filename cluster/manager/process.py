@@ -65,6 +65,7 @@ PR_SET_DUMPABLE: Final = 4
 
 def run(config: Config) -> int:
     """Run a manager until a signal stops it or it fails, and return its exit code."""
+    FEATURES.check_settings(config)
     configure_logs(config.log_format)
     harden()
     require_memory_files()

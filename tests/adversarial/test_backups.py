@@ -8,12 +8,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from strongroom.cluster.backup import file, keys, reading, schedule
+from strongroom.cluster.backup import file, keys, reading
 from strongroom.cluster.backup.file import BackupWriter, KeySlot, Part, PartType, read_parts
 from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.backup.reading import OpenBackup, read_cover
 from strongroom.cluster.control import requests
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role
+from strongroom.cluster.features.backup_schedule import schedule
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -159,7 +160,7 @@ async def test_public_key_alone_makes_no_backup(
 
 
 @pytest.mark.threat("T-96")
-@pytest.mark.control("T-96", without="cluster/backup/schedule.py::find_program")
+@pytest.mark.control("T-96", without="cluster/features/backup_schedule/schedule.py::find_program")
 async def test_program_that_others_can_replace_gets_no_backup(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -26,7 +26,9 @@ MAY_REVEAL = {
     ),
     "cluster/client/context_files.py": "writes the operator's key, 0600",
     "cluster/client/credentials.py": "reads and shows tokens and keys on the terminal or in a file",
-    "cluster/cli/backup_export.py": "writes a backup's values to a pipe or a tmpfs, for its key",
+    "cluster/features/backup_export/writing.py": (
+        "writes a backup's values to a pipe or a tmpfs, for its key"
+    ),
     "cluster/features/imports/formats.py": "reads the values in a file to import",
     "cluster/features/imports/marked_values.py": (
         "puts imported values into the body of their request"

@@ -15,8 +15,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.agent import joining as node_joining
 from strongroom.agent.features.metrics.listener import MetricsListener
+from strongroom.agent.features.service_logs import logs
 from strongroom.agent.features.spiffe.server import load_svid
-from strongroom.agent.programs import health_checks, log_keeper, logs
+from strongroom.agent.programs import health_checks, log_keeper
 from strongroom.agent.session.lapsed import LapsedList
 from strongroom.agent.session.lease import LeaseFile
 from strongroom.cluster.api import routes_audit

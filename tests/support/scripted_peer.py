@@ -47,6 +47,8 @@ class ScriptedPeer:
         self.health: list[wire.HealthReport] = []
         self.notified: list[wire.OnChangeResult] | None = None
         """None: as release 0.1.0, which knows no such message."""
+        self.logs: list[wire.LogChunk] | None = None
+        """None: no log is expected."""
         self.volumes: list[wire.VolumeReport] = []
         self._sent: dict[int, _Sent] = {}
         self.assign(*services)
@@ -110,7 +112,8 @@ class ScriptedPeer:
             case wire.HealthReport():
                 self.health.append(message)
             case wire.LogChunk():
-                raise AssertionError("nobody asked for a log")
+                assert self.logs is not None, "nobody asked for a log"
+                self.logs.append(message)
             case wire.OnChangeResult() | wire.VolumeReport() if self.notified is None:
                 raise AssertionError("0.1.0 ends the session")
             case wire.OnChangeResult():

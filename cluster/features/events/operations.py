@@ -14,11 +14,15 @@ from typing import Final
 
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, sees_all
 from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.features.events.record_history import (
+    AuditedChange,
+    RecordHistory,
+    RevisionChanges,
+)
 from strongroom.cluster.protocol.api.events import Attributes, EventLine
 from strongroom.cluster.protocol.errors import HistoryGone, InvalidRequest
 from strongroom.cluster.protocol.ids import Revision, ServiceId
 from strongroom.cluster.store.majority import Majority
-from strongroom.cluster.store.record_history import AuditedChange, RecordHistory, RevisionChanges
 from strongroom.cluster.store.records import (
     Kind,
     ManagerRecord,

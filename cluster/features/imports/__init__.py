@@ -2,5 +2,5 @@
 
 `formats` chooses the reader for an input, and `importing` plans and reports the import.
 `marked_values` stores the values, and `ownership` decides which existing objects may change.
-`manager/` serves their requests. It needs no other feature.
+`manager/` serves their requests. It needs `backup_export`, whose format it reads.
 """

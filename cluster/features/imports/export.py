@@ -8,8 +8,13 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from strongroom.cluster.cli.export_format import BATCH_BYTES, INDEX, ExportedSecret, decode_batches
 from strongroom.cluster.client.credentials import VALUE_LIMIT
+from strongroom.cluster.features.backup_export.export_format import (
+    BATCH_BYTES,
+    INDEX,
+    ExportedSecret,
+    decode_batches,
+)
 from strongroom.cluster.features.imports.entries import Entry, is_chosen
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import check_name

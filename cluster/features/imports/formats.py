@@ -13,9 +13,9 @@ from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from strongroom.cluster.cli.export_format import INDEX, MAGIC
 from strongroom.cluster.client.credentials import VALUE_LIMIT, warn_of_additions
 from strongroom.cluster.client.output import warn
+from strongroom.cluster.features.backup_export.export_format import INDEX, MAGIC
 from strongroom.cluster.features.imports.dotenv import read_dotenv
 from strongroom.cluster.features.imports.encrypted import find_encryption, find_whole_encryption
 from strongroom.cluster.features.imports.entries import (

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.agent.programs import logs as agent_logs
+from strongroom.agent.features.service_logs import logs as agent_logs
 from strongroom.cluster.control import requests
 from strongroom.cluster.protocol.errors import PermissionDenied
 from tests.adversarial.controls.test_rights import allow
-from tests.unit.agent.programs.test_logs import keeper, line, running, said
+from tests.unit.agent.features.service_logs.test_logs import keeper, line, running, said
 from tests.unit.control.lab import AUDITOR, ControlLab
 from tests.unit.features.service_logs.test_operations import Stage, read, texts
 

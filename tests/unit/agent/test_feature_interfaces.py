@@ -9,6 +9,7 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.feature_interfaces import Features
 from strongroom.agent.main import Agent
 from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.wire import LogChunk, LogRequest
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.running_agent import running, until
 from tests.support.scripted_peer import service
@@ -57,3 +58,13 @@ async def test_earlier_volumes_are_updated_with_the_plugin_turned_off(config, ma
     await manager.push(service("red", ("a", 2), uid=61001))
     async with running(replace(config, docker_plugin=None)):
         await until(lambda: (path / "a").read_bytes() == A_2)
+
+
+@pytest.mark.needs_root
+async def test_log_request_is_refused_without_the_feature(config, manager):
+    manager.logs = []
+    async with running(replace(config, docker_plugin=None), features=Features()):
+        await until(lambda: manager.acks)
+        await manager.tell(LogRequest(7, service("red").service_id, 10))
+        await until(lambda: manager.logs)
+    assert manager.logs == [LogChunk(7, (), 0.0, "unavailable")]

@@ -4,13 +4,20 @@ import asyncio
 
 import pytest
 
-from strongroom.cluster.backup import due, schedule
+from strongroom.cluster.backup import due
 from strongroom.cluster.backup.keys import UnlockKey
 from strongroom.cluster.backup.reading import read_cover
 from strongroom.cluster.control.operations.keys import UnlockKeys
+from strongroom.cluster.features.backup_schedule import schedule
 from strongroom.cluster.protocol.api.backup_files import StoredBackup
 from tests.unit.backup.lab import ADA, BackupLab, verified
-from tests.unit.backup.test_schedule import DAY_S, files, findings, schedule_of, scheduled
+from tests.unit.features.backup_schedule.test_schedule import (
+    DAY_S,
+    files,
+    findings,
+    schedule_of,
+    scheduled,
+)
 
 
 async def rotate_record_key(lab: BackupLab) -> None:

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.engine.interface import Delete
+from strongroom.cluster.features.events.record_history import RecordHistory
 from strongroom.cluster.protocol.errors import HistoryGone, InvariantViolation
 from strongroom.cluster.seal.envelope import peek
 from strongroom.cluster.store.key_epochs import drop_epoch, reseal
-from strongroom.cluster.store.record_history import RecordHistory
 from strongroom.cluster.store.records import AuditEntry, Kind, Record
 from strongroom.cluster.store.sealed_store import Create, Remove, Replace, SealedStore, Write
 from strongroom.cluster.store.steps import Step

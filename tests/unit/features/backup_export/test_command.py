@@ -14,16 +14,16 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from strongroom.cluster.backup.keys import RecoveryKey
-from strongroom.cluster.cli import backup_export
-from strongroom.cluster.cli.export_format import (
+from strongroom.cluster.client.context_files import Context
+from strongroom.cluster.client.credentials import VALUE_LIMIT
+from strongroom.cluster.features.backup_export import writing
+from strongroom.cluster.features.backup_export.export_format import (
     BATCH_BYTES,
     BATCH_SECRETS,
     INDEX,
     ExportedSecret,
     encode_batches,
 )
-from strongroom.cluster.client.context_files import Context
-from strongroom.cluster.client.credentials import VALUE_LIMIT
 from strongroom.cluster.features.imports.formats import read_entries
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
@@ -33,7 +33,7 @@ from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import Run, Transcript
 from tests.unit.manager.founded import founded_cluster
 
-VECTORS = Path(__file__).parents[2] / "vectors"
+VECTORS = Path(__file__).parents[3] / "vectors"
 KNOWN = json.loads((VECTORS / "backup_v2.json").read_text())
 FILES = (str(VECTORS / "backup_v2_whole.bin"), str(VECTORS / "backup_v2.bin"))
 EXPORT = ("backup", "export", *FILES, "--recovery-key-file", "-")
@@ -191,11 +191,11 @@ def test_values_reach_no_terminal_and_no_disk(run: Run, memory: Path, disk: Path
     assert list(disk.iterdir()) == []
 
 
-@pytest.mark.control("T-130", without="cluster/cli/backup_export.py::_require_pipe")
+@pytest.mark.control("T-130", without="cluster/features/backup_export/writing.py::_require_pipe")
 def test_value_reaches_a_disk_without_the_check(
     run: Run, disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(backup_export, "_require_pipe", lambda: None)
+    monkeypatch.setattr(writing, "_require_pipe", lambda: None)
     file = os.open(disk / "redirected", os.O_WRONLY | os.O_CREAT)
     assert _run_into(run, file, *EXPORT, "--secret", "db", "--raw").code == 0
     assert (disk / "redirected").read_bytes() == b"second"

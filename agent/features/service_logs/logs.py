@@ -8,7 +8,6 @@ value before it was in a file. Source: docs/how-to/services.md#logs.
 import asyncio
 import os
 from collections import Counter
-from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -17,6 +16,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from strongroom.agent.feature_interfaces import SendLogs
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.log_keeper import Line, Redactor, redacted
 from strongroom.agent.workload.call import Refused, TruncatedAnswer, ask
@@ -41,8 +41,6 @@ READ_S: Final = 4.0
 """The time limit for all keepers of one request. A manager waits one second longer; stopping the
 agent takes no longer than this."""
 
-Send = Callable[[int, LogChunk], Awaitable[None]]
-
 
 class ServiceLogs:
     """Answers the log requests for one node, each in its own task."""
@@ -53,7 +51,7 @@ class ServiceLogs:
         table: MountTable,
         clock: Clock,
         group: asyncio.TaskGroup,
-        send: Send,
+        send: SendLogs,
     ) -> None:
         self._directory = run_dir / "logs"
         self._table = table

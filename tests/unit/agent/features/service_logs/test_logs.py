@@ -14,10 +14,10 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
+from strongroom.agent.features.service_logs import logs as service_logs
+from strongroom.agent.features.service_logs.logs import KEEPERS, MAX_CONCURRENT, ServiceLogs
 from strongroom.agent.mounts.table import MountTable
-from strongroom.agent.programs import logs as service_logs
 from strongroom.agent.programs.log_keeper import Line
-from strongroom.agent.programs.logs import KEEPERS, MAX_CONCURRENT, ServiceLogs
 from strongroom.agent.workload.call import short_address
 from strongroom.cluster.dispatcher import log_calls
 from strongroom.cluster.protocol.wire import (

@@ -20,28 +20,30 @@ from pathlib import Path
 from typing import Final
 
 import structlog
-from msgspec.structs import replace
 
 from strongroom.cluster.backup import due
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.file import Head
 from strongroom.cluster.backup.output import BackupOutput
 from strongroom.cluster.backup.reading import OpenBackup, Verification, digest_of, read_cover
-from strongroom.cluster.backup.retention import StoredBackup, load_bases, select_expired
+from strongroom.cluster.backup.schedule_status import record_status
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.duties.reconcile_loop import Pause, ReconcileLoop, changes_of
-from strongroom.cluster.control.policy import Action, Principal, Resource
-from strongroom.cluster.control.requests import Decision, InternalDecision, Requests
+from strongroom.cluster.control.policy import Action, Principal
+from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.durable import PART
+from strongroom.cluster.features.backup_schedule.retention import (
+    StoredBackup,
+    load_bases,
+    select_expired,
+)
 from strongroom.cluster.hook import launch
 from strongroom.cluster.hook.program import check_directory, check_owned, run_on_file
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import BackupStatus, Kind, ManagerState
-from strongroom.cluster.store.steps import Replace
-from strongroom.cluster.store.view import View
+from strongroom.cluster.store.records import BackupStatus, Kind
 
 log = structlog.get_logger(__name__)
 
@@ -84,7 +86,7 @@ class Schedule:
 class ScheduledBackups:
     """The scheduled backups of this manager."""
 
-    schedule: Schedule | None
+    schedule: Schedule
     backups: Backups
     requests: Requests
     own: Principal
@@ -101,12 +103,8 @@ class ScheduledBackups:
     """The view's revision at the last backup without a quorum, and that backup."""
 
     async def run(self) -> None:
-        """Create every backup when it is due; returns soon if there is no schedule."""
+        """Create every backup when it is due."""
         schedule = self.schedule
-        if schedule is None:
-            while not await self._record(None):  # noqa: ASYNC110  # the store is unavailable
-                await asyncio.sleep(POLL_S)
-            return
 
         async def reconcile() -> Pause:
             if self.is_due(schedule):
@@ -151,7 +149,8 @@ class ScheduledBackups:
         if error:
             log.warning("backup.failed", why=error)
         self._has_failed = bool(error)
-        await self._record(BackupStatus(schedule.every_s, good_at, error))
+        status = BackupStatus(schedule.every_s, good_at, error)
+        await record_status(self.requests, self.own, self.manager_id, status)
 
     def _have_keys_changed(self) -> bool:
         store = self.requests.store
@@ -262,28 +261,6 @@ class ScheduledBackups:
                 continue  # not a backup that this manager wrote
             if head.cluster_id == self.requests.store.cluster.cluster_id:
                 yield StoredBackup(head.at, path, head.keys)
-
-    async def _record(self, status: BackupStatus | None) -> bool:
-        """Write the result into this manager's record; return whether it is there."""
-
-        def decide(view: View) -> InternalDecision:
-            stored = view.managers.get(self.manager_id)
-            if (
-                stored is None
-                or stored.record.state is not ManagerState.ACTIVE
-                or stored.record.backup == status
-            ):
-                return Decision((), {})
-            require_format(view, FORMAT_2, "a schedule of backups")
-            return Decision([Replace(stored, replace(stored.record, backup=status))], {})
-
-        resource = Resource(Kind.MANAGER.value, self.manager_id)
-        try:
-            await self.requests.admit(self.own, Action.BACKUP_SCHEDULED, resource, decide)
-        except ClusterError as error:
-            log.warning("backup.not_recorded", code=error.code, reason=error.message)
-            return False
-        return True
 
 
 # The command that gets each new backup, such as restic, rclone or ssh. It runs as a hook does:

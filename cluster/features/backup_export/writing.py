@@ -13,12 +13,16 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from strongroom.cluster.backup.exporting import SecretExport
 from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
-from strongroom.cluster.cli.export_format import INDEX, ExportedSecret, encode_batches
 from strongroom.cluster.client.output import ExitCode, complain, warn
+from strongroom.cluster.features.backup_export.export_format import (
+    INDEX,
+    ExportedSecret,
+    encode_batches,
+)
+from strongroom.cluster.features.backup_export.reading import SecretExport
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, StorageFull
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.memory import is_tmpfs

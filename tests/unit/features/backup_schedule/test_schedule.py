@@ -10,10 +10,13 @@ import pytest
 from structlog.testing import capture_logs
 
 from strongroom.cluster.backup import creating
-from strongroom.cluster.backup.schedule import Schedule, ScheduledBackups, send
+from strongroom.cluster.backup.schedule_status import clear_status
+from strongroom.cluster.features.backup_schedule.schedule import Schedule, ScheduledBackups, send
 from strongroom.cluster.features.events.operations import EventFilter, Events
+from strongroom.cluster.manager.feature_interfaces import Features
+from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.manager.status import ClusterStatus
-from strongroom.cluster.protocol.errors import HookFailed
+from strongroom.cluster.protocol.errors import HookFailed, InvalidRequest
 from strongroom.cluster.store.records import BackupStatus
 from tests.support.mounts import mount_filesystem, mounts_taken_away
 from tests.unit.backup.lab import ADA, BackupLab, verified
@@ -34,7 +37,7 @@ def schedule_of(lab: BackupLab, command: tuple[str, ...] = (), keep: int = 2) ->
     return schedule
 
 
-def scheduled(lab: BackupLab, schedule: Schedule | None) -> ScheduledBackups:
+def scheduled(lab: BackupLab, schedule: Schedule) -> ScheduledBackups:
     """Return the scheduled backups of the manager, as after its start."""
     cases = lab.founded.cases
     return ScheduledBackups(schedule, lab.backups, cases.requests, cases.own, cases.manager_id)
@@ -156,7 +159,7 @@ async def test_backup_leaves_space_for_the_store(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     schedule = schedule_of(lab)
-    monkeypatch.setattr("strongroom.cluster.backup.schedule.LEFT_BYTES", 2**62)
+    monkeypatch.setattr("strongroom.cluster.features.backup_schedule.schedule.LEFT_BYTES", 2**62)
     await scheduled(lab, schedule).attempt(schedule)
     status = recorded(lab)
     assert status is not None
@@ -200,9 +203,19 @@ async def test_command_is_limited(lab: BackupLab) -> None:
     assert len(logs[0]["output"]) == 2_000
 
 
+async def test_schedule_is_refused_without_the_feature(lab: BackupLab) -> None:
+    plain = lab.founded.config
+    daily = replace(plain, backup_every=timedelta(days=1), backup_directory=lab.directory)
+    FEATURES.check_settings(daily)
+    Features().check_settings(plain)
+    with pytest.raises(InvalidRequest):
+        Features().check_settings(daily)
+
+
 async def test_manager_without_a_schedule_has_none_on_record(lab: BackupLab) -> None:
     schedule = schedule_of(lab)
     await scheduled(lab, schedule).attempt(schedule)
     assert recorded(lab) is not None
-    await scheduled(lab, None).run()
+    cases = lab.founded.cases
+    await clear_status(cases.requests, cases.own, cases.manager_id)
     assert recorded(lab) is None

@@ -1,0 +1,52 @@
+"""Records the result of scheduled backups in a manager's record, where `status` reads it."""
+
+import asyncio
+from typing import Final
+
+import structlog
+from msgspec.structs import replace
+
+from strongroom.cluster.control.policy import Action, Principal, Resource
+from strongroom.cluster.control.requests import Decision, InternalDecision, Requests
+from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.records import BackupStatus, Kind, ManagerState
+from strongroom.cluster.store.steps import Replace
+from strongroom.cluster.store.view import View
+
+log = structlog.get_logger(__name__)
+
+RETRY_S: Final = 30.0
+
+
+async def record_status(
+    requests: Requests, own: Principal, manager_id: ManagerId, status: BackupStatus | None
+) -> bool:
+    """Write the result into this manager's record; return whether it is there."""
+
+    def decide(view: View) -> InternalDecision:
+        stored = view.managers.get(manager_id)
+        if (
+            stored is None
+            or stored.record.state is not ManagerState.ACTIVE
+            or stored.record.backup == status
+        ):
+            return Decision((), {})
+        require_format(view, FORMAT_2, "a schedule of backups")
+        return Decision([Replace(stored, replace(stored.record, backup=status))], {})
+
+    resource = Resource(Kind.MANAGER.value, manager_id)
+    try:
+        await requests.admit(own, Action.BACKUP_SCHEDULED, resource, decide)
+    except ClusterError as error:
+        log.warning("backup.not_recorded", code=error.code, reason=error.message)
+        return False
+    return True
+
+
+async def clear_status(requests: Requests, own: Principal, manager_id: ManagerId) -> None:
+    """Record that this manager has no schedule, so that no backup counts as overdue."""
+    while not await record_status(requests, own, manager_id, None):  # noqa: ASYNC110  # the store is unavailable
+        await asyncio.sleep(RETRY_S)

@@ -1,0 +1,46 @@
+"""The flags of `strongroom backup export`."""
+
+from argparse import Namespace
+
+from strongroom.cluster.cli.arguments import Verbs
+from strongroom.cluster.cli.backup import add_files, add_opening_key, opening_key
+
+
+def add_verbs(verbs: Verbs) -> None:
+    """Add `backup export`."""
+    export = verbs.add_parser(
+        "export",
+        help="write the values of secrets in a backup to a pipe or a tmpfs, without a cluster",
+        description="Verifies the backup, then writes the name, labels and current value of each "
+        "secret in a form that `strongroom secret import` reads back exactly. Never writes to a "
+        "terminal, a redirected file or a disk. Needs no manager and no context; see "
+        "docs/how-to/export.md.",
+    )
+    add_files(export)
+    add_opening_key(export, required=True)
+    export.add_argument(
+        "--secret",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="export only this secret; may be repeated (default: all secrets)",
+    )
+    export.add_argument(
+        "--output",
+        default="-",
+        metavar="DIR",
+        help="write one file (0600) for each secret into this new or empty directory on a tmpfs "
+        "(default: standard output, which must be a pipe)",
+    )
+    export.add_argument(
+        "--raw",
+        action="store_true",
+        help="write only the bytes of one --secret to the pipe, for another program",
+    )
+    export.set_defaults(run=_export)
+
+
+def _export(args: Namespace) -> int:
+    from strongroom.cluster.features.backup_export.writing import export_secrets
+
+    return export_secrets(args, lambda: opening_key(args))
