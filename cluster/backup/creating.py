@@ -22,7 +22,7 @@ from strongroom.cluster.backup import due
 from strongroom.cluster.backup.audit_exports import Export, find_first_gap, list_exports
 from strongroom.cluster.backup.export_copies import ExportCopies, stream_pieces
 from strongroom.cluster.backup.file import INCREMENT, LISTED_AT_ONCE, WHOLE, BackupWriter, Head
-from strongroom.cluster.backup.keys import check_public_key, recovery_key_id, seal_root_key
+from strongroom.cluster.backup.keys import check_public_key, seal_root_key
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.keys import check_room_for_recovery_key, half_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
@@ -48,7 +48,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.ids import Revision
-from strongroom.cluster.seal import aead
+from strongroom.cluster.seal import aead, kept_key
 from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3, Keyring
 from strongroom.cluster.seal.unlock import SealKey
@@ -392,7 +392,7 @@ class RecoveryKeys:
         check_public_key(body.public_key)
         if len(body.proof_key) != aead.KEY_SIZE:
             raise InvalidRequest("the proof key has 32 bytes")
-        key_id = recovery_key_id(body.public_key)
+        key_id = kept_key.key_id(body.public_key)
 
         def decide(view: View) -> Decision[api.RecoveryKeyState]:
             require_format(view, FORMAT_2, "a recovery key")

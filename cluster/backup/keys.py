@@ -92,7 +92,6 @@ __all__ = [
     "open_root_key",
     "opened_by",
     "opening_key",
-    "recovery_key_id",
     "seal_root_key",
 ]
 
@@ -100,11 +99,6 @@ __all__ = [
 def opening_key(text: SecretBytes) -> RecoveryKey | None:
     """Return the recovery key in `text`, or None if it is empty. Raises InvalidRequest."""
     return RecoveryKey.parse(text) if text else None
-
-
-def recovery_key_id(public_key: bytes) -> str:
-    """Return the id of a recovery key: 8 characters of base32."""
-    return kept_key.key_id(public_key)
 
 
 def seal_root_key(
@@ -140,7 +134,7 @@ def open_root_key(key: OpeningKey, slots: Iterable[KeySlot], head: bytes) -> Sec
     with suppress(OpenFailed):
         for slot in slots:
             if isinstance(key, RecoveryKey):
-                if slot.key_id == recovery_key_id(key.public_key):
+                if slot.key_id == kept_key.key_id(key.public_key):
                     return key.open(slot, head)
             elif slot.key_id == UNLOCK + key.half.id:
                 return key.open(_PURPOSE, _SLOT_INFO, slot.sealed, head)

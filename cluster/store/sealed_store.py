@@ -41,9 +41,6 @@ from strongroom.cluster.store.ingest import Ingest
 from strongroom.cluster.store.key_epochs import (
     KEYRING_KEY,
     KeyringCell,
-    bootstrap_store,
-    load_wrapped_keyring,
-    reseal,
 )
 from strongroom.cluster.store.majority import Majority
 from strongroom.cluster.store.records import (
@@ -79,9 +76,6 @@ __all__ = [
     "Share",
     "Step",
     "Write",
-    "bootstrap_store",
-    "load_wrapped_keyring",
-    "reseal",
 ]
 
 APPLY_S: Final = 10.0

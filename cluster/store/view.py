@@ -70,7 +70,7 @@ from strongroom.cluster.store.records import (
 from strongroom.cluster.store.records.directory import FailedLoginsRecord
 from strongroom.cluster.store.rollout_journal import RolloutJournal
 from strongroom.cluster.store.suspensions import Suspensions
-from strongroom.cluster.store.tables import SealedRow, SealedValue, SealedValues, Stored, Table
+from strongroom.cluster.store.tables import SealedValues, Stored, Table
 
 log = structlog.get_logger(__name__)
 
@@ -201,9 +201,6 @@ def _secret_terms(secret: SecretRecord) -> Iterable[Term]:
 __all__ = [
     "IntegrityFault",
     "RecordChange",
-    "SealedRow",
-    "SealedValue",
-    "SealedValues",
     "Stored",
     "Table",
     "View",

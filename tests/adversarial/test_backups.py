@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal import aead
+from strongroom.cluster.seal import aead, kept_key
 from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store.records import AuditEntry
 from tests.support.clock import ManualClock
@@ -145,7 +145,7 @@ async def test_public_key_alone_makes_no_backup(
     entropy = lab.founded.entropy
     root_key, keyring = SecretBytes(entropy.token(32)), new_keyring(entropy)
     sealed = aead.hpke_seal(key.public_key, keys._PURPOSE, head, root_key)
-    slot = KeySlot(keys.recovery_key_id(key.public_key), sealed)
+    slot = KeySlot(kept_key.key_id(key.public_key), sealed)
     writer = BackupWriter(keyring, entropy)
     path = lab.directory / "forged"
     path.write_bytes(writer.head(head, (slot,), keyring.wrap(root_key, entropy)) + writer.end())

@@ -41,6 +41,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKeyHalf
+from strongroom.cluster.store.key_epochs import reseal
 from strongroom.cluster.store.records import (
     CLUSTER_ID,
     ClusterRecord,
@@ -51,7 +52,6 @@ from strongroom.cluster.store.records import (
     RootKeyStep,
     UnlockKeyEntry,
 )
-from strongroom.cluster.store.sealed_store import reseal
 from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy, iso_time

@@ -15,7 +15,8 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.unlock import SealKey, UnlockKey, create_seal_file
-from strongroom.cluster.store.sealed_store import SealedStore, bootstrap_store
+from strongroom.cluster.store.key_epochs import bootstrap_store
+from strongroom.cluster.store.sealed_store import SealedStore
 from tests.support.clock import ManualClock
 from tests.support.entropy import SeededEntropy
 

@@ -15,14 +15,9 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store import ingest
+from strongroom.cluster.store.key_epochs import bootstrap_store
 from strongroom.cluster.store.records import CLUSTER_ID, Kind
-from strongroom.cluster.store.sealed_store import (
-    Create,
-    Remove,
-    SealedStore,
-    Write,
-    bootstrap_store,
-)
+from strongroom.cluster.store.sealed_store import Create, Remove, SealedStore, Write
 from tests.support.clock import ManualClock
 from tests.support.entropy import SeededEntropy
 from tests.support.stores import StoreLab, UnreliableEngine, cluster_record, node
