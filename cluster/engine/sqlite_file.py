@@ -189,7 +189,6 @@ class SqliteFile:
     """
 
     def __init__(self, path: Path, *, quota_bytes: int, opened_s: float) -> None:
-        self.path = path
         self.quota_pages = quota_bytes // PAGE_BYTES
         self._opened_s = opened_s
         self._broken = False

@@ -123,7 +123,7 @@ class Engine:
         self._socket = socket
 
     async def list_containers(
-        self, volumes: Collection[str] | None = None, timeout_s: float = QUERY_TIMEOUT_S
+        self, volumes: Collection[str] | None = None
     ) -> tuple[ListedContainer, ...]:
         """Return the containers that name one of `volumes`, stopped ones too, newest first.
 
@@ -133,14 +133,12 @@ class Engine:
             return ()
         filters: Mapping[str, list[str]] = {} if volumes is None else {"volume": sorted(volumes)}
         target = f"/containers/json?all=1&filters={quote(json.dumps(filters), safe='')}"
-        return _decode(await self._request("GET", target, timeout_s), tuple[ListedContainer, ...])
+        return _decode(await self._request("GET", target), tuple[ListedContainer, ...])
 
-    async def inspect_container(
-        self, container_id: str, timeout_s: float = QUERY_TIMEOUT_S
-    ) -> InspectedContainer:
+    async def inspect_container(self, container_id: str) -> InspectedContainer:
         """Return a container's state. Never await it in a Mount: the engine waits for that."""
         target = f"/containers/{quote(container_id, safe='')}/json"
-        return _decode(await self._request("GET", target, timeout_s), InspectedContainer)
+        return _decode(await self._request("GET", target), InspectedContainer)
 
     async def inspect_image(
         self, image_id: str, timeout_s: float = QUERY_TIMEOUT_S
@@ -159,7 +157,7 @@ class Engine:
         target = f"/containers/{quote(container_id, safe='')}/restart"
         await self._request("POST", target, START_TIMEOUT_S)
 
-    async def _request(self, method: str, target: str, timeout_s: float) -> bytes:
+    async def _request(self, method: str, target: str, timeout_s: float = QUERY_TIMEOUT_S) -> bytes:
         try:
             async with asyncio.timeout(timeout_s):
                 status, body = await self._exchange(method, target)
