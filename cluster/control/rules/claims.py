@@ -42,8 +42,7 @@ from strongroom.cluster.store.records import (
     ServiceRecord,
     TaskHistoryRecord,
     TaskRecord,
-    TaskState,
-    task_id,
+    new_task,
 )
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View
@@ -59,15 +58,7 @@ class Claim:
 
     def as_task(self, now_s: float = 0.0, reason: str = "") -> TaskRecord:
         """Return the task that the node would have again."""
-        service_id, node_id = ServiceId(self.service.id), self.ended.node_id
-        return TaskRecord(
-            id=task_id(service_id, node_id),
-            service_id=service_id,
-            node_id=node_id,
-            state=TaskState.RUNNING,
-            created_at=now_s,
-            reason=reason,
-        )
+        return new_task(ServiceId(self.service.id), self.ended.node_id, now_s, reason)
 
     def history_with(self, state: ClaimState) -> TaskHistoryRecord:
         """Return the service's history with another state of this claim."""

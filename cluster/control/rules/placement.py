@@ -54,7 +54,7 @@ from strongroom.cluster.store.records import (
     ServiceRecord,
     TaskRecord,
     TaskState,
-    task_id,
+    new_task,
 )
 from strongroom.cluster.store.view import View
 
@@ -656,18 +656,8 @@ class Plan:
         return free, len(fitting) - len(free)
 
     def _place(self, service: ServiceRecord, node: NodeRecord, reason: str) -> None:
-        service_id, node_id = ServiceId(service.id), NodeId(node.id)
         self._occupy(service, node.id)
-        self._create.append(
-            TaskRecord(
-                id=task_id(service_id, node_id),
-                service_id=service_id,
-                node_id=node_id,
-                state=TaskState.RUNNING,
-                created_at=self._now_s,
-                reason=reason,
-            )
-        )
+        self._create.append(new_task(ServiceId(service.id), NodeId(node.id), self._now_s, reason))
 
     def _ending(self, task: TaskRecord, reason: str, *, unhealthy: bool = False) -> Ending:
         ready = self._states.get(task.node_id) is NodeState.READY

@@ -116,6 +116,7 @@ from strongroom.cluster.store.records.services import (
     TaskVolume,
     UpdatePolicy,
     inserted_reference,
+    new_task,
     task_id,
 )
 from strongroom.cluster.store.records.signing import (

@@ -173,6 +173,18 @@ def task_id(service_id: ServiceId, node_id: NodeId) -> TaskId:
     return TaskId(f"{service_id}.{node_id}")
 
 
+def new_task(service_id: ServiceId, node_id: NodeId, now_s: float, reason: str) -> TaskRecord:
+    """Return the task of a service that is placed on a node now."""
+    return TaskRecord(
+        id=task_id(service_id, node_id),
+        service_id=service_id,
+        node_id=node_id,
+        state=TaskState.RUNNING,
+        created_at=now_s,
+        reason=reason,
+    )
+
+
 class MountedVersion(msgspec.Struct, frozen=True):
     """A secret version that a node has mounted for a service, and since when."""
 
