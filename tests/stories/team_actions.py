@@ -2,6 +2,7 @@
 
 import copy
 import json
+import time
 from typing import Final
 
 from tests.stories.model import MEMBERS, Model, Service
@@ -48,9 +49,14 @@ def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
         for node in {*model.nodes_of(service)} - {*after.nodes_of(after.services[name])}
     }
     seen = {one for one in ending if model.allows(operator, "view", model.services[one[0]].team)}
-    preview = json.loads(story.run(f"{line} --dry-run --format json", by=operator).stdout)
-    listed = {(one["service"], one["node"]) for one in preview["tasks"]}
-    listed = {one for one in listed if one[0] not in model.unhealthy_services}
+    # The files of an earlier restriction go at once, but its tasks only when placement can write.
+    for pause_s in (0, 30):
+        time.sleep(pause_s)
+        preview = json.loads(story.run(f"{line} --dry-run --format json", by=operator).stdout)
+        listed = {(one["service"], one["node"]) for one in preview["tasks"]}
+        listed = {one for one in listed if one[0] not in model.unhealthy_services}
+        if model.away or len(listed) + preview["hidden_tasks"] <= len(ending):
+            break
     is_exact = (listed, preview["hidden_tasks"]) == (seen, len(ending - seen))
     # Whether a node that is away still has its tasks, or has got new ones, depends on the moment.
     expect(
