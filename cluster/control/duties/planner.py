@@ -22,7 +22,7 @@ import structlog
 
 from strongroom.cluster.control.duties.node_states import NodeStates
 from strongroom.cluster.control.duties.unhealthy_tasks import UnhealthyTasks
-from strongroom.cluster.control.rules.constraints import NodePool
+from strongroom.cluster.control.rules.constraints import NodePool, parse_constraint, unfit
 from strongroom.cluster.control.rules.damage import without_services
 from strongroom.cluster.control.rules.delivery import (
     Path,
@@ -126,7 +126,28 @@ class Planner:
         if stored is None or service_id in self._unsettled or service_id in self._short:
             return None
         is_judged = self._generations.get(service_id) == stored.generation
-        return stored.generation if is_judged else None
+        return stored.generation if is_judged and not self._awaits_node(stored.record) else None
+
+    def _awaits_node(self, service: ServiceRecord) -> bool:
+        """Return whether a global service lacks a node that is on its way from a failed manager.
+
+        Such a node is still recorded as ready. It soon has another manager, or counts as down.
+        """
+        if service.spec.replicas is not None:
+            return False
+        for node_id in self.node_states.counting() - self._nodes.placed.get(service.id, set()):
+            node = self._nodes.records.get(node_id)
+            status = self._view.node_statuses.get_intact(node_id)
+            if (
+                node is not None
+                and not node.waits
+                and status is not None
+                and status.record.state is NodeState.READY
+                and self._nodes.states.get(node_id) is NodeState.UNKNOWN
+                and not unfit(node, [parse_constraint(text) for text in service.spec.constraints])
+            ):
+                return True
+        return False
 
     def is_current(self, task: TaskRecord) -> bool:
         """Return whether a planned task's service and node are as the plan saw them; if not, the
