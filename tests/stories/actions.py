@@ -109,7 +109,8 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
         return
     if one.hook:
         story.stage.change_redis_user(secret, f">{typed}")
-    done = story.run_and_wait(f"{line} --format json", by=operator, stdin=typed)
+    done = story.run_and_wait(f"{line} --format json", 0, 1, by=operator, stdin=typed)
+    expect(done.code != 1 or _is_overtaken(one, done.stderr), "exit-1", done.stderr)
     if typed != one.value and done.code == 0:
         _expect_replaced(story, one)
     if typed in one.marked:
@@ -139,9 +140,7 @@ def roll_back(story: Story, secret: str, back: str, by: str) -> None:
         one.revoked.discard(value)
         one.add_unmanaged(value)
     done = story.run_and_wait(line, 0, 1, by=operator)
-    # A rollback lets a queued rotation start, which may be faster than the nodes.
-    is_overtaken = one.queued and "superseded by a newer change" in done.stderr
-    if done.code == 1 and not is_overtaken:
+    if done.code == 1 and not _is_overtaken(one, done.stderr):
         # A value beyond `keep` is destroyed a moment after its version retires.
         destroyed = story.stage.observe(story.model).secrets[secret].destroyed
         expect(number in destroyed, "exit-1", done.stderr)
@@ -202,6 +201,11 @@ def _require_delivered(story: Story, secret: Secret) -> None:
     """The model knows a generated value only once a node has it."""
     if story.model.away:
         require(secret.value and not story.seen.secrets[secret.name].is_busy)
+
+
+def _is_overtaken(secret: Secret, said: str) -> bool:
+    """A change by hand lets a queued rotation start, which may be faster than the nodes."""
+    return secret.queued and "superseded by a newer change" in said
 
 
 def _overlap_flag(overlap: str) -> str:
