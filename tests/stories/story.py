@@ -14,6 +14,8 @@ _NEAR_S: Final = 10 * MINUTE
 """A deadline that is so near is passed at once, so that it does not fall into the next step."""
 _TIMER_STEPS_S: Final = (31, 31, 62, 124, 601)
 """Moves of the calendar past the spread of overdue rotations and the pauses between attempts."""
+_TAKEOVER_S: Final = 10
+"""Until another manager has the placement duty, which then gives absent nodes a whole minute."""
 USAGE, DENIED, STILL_WAITING = 2, 3, 4
 
 
@@ -115,13 +117,16 @@ class Story:
                 return
             if final := [one for one in violations if one.is_final]:
                 raise ViolationError(final[0])
-            limits = [self.short_patience_s.get(one.kind, self.patience_s) for one in violations]
-            if violations and time.monotonic() - began > limits[0]:
+            if violations and time.monotonic() - began > self._patience_for(violations[0].kind):
                 raise ViolationError(violations[0])
             waits = violations and all(one.waits_for_timer for one in violations)
             if waits and pause_s >= self.stage.pauses_s[4] and (seconds := next(timer_steps, 0)):
                 self.stage.pass_time(seconds)
                 pauses = iter(self.stage.pauses_s[2:])
+
+    def _patience_for(self, kind: str) -> float:
+        longer_s = _TAKEOVER_S if kind == "task-not-moved" else 0
+        return self.short_patience_s.get(kind, self.patience_s + longer_s)
 
     def _compare(self) -> list[Violation]:
         """Observe once; if every promise holds, go on from what was seen."""
