@@ -205,7 +205,7 @@ def _require_delivered(story: Story, secret: Secret) -> None:
 
 def _is_overtaken(secret: Secret, said: str) -> bool:
     """A change by hand lets a queued rotation start, which may be faster than the nodes."""
-    return secret.queued and "superseded by a newer change" in said
+    return bool(secret.queued or secret.requests) and "superseded by a newer change" in said
 
 
 def _overlap_flag(overlap: str) -> str:
