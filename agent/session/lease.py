@@ -21,6 +21,8 @@ from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import FileSpec, Inserted
 
 _REQUESTS_PER_LEASE: Final = 3
+_SEARCH_S: Final = 16.0
+"""Enough to find a manager even if the first one tried hangs until the limit for its answer."""
 _OPEN_REQUESTS: Final = 64
 """Limit of the requests that are remembered; a link stays open through an outage of any length."""
 
@@ -91,12 +93,14 @@ class Lease:
         return newest_s is None or now_s >= newest_s + lease_s / _REQUESTS_PER_LEASE
 
     def is_unanswered(self, link: int, lease_s: float, now_s: float) -> bool:
-        """Return whether a request over `link` has had no answer for a third of a lease.
+        """Return whether a request over `link` has had no answer for so long that a search begins.
 
-        The last third then remains to find another manager.
+        The last third of the lease then remains, or `_SEARCH_S` if that is more and fits.
         """
         oldest = min((sent for on, sent in self._asked.values() if on == link), default=now_s)
-        return now_s - oldest >= lease_s / _REQUESTS_PER_LEASE
+        period_s = lease_s / _REQUESTS_PER_LEASE
+        spare_s = lease_s - period_s - _SEARCH_S
+        return now_s - oldest >= (spare_s if 0 < spare_s < period_s else period_s)
 
     def forget(self, link: int) -> None:
         """Drop the requests sent over a link that is gone."""

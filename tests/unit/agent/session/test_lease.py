@@ -78,3 +78,11 @@ def test_grant_of_nothing_covers_nothing(lease_s: float) -> None:
 
 def test_lease_of_a_file_that_is_no_number_covers_nothing() -> None:
     assert not granted(Lease(None), 100.0).covers(file(math.nan), 100.0)
+
+
+@pytest.mark.parametrize(("lease_s", "search_at_s"), [(30, 14), (60, 40)])
+def test_search_leaves_time_for_a_second_manager_that_hangs(lease_s, search_at_s):
+    lease = Lease(None)
+    lease.ask(1, lease_s / 3)
+    assert not lease.is_unanswered(1, lease_s, search_at_s - 0.1)
+    assert lease.is_unanswered(1, lease_s, search_at_s)
