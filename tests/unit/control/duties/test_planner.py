@@ -81,6 +81,23 @@ class Cluster:
         shared = {one.id for one in statuses if one.mounts == "given"}
         return place(services, nodes, states, tasks, self.clock.now_s(), shared)
 
+    def awaiting_nodes(self):
+        """Return the global services that lack a fitting node whose manager has just failed."""
+        view = self.view
+        statuses = [one.record for one in view.node_statuses.values()]
+        states = self.states.judge(statuses, self.alive, self.clock.monotonic_s())
+        ready = {one.id for one in statuses if one.state is NodeState.READY} & set(view.nodes)
+        moving = [view.nodes[i].record for i in ready if states[i] is NodeState.UNKNOWN]
+        return {
+            service.id
+            for service in (one.record for one in view.services.values())
+            for node in moving
+            if service.spec.replicas is None
+            and node.availability is Availability.ACTIVE
+            and (not service.spec.constraints or node.labels["zone"] == "a")
+            and view.tasks.get(f"{service.id}.{node.id}") is None
+        }
+
 
 def change_something(cluster, draw):
     node, service = f"n{draw.randrange(7)}", f"s{draw.randrange(6)}"
@@ -122,12 +139,12 @@ async def test_plans_are_those_of_a_look_at_everything(seed):
     for _ in range(250):
         for _ in range(draw.randrange(3)):
             change_something(cluster, draw)
-        whole = cluster.judged_as_a_whole()
+        whole, awaiting = cluster.judged_as_a_whole(), cluster.awaiting_nodes()
         changes = await cluster.step()
         assert Counter(changes.create) == Counter(whole.create)
         assert Counter(changes.endings) == Counter(whole.endings)
         unsettled = {i for i in cluster.view.services if cluster.planner.settled_at(i) is None}
-        assert unsettled == whole.unsettled() & set(cluster.view.services)
+        assert unsettled == (whole.unsettled() | awaiting) & set(cluster.view.services)
 
 
 async def filled(nodes):
