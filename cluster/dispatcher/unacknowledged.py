@@ -82,12 +82,23 @@ class AckWatch:
                 wait.active_s = now_s
             elif now_s - wait.active_s >= ELSEWHERE_S or self._is_down(node_id):
                 del self._waits[node_id]
+        self._acked.update(filter(self._is_wrongly_named, connected))
         for node_id in self._waits.keys() | self._acked:
             if self._decide(self.store.view, node_id) is not None:
                 await self.store.update(lambda view, i=node_id: self._decide(view, i))  # type: ignore[misc]  # mypy cannot infer a lambda with a default
             # An ack that arrived during that write is left for the next one.
             if self._decide(self.store.view, node_id) is None:
                 self._acked.discard(node_id)
+
+    def _is_wrongly_named(self, node_id: NodeId) -> bool:
+        """A node's former manager may write its finding after the last ack to this one."""
+        stored = self.store.view.node_statuses.get_intact(node_id)
+        return (
+            stored is not None
+            and stored.record.unacknowledged_since is not None
+            and stored.record.manager_id == self.manager_id
+            and node_id not in self._waits
+        )
 
     def _is_down(self, node_id: NodeId) -> bool:
         stored = self.store.view.node_statuses.get(node_id)

@@ -3,10 +3,12 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from strongroom.cluster.dispatcher.unacknowledged import OVERDUE_S, findings
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.store.steps import Replace, Write
 from tests.unit.dispatcher.lab import DispatchLab
 
 
@@ -82,3 +84,15 @@ async def test_before_format_3_only_the_manager_with_the_session_names_it(lab: D
         await talk.link.next(wire.Snapshot)
         lab.clock.advance(OVERDUE_S)
         assert await found(lab, other) == [True, False]
+
+
+async def test_finding_that_a_former_manager_writes_after_the_last_ack_ends(lab):
+    node_id = await lab.running("db")
+    async with lab.talk(node_id) as talk:
+        await talk.carry_out(await talk.link.next(wire.Snapshot))
+        assert await found(lab) == [False]
+        stored = lab.view.node_statuses[node_id]
+        late = replace(stored.record, unacknowledged_since=lab.clock.now_s())
+        await lab.store.commit(Write((Replace(stored, late),)))
+        assert await found(lab) == [False]
+        assert lab.view.node_statuses[node_id].record.unacknowledged_since is None
