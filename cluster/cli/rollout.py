@@ -311,8 +311,9 @@ class _Watch:
 
     def _poll(self, seen: api.RolloutProgress | None, wait_s: float) -> api.RolloutProgress | None:
         step = 0 if seen is None else seen.get("step", 0)
+        wait_s = math.ceil(wait_s * 1000) / 1000  # upwards: 0 would poll without a pause
         request = api.inspect_rollout(
-            self._rollout, wait=round(wait_s, 3), after=step, changes=seen is not None
+            self._rollout, wait=wait_s, after=step, changes=seen is not None
         )
         try:
             return _completed(
