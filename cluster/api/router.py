@@ -255,6 +255,7 @@ class Router(APIRouter):
         def register(handler: Callable[..., object]) -> None:
             _check_parameters(operation, handler, has_caller=identify is not None)
             restricts = bool(restrictions_of(operation))
+            is_preview = operation.path.endswith("/preview")
 
             async def endpoint(request: Request, **arguments: object) -> Response:
                 caller = [] if identify is None else [await identify(request)]
@@ -264,6 +265,8 @@ class Router(APIRouter):
                     arguments["body"] = await _read_body(
                         request, operation.body, self.body_reference
                     )
+                if is_preview:  # unlike a write, it meets no comparison in the engine
+                    await self._require_edge().store.barrier()
                 result = handler(*caller, **arguments)
                 if inspect.isawaitable(result):
                     result = await result

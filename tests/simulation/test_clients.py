@@ -91,3 +91,17 @@ def test_a_lagging_manager_gives_nobody_a_label_that_was_just_reserved(files):
             await command(files, services.create_service(body=draft))
 
     simulate(story, 1)
+
+
+def test_a_lagging_manager_previews_a_change_by_the_current_records(files):
+    async def story(cluster):
+        bob = await enrol_bob(cluster)
+        files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
+        await asyncio.sleep(1)
+        cluster.engine("m1").lag_s = 2
+        await cluster.send(secrets.create_secret(body=SecretBytes(b"v"), name="db"), "m2")
+        change = restrictions.RestrictionChange(add=["node.name==n1"])
+        preview = await command(files, restrictions.preview_confinement("db", body=change))
+        assert preview["name"] == "db"
+
+    simulate(story, 1)
