@@ -4,7 +4,6 @@ from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.backup.creating import RecoveryKeys
 from strongroom.cluster.backup.lost import LostVersions
-from strongroom.cluster.backup.lost_credentials import LostCredentials
 from strongroom.cluster.control.operations.enrolment import Enrolment
 from strongroom.cluster.control.requests import RequestContext, Requests, Result
 from strongroom.cluster.protocol.api import enrolment as enrolment_api
@@ -31,13 +30,11 @@ def routes(edge: Edge, requests: Requests, enrolment: Enrolment) -> Router:
     return router
 
 
-def lost_routes(edge: Edge, lost: LostVersions, credentials: LostCredentials) -> Router:
-    """Return the routes for what nodes and databases have that a restored store lacks."""
+def lost_routes(edge: Edge, lost: LostVersions) -> Router:
+    """Return the routes for what nodes have that a restored store lacks."""
     router = Router(edge)
     router.read(lost_api.list_lost_versions)(lost.list)
     router.write(lost_api.rotate_lost_versions)(lost.rotate)
     router.write(lost_api.discard_lost_versions)(lost.discard)
     router.write(lost_api.resume_rotations)(lost.resume)
-    router.read(lost_api.list_lost_credentials)(credentials.list)
-    router.write(lost_api.revoke_lost_credential)(credentials.revoke)
     return router

@@ -41,7 +41,6 @@ def exposure_routes(edge: Edge, exposure: Exposure, evictions: Evictions) -> Rou
     """Return the routes on where secrets are, and on evictions."""
     router = Router(edge)
     router.read(exposure_api.locate_secret)(exposure.where)
-    router.read(exposure_api.list_deliveries)(exposure.matrix)
     router.read(exposure_api.show_node_exposure)(exposure.of_node)
     router.write(exposure_api.evict_node)(evictions.evict)
     return router

@@ -19,7 +19,6 @@ from strongroom.cluster.control.rules.rollouts import PolicyChange
 from strongroom.cluster.protocol.api import configs as configs_api
 from strongroom.cluster.protocol.api import hooks, rotations
 from strongroom.cluster.protocol.api import secrets as api
-from strongroom.cluster.protocol.api.access import list_secret_access
 from strongroom.cluster.protocol.api.rollouts import FailureActionName
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -67,7 +66,6 @@ def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:
         return {"secrets": cast("list[api.Secret]", page.entries), **page.continuation()}
 
     router.read(api.inspect_secret)(secrets.inspect)
-    router.read(list_secret_access)(secrets.access)
 
     @router.write(api.rotate_secret)
     async def rotate_secret(

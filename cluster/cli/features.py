@@ -16,8 +16,10 @@ _COMMANDS: Final[dict[str, tuple[str, str | None]]] = {
     "dev.command": ("dev", "init"),
     "ui.command": ("ui", "secret"),
     "doctor.command": ("doctor", "secret"),
+    "image_signing.command": ("image", "token"),
     "events.command": ("events", "token"),
     "sign_on.command": ("sign-on", "team"),
+    "audit_reports.command": ("audit", "backup"),
     "hook_checks.command": ("hook", "manager"),
     "adopt.compose": ("compose", None),
     "lab.command": ("lab", None),
@@ -29,8 +31,10 @@ _HELP_LINES: Final[dict[str, str]] = {
     "dev.command": "start a temporary cluster on this machine, and a shell that uses it",
     "ui.command": "open a web page that shows which node has which secret, and any problems",
     "doctor.command": "check how well this machine's manager protects its secrets",
+    "image_signing.command": "sign container images; list, check and withdraw their signatures",
     "events.command": "show who created, changed or removed which objects",
     "sign_on.command": "set up single sign-on with OpenID Connect, LDAP or Active Directory",
+    "audit_reports.command": "show, search, verify and export the audit log",
     "hook_checks.command": "list and test the hooks that change credentials in external systems",
     "adopt.compose": "create services from a compose file (called by docker compose)",
     "lab.command": "learn on a cluster on this machine: a guided tour, scenarios and tasks",
@@ -39,11 +43,15 @@ _HELP_LINES: Final[dict[str, str]] = {
 
 _VERBS: Final[dict[str, tuple[str, list[str]]]] = {
     # A module with `add_verbs(verbs)`: a command of the core, and the verbs that it adds there.
+    # A word after a colon names a second place in that command's help.
     "backup_export.command": ("backup", ["export"]),
     "docker_api.command": ("context", ["export"]),
+    "image_signing.key_verbs": ("operator: keys", ["signing-key"]),
     "imports.command": ("secret", ["import"]),
+    "secret_access.command": ("secret: reports", ["access"]),
     "service_logs.command": ("service", ["logs"]),
     "sign_on.operator_verbs": ("operator", ["admit", "login"]),
+    "store_migration.command": ("store", ["migrate"]),
 }
 
 FEATURE_MODULES: Final = {name: f"{_PACKAGE}.{module}" for module, (name, _) in _COMMANDS.items()}

@@ -19,7 +19,7 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.protocol.api import lost as api
-from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
+from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, NotFound, PermissionDenied
 
 HELP: Final = "after a restore, list what nodes have that the backup lacks, and decide about it"
 DESCRIPTION: Final = (
@@ -126,7 +126,8 @@ def _list(args: Namespace, connection: Connection) -> None:
         if found.get("new"):
             say("")
             print_rows(args, found["new"], _NEW)
-        with suppress(PermissionDenied):  # only admins may use hooks
+        # Only admins may use hooks, and the route belongs to the built-in ones.
+        with suppress(PermissionDenied, NotFound):
             if credentials := connection.send(api.list_lost_credentials())["credentials"]:
                 say("")
                 print_rows(args, credentials, _CREDENTIALS)

@@ -17,7 +17,6 @@ from strongroom.cluster.cli.leftovers import (
     print_leftovers,
     warn_of_unknown_origins,
 )
-from strongroom.cluster.cli.signing_key import add_signing_key_verbs
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, say, warn
 from strongroom.cluster.protocol.api import operators as api
@@ -107,7 +106,7 @@ def add_commands(parser: Parser) -> None:
     add_context_name(renew)
     renew.set_defaults(run=_renew)
 
-    add_signing_key_verbs(verbs)
+    add_feature_verbs("operator: keys", verbs)
 
 
 def add_context_name(parser: Parser) -> None:

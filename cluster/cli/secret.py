@@ -72,7 +72,6 @@ def _add_list(verbs: Verbs) -> None:
 
 def _add_all(verbs: Verbs) -> None:
     from strongroom.cluster.cli.exposure import add_where
-    from strongroom.cluster.cli.secret_access import add_access
     from strongroom.cluster.cli.secret_values import add_create, add_rotation_verbs
     from strongroom.cluster.cli.secret_versions import add_version_verbs
 
@@ -91,7 +90,7 @@ def _add_all(verbs: Verbs) -> None:
     inspect.set_defaults(run=_inspect)
 
     add_where(verbs)
-    add_access(verbs)
+    add_feature_verbs("secret: reports", verbs)
     add_rotation_verbs(verbs)
     add_version_verbs(verbs)
 

@@ -5,6 +5,7 @@ from argparse import Namespace
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_admin_socket, verbs_of
+from strongroom.cluster.cli.features import add_feature_verbs
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.output import ExitCode, cell, complain, say, warn
 from strongroom.cluster.protocol.api import admin as api
@@ -87,17 +88,7 @@ def add_commands(parser: Parser) -> None:
     add_admin_socket(space)
     space.set_defaults(run=_recover_space)
 
-    migrate = verbs.add_parser(
-        "migrate",
-        help="move a single manager's store from SQLite to etcd",
-        description="Run it as root on the manager, which serves no requests during the "
-        "migration. The migration continues if this command is interrupted. If it "
-        "fails before its last step, the store stays on SQLite. Afterwards other "
-        "managers may join.",
-    )
-    migrate.add_argument("--to", choices=("etcd",), required=True, help="the new storage engine")
-    add_admin_socket(migrate)
-    migrate.set_defaults(run=_migrate)
+    add_feature_verbs("store", verbs)
 
     quorum = verbs.add_parser(
         "recover-quorum",
@@ -129,14 +120,4 @@ def _recover_space(args: Namespace) -> int:
             "remove secrets",
             ExitCode.FAILED,
         )
-    return ExitCode.DONE
-
-
-def _migrate(args: Namespace) -> int:
-    request = api.migrate_store(body=api.MigrateRequest(to=args.to))
-    for step in admin_socket.steps(args.admin_socket, request):
-        say(step)
-    say(
-        "the store is on etcd; to add managers, start with `strongroom token create --role manager`"
-    )
     return ExitCode.DONE

@@ -4,11 +4,11 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
+from pathlib import Path
 from typing import Literal
 
 from strongroom.cluster.api import (
     routes_agent,
-    routes_audit,
     routes_backup,
     routes_backup_files,
     routes_cluster,
@@ -26,10 +26,9 @@ from strongroom.cluster.api.routes_join import Membership
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.backup.lost import LostVersions
-from strongroom.cluster.backup.lost_credentials import LostCredentials
-from strongroom.cluster.control.operations.audit import AuditStatements
 from strongroom.cluster.control.operations.previews import Previews
 from strongroom.cluster.manager.admission import MemberRemoval
+from strongroom.cluster.manager.certificate import ManagerCertificate
 from strongroom.cluster.manager.feature_interfaces import FeatureRoutes, ManagerParts, Monitor
 from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.manager.status import ClusterStatus
@@ -46,7 +45,8 @@ class Applications:
     member_removal: MemberRemoval
     backups: Backups
     export_copies: ExportCopies
-    audit_statements: Callable[[], AuditStatements]
+    audit_exports: Path
+    get_certificate: Callable[[], ManagerCertificate]
     monitor: Monitor
     health: Callable[[], tuple[bool, str]]
 
@@ -67,7 +67,6 @@ class Applications:
             *self._administration_routes(edge),
             routes_cluster.authority_routes(edge, cases.authorities, cases.node_trust),
             routes_cluster.unlock_key_routes(edge, cases.requests),
-            routes_audit.checkpoint_routes(edge, self.audit_statements),
             routes_backup_files.export_routes(edge, self.export_copies),
             self.monitor.create_routes(cases),
             routes_rights.team_routes(edge, cases.requests),
@@ -92,18 +91,19 @@ class Applications:
         """Return the API for local root on the admin socket, for when no operator has access."""
         return application(
             "Strongroom API for local root",
-            *self._administration_routes(self._parts.local_edge),
+            *self._administration_routes(self.parts.local_edge),
             deferred=self._defer_features("local"),
         )
 
     @cached_property
-    def _parts(self) -> ManagerParts:
-        edge = self.cases.edge
-        return ManagerParts(self.cases, self.status, LocalEdge(edge.store, edge.entropy))
+    def parts(self) -> ManagerParts:
+        """What features build their routes from."""
+        edge = LocalEdge(self.cases.edge.store, self.cases.edge.entropy)
+        return ManagerParts(self.cases, self.status, edge, self.audit_exports, self.get_certificate)
 
     def _defer_features(self, listener: Literal["api", "join", "local"]) -> list[DeferredRoutes]:
         def load(feature: FeatureRoutes) -> Sequence[Router]:
-            routers = self._parts.create_once(feature.load)
+            routers = self.parts.create_once(feature.load)
             return {"api": routers.api, "join": routers.join, "local": routers.local}[listener]
 
         return [
@@ -115,23 +115,17 @@ class Applications:
     def _administration_routes(self, edge: Edge) -> list[Router]:
         """Return the routes that both operators and local root can use."""
         cases = self.cases
+        lost = LostVersions(cases.requests, cases.scheduled, cases.presence.lost)
         return [
             routes_cluster.routes(edge, cases.nodes, cases.tokens, cases.operators, self.status),
             routes_cluster.key_routes(edge, cases.keys, cases.root_key),
             routes_cluster.exposure_routes(edge, cases.exposure, cases.evictions),
             routes_cluster.manager_routes(edge, self.membership, self.member_removal),
             routes_rights.routes(edge, cases.requests),
-            routes_audit.routes(edge, cases.audit),
             routes_backup_files.backup_routes(edge, self.backups),
             routes_backup.routes(edge, cases.requests, cases.enrolment),
-            self._lost_routes(edge),
+            routes_backup.lost_routes(edge, lost),
         ]
-
-    def _lost_routes(self, edge: Edge) -> Router:
-        cases, reports = self.cases, self.status.presence.lost
-        lost = LostVersions(cases.requests, cases.scheduled, reports)
-        credentials = LostCredentials(cases.requests, cases.hooks, reports, lost)
-        return routes_backup.lost_routes(edge, lost, credentials)
 
 
 def create_loopback_api(monitor: Monitor) -> Application:

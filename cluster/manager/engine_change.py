@@ -2,7 +2,7 @@
 
 The manager stops serving, the engine is replaced, and the manager serves from the result. After a
 failure that is the old engine. The work continues if the client that requested it disconnects. The
-steps are in `cluster.manager.migration` and `cluster.manager.quorum_recovery`.
+steps of a recovery are in `cluster.manager.quorum_recovery`; a feature has those of a migration.
 """
 
 import asyncio
@@ -12,18 +12,12 @@ from functools import partial
 
 from strongroom.cluster.config import Config
 from strongroom.cluster.manager.engine_start import StartedEngine
-from strongroom.cluster.manager.migration import Migration, require_migratable, run_migration
 from strongroom.cluster.manager.pausing import PausableManager
 from strongroom.cluster.manager.quorum_recovery import (
     Recovery,
     RecoveryDirectory,
     inspect_loss,
     run_recovery,
-)
-from strongroom.cluster.manager.space_estimates import (
-    estimate_engine_bytes,
-    measure_content,
-    require_free_space,
 )
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api.admin import LostQuorum, MigrateRequest, RecoverRequest, Step
@@ -77,6 +71,7 @@ class Background:
 
 Changed = tuple[StartedEngine, Exception | None]
 """The engine to serve from, and the error if the change failed."""
+MigrateStore = Callable[["EngineChanges", ReportProgress], Awaitable[None]]
 
 
 @dataclass(slots=True)
@@ -88,6 +83,7 @@ class EngineChanges:
     clock: Clock
     entropy: Entropy
     lock: asyncio.Lock
+    migrate_store: MigrateStore | None
     background: Background = field(init=False)
 
     def __post_init__(self) -> None:
@@ -97,7 +93,9 @@ class EngineChanges:
         """Move the store to etcd and serve from there; after a failure, continue on SQLite."""
         if request.to != "etcd":
             raise InvalidRequest("a store can only be migrated to etcd")
-        return self.background.run(self._migrate)
+        if self.migrate_store is None:
+            raise InvalidRequest("this build cannot migrate a store; restore a backup onto etcd")
+        return self.background.run(partial(self.migrate_store, self))
 
     async def lost_quorum(self) -> LostQuorum:
         """Return which managers are unreachable and how recent this one's data are.
@@ -138,29 +136,18 @@ class EngineChanges:
                 report(Step(step="rights are suspended", review=recovery.review))
             return following, failure
 
-        await self._change(
+        await self.replace_engine(
             State.RECOVERING, change, report, RecoveryDirectory(self.config).require_space
         )
 
-    async def _migrate(self, report: ReportProgress) -> None:
-        source = await require_migratable(self.config, self.life.engine())
-        self.life.require_intact()
-
-        async def change(contents: SealFileContents, _key: SealKey, old: StartedEngine) -> Changed:
-            migration = Migration(self.config, contents, source, self.clock, self.entropy)
-            return await run_migration(migration, old, report)
-
-        needed = estimate_engine_bytes("etcd", await measure_content(source))
-        require_space = partial(require_free_space, "the migration", needed, self.config.engine_dir)
-        await self._change(State.MIGRATING, change, report, require_space)
-
-    async def _change(
+    async def replace_engine(
         self,
         state: State,
         change: Callable[[SealFileContents, SealKey, StartedEngine], Awaitable[Changed]],
         report: ReportProgress,
         require_space: Callable[[], None],
     ) -> None:
+        """Pause the manager in `state`, run `change`, and serve from the engine that it returns."""
         await asyncio.to_thread(require_space)
         started = self.life.engine()
         report("stopping the listeners")

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Self, TypeVar, cast
 
 from strongroom.cluster.api.edge import Edge
@@ -12,7 +13,9 @@ from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.config import Config
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.hook.database import DatabaseHookReader
+from strongroom.cluster.manager.certificate import ManagerCertificate
 from strongroom.cluster.manager.duties import Duty, Writability
+from strongroom.cluster.manager.engine_change import MigrateStore
 from strongroom.cluster.manager.status import FindingSource
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.admin import State
@@ -30,6 +33,9 @@ class ManagerParts:
     status: StatusSource
     local_edge: Edge
     """For routes on the admin socket, in place of `cases.edge`."""
+    audit_exports: Path
+    get_certificate: Callable[[], ManagerCertificate]
+    """Raises Locked until the manager has its certificate."""
     _created: dict[object, object] = field(default_factory=dict)
 
     def create_once(self, create: Callable[[Self], T]) -> T:
@@ -100,15 +106,18 @@ class Features:
     """All that the features add to a manager."""
 
     routes: Sequence[FeatureRoutes] = ()
-    admin_routes: Sequence[Callable[[Callable[[], UseCases]], Router]] = ()
+    admin_routes: Sequence[Callable[[Callable[[], ManagerParts]], Router]] = ()
     """Routes below /admin. Each gets a function that raises while the manager is locked."""
     duties: Mapping[str, Duty] = field(default_factory=dict)
     findings: Sequence[FindingSource] = ()
     monitor: type[Monitor] = Monitor
     read_database_hook: DatabaseHookReader | None = None
     run_backup_schedule: Callable[[Config, Backups, UseCases], Awaitable[None]] | None = None
+    migrate_store: MigrateStore | None = None
 
     def check_settings(self, config: Config) -> None:
         """Raise InvalidRequest if a setting needs a missing feature."""
         if self.run_backup_schedule is None and config.backup_every is not None:
             raise InvalidRequest("this build schedules no backups; remove the backup_* settings")
+        if self.monitor is Monitor and config.metrics_listen is not None:
+            raise InvalidRequest("this build has no metrics; remove the setting metrics_listen")

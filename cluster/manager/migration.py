@@ -1,68 +1,38 @@
-"""`strongroom store migrate`: moves a single manager's store from SQLite to etcd.
+"""A copied store: its new incarnation, and the checks at each start of what a migration left.
 
-    step                             a crash afterwards leaves
-    1 mark set, etcd started         SQLite in use; the next start deletes the imported data
-    2 records copied and compared    the same
-    3 new incarnation in the copy    the same
-    4 tombstone in SQLite            etcd in use, whatever the configuration says
-
-The tombstone holds etcd's cluster id, so that no other etcd data are taken for the copy. The
-manager does not serve meanwhile, so nothing else writes to the store. `store.migration` copies the
-records.
-
-`NewIncarnation` serves a recovery and a restore too. Revisions start again in a copy, so the
+`NewIncarnation` serves migration, recovery and restore. Revisions start again in a copy, so the
 incarnation is raised: agents and commands follow the higher one and never return to a lower one
 (ADR 0006). It first checks that the copy matches its audit; the caller adds its own changes.
 """
 
 import asyncio
 import shutil
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import islice
-from pathlib import Path
 from typing import Final
 
 import msgspec
 import structlog
 
 from strongroom.cluster.config import Config
-from strongroom.cluster.control.callers import LOCAL_ROOT
-from strongroom.cluster.control.policy import Action, Resource, authorize
 from strongroom.cluster.control.rules.restored import PAUSE_ID
-from strongroom.cluster.durable import flush_directory
 from strongroom.cluster.engine.interface import Engine
-from strongroom.cluster.engine.sqlite import SqliteEngine
 from strongroom.cluster.engine.sqlite_file import tombstone_of
 from strongroom.cluster.manager.engine_start import (
     MEMBER_DIR,
     SQLITE_FILE,
     StartedEngine,
-    check_etcd,
-    engine_answers,
-    engine_kind,
     has_member_log,
-    open_keyring,
-    start_engine,
 )
 from strongroom.cluster.protocol.errors import (
-    ClusterError,
     Conflict,
     IntegrityError,
-    Unavailable,
-    WrongEngine,
 )
 from strongroom.cluster.protocol.ids import Incarnation, ManagerId
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal.keyring import FORMAT_2, Keyring
 from strongroom.cluster.seal.unlock import SealFileContents
-from strongroom.cluster.store.key_epochs import load_wrapped_keyring
-from strongroom.cluster.store.migration import (
-    Fingerprint,
-    StoreCopy,
-    engine_source,
-    keyring_for_copy,
-)
 from strongroom.cluster.store.records import CHECKPOINT_ID, CLUSTER_ID, NameRecord, NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import summarize_chains
@@ -252,127 +222,3 @@ async def check_migrated_to(config: Config, started: StartedEngine) -> None:
             "the engine's data are not those that the store was migrated to; restore those, or "
             "remove this manager and join a new one"
         )
-
-
-async def require_migratable(config: Config, started: StartedEngine) -> SqliteEngine:
-    """Return the engine to migrate. Raises WrongEngine, Unavailable, before anything is changed."""
-    if not isinstance(started.engine, SqliteEngine):
-        raise WrongEngine("this cluster runs on etcd already")
-    await check_etcd(config)
-    return started.engine
-
-
-@dataclass(slots=True)
-class Migration:
-    """One migration; after `run`, `started` is the new engine."""
-
-    config: Config
-    contents: SealFileContents
-    source: SqliteEngine
-    clock: Clock
-    entropy: Entropy
-    started: StartedEngine | None = None
-
-    async def run(self) -> AsyncIterator[str]:
-        """Migrate the store and yield the steps. SQLite holds the store until its tombstone exists.
-
-        Raises the engines' errors, and IntegrityError if the copy differs from the store or does
-        not match its audit.
-        """
-        yield "starting etcd"
-        await asyncio.to_thread(self._begin_import)
-        self.started = await start_engine(
-            self.config, "etcd", self.contents, self.clock, self.entropy
-        )
-        target = self.started.engine
-        await engine_answers(self.started)
-        yield "reading the store"
-        keyring = await self._keyring()
-        fresh = keyring_for_copy(keyring, self.entropy)
-        source = engine_source(self.source, keyring)
-        copy = StoreCopy(source, target, keyring, fresh, self.entropy)
-        async for step in copy.steps(self.contents.root_key):
-            yield step
-        incarnation = await self._begin_incarnation(target, fresh)
-        yield "switching to etcd"
-        await self._commit(target, incarnation, copy.copied)
-
-    def _begin_import(self) -> None:
-        """Set the mark, which makes the next start delete the copy, before there is a copy."""
-        shutil.rmtree(self.config.engine_dir / MEMBER_DIR, ignore_errors=True)
-        (self.config.engine_dir / IMPORT_MARK).touch(mode=0o600)
-        flush_directory(self.config.engine_dir)
-
-    async def _keyring(self) -> Keyring:
-        wrapped = await load_wrapped_keyring(self.source)
-        if wrapped is None:
-            raise IntegrityError("the store is empty although this manager has a seal file")
-        keyring, self.contents = open_keyring(self.contents, wrapped)
-        return keyring
-
-    async def _begin_incarnation(self, target: Engine, keyring: Keyring) -> str:
-        """Write the new incarnation into the copy, and return it as text."""
-        new = NewIncarnation(self.contents, self.config.peer_address, self.clock, self.entropy)
-        incarnation = await new.begin(target, keyring, self._incarnation_write)
-        return f"{incarnation.counter}.{incarnation.unique}"
-
-    def _incarnation_write(self, _view: View, steps: list[Step]) -> Write:
-        store, now = Resource("store"), self.clock.now()
-        entry = authorize(LOCAL_ROOT, Action.STORE_MIGRATE, store, now, "from sqlite to etcd")
-        return Write(tuple(steps), (entry,))
-
-    async def _commit(self, target: Engine, incarnation: str, copied: Fingerprint) -> None:
-        """Write the tombstone; from this write on, etcd holds the store."""
-        tombstone = Tombstone(
-            engine_cluster=(await target.status()).cluster_id,
-            incarnation=incarnation,
-            count=copied.count,
-            digest=copied.digest,
-            at=self.clock.now_s(),
-        )
-        await asyncio.to_thread(flush_directory, self.config.engine_dir)
-        await self.source.retire(msgspec.json.encode(tombstone).decode())
-        await asyncio.to_thread(_unmark, self.config.engine_dir / IMPORT_MARK)
-        log.info("store.migrated", incarnation=incarnation, items=copied.count)
-
-
-async def run_migration(
-    migration: Migration, source: StartedEngine, report: Callable[[str], None]
-) -> tuple[StartedEngine, Exception | None]:
-    """Run a migration; return the engine to serve from, and the error if the migration failed.
-
-    After a failure, the data on the disk determine the engine, as after a crash. If cancelled, both
-    engines are stopped.
-    """
-    failure: Exception | None = None
-    try:
-        async for step in migration.run():
-            report(step)
-    except Exception as error:  # noqa: BLE001  # after any error the manager has to serve again
-        log.warning("store.migration_failed", error=type(error).__name__)
-        known = isinstance(error, ClusterError)
-        failure = error if known else Unavailable("the migration failed; see the manager's log")
-    except BaseException:
-        await _stop(migration.started, source)
-        raise
-    if failure is None and migration.started is not None:
-        await source.stop()
-        return migration.started, None
-    await _stop(migration.started, source)
-    config = migration.config
-    await asyncio.to_thread(settle_import, config)
-    kind = await asyncio.to_thread(engine_kind, config)
-    return (
-        await start_engine(config, kind, migration.contents, migration.clock, migration.entropy),
-        failure,
-    )
-
-
-async def _stop(*engines: StartedEngine | None) -> None:
-    for engine in engines:
-        if engine is not None:
-            await engine.stop()
-
-
-def _unmark(mark: Path) -> None:
-    mark.unlink(missing_ok=True)

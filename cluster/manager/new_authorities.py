@@ -23,15 +23,16 @@ older manager belongs to it. Source: docs/how-to/theft.md.
 import hmac
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
+from hashlib import sha256
 from typing import Final, Self
 
+import msgspec
 from msgspec.structs import replace
 
 from strongroom.cluster.backup.file import ExportPiece
 from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.exposed_values import exposed_value_record
-from strongroom.cluster.control.operations.former_authorities import digest_checkpoint
 from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
 from strongroom.cluster.control.rules.parked_rights import PARKED_KEYS_ID, ParkedKeys, decode_parked
 from strongroom.cluster.manager.new_cluster import new_authority_records
@@ -281,3 +282,8 @@ def _former(
         checkpoint_digest=b"" if checkpoint is None else digest_checkpoint(checkpoint),
         index_key=backup.keyring.index_key.reveal() if has_destroyed_values else b"",
     )
+
+
+def digest_checkpoint(checkpoint: AuditCheckpointRecord) -> bytes:
+    """Return the SHA-256 of a checkpoint without its revision, which changes in a restore."""
+    return sha256(encode(msgspec.structs.replace(checkpoint, revision=0))).digest()

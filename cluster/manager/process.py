@@ -25,7 +25,6 @@ import structlog
 import uvicorn
 import uvloop
 
-from strongroom.cluster.api import routes_audit
 from strongroom.cluster.api.application import application
 from strongroom.cluster.api.edge import with_cluster
 from strongroom.cluster.api.listener import BoundedHttpProtocol, Listener, bind_admin, bind_tcp
@@ -179,8 +178,7 @@ def _admin(life: Lifecycle) -> tuple[Listener, socket.socket]:
     app = application(
         "Strongroom admin socket",
         routes_admin.routes(life),
-        *(create(lambda: life.serving().cases) for create in FEATURES.admin_routes),
-        routes_audit.archive_routes(lambda: life.serving().archives),
+        *(create(lambda: life.serving().applications.parts) for create in FEATURES.admin_routes),
     )
     served = with_cluster(app, lambda: life.serving().local_api)
     return _plain(served), bind_admin(life.config.admin_socket)

@@ -5,7 +5,6 @@ from typing import Self
 
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.control.issuing import Issuer
-from strongroom.cluster.control.operations.audit import AuditQuery
 from strongroom.cluster.control.operations.authorities import Authorities
 from strongroom.cluster.control.operations.configs import Configs
 from strongroom.cluster.control.operations.enrolment import Enrolment, ServiceCertificates
@@ -66,7 +65,6 @@ class UseCases:
     presence: Presence
     sessions: SessionParts
     issue: Issue
-    audit: AuditQuery
 
     @classmethod
     def build(
@@ -131,5 +129,4 @@ class UseCases:
                 manager_id=manager_id,
             ),
             issue=Issue(store, receipts, entropy, presence.lost),
-            audit=AuditQuery(requests),
         )

@@ -48,8 +48,8 @@ ALLOWED = {
     "cluster/control/rules/authorities.py: status.record.serial == node.serials[0]": (
         "which certificate a node uses; no right follows from it"
     ),
-    "cluster/control/operations/audit.py: digest != head.digest": "of links, in a signed file",
-    "cluster/control/operations/former_authorities.py: digest_checkpoint(end) != "
+    "cluster/features/audit_reports/operations.py: digest != head.digest": "of signed links",
+    "cluster/features/audit_reports/former_authorities.py: digest_checkpoint(end) != "
     "former.checkpoint_digest": "of a checkpoint, which is no secret",
     "cluster/control/requests.py: (record.caller, record.digest) != "
     "(context.principal.name, context.digest)": "keyed, of the caller's own request",

@@ -15,7 +15,7 @@ VIOLATIONS = [
     # the start of the contract's name, the importing module, the imported one
     ("The manager's layers", "cluster.store.batch", "strongroom.cluster.control.policy"),
     ("The manager's layers", "cluster.backup.file", "strongroom.cluster.manager.duties"),
-    ("The manager's layers", "cluster.client.output", "strongroom.cluster.cli.audit"),
+    ("The manager's layers", "cluster.client.output", "strongroom.cluster.cli.backup"),
     ("The agent's layers", "agent.config", "strongroom.agent.mounts.mounts"),
     ("The core imports", "cluster.cli.node", "strongroom.cluster.features.ui.listing"),
     ("The core imports", "agent.trust", "strongroom.agent.features.doctor"),

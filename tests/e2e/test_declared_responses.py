@@ -44,7 +44,7 @@ from tests.support.signing import SshSigner, digest
 
 NOT_CALLED = {
     # operation: why not
-    "read_archive": "needs a trimmed audit; tests/unit/api/test_routes_audit.py validates it",
+    "read_archive": "needs a trimmed audit; see tests/unit/features/audit_reports/test_routes.py",
     "revoke_lost_credential": "needs a PostgreSQL role that was created after the backup",
 }
 HOOKS = {"party": "! grep -q '\"retire\"'", "down": "exit 1"}

@@ -20,11 +20,11 @@ from strongroom.agent.features.spiffe.server import load_svid
 from strongroom.agent.programs import health_checks, log_keeper
 from strongroom.agent.session.lapsed import LapsedList
 from strongroom.agent.session.lease import LeaseFile
-from strongroom.cluster.api import routes_audit
 from strongroom.cluster.api.bodies import decode_body, validated_type
 from strongroom.cluster.api.openapi import declared_operations
 from strongroom.cluster.control.rules import versions
 from strongroom.cluster.engine.etcd_membership import voters_in
+from strongroom.cluster.features.audit_reports import routes as routes_audit
 from strongroom.cluster.manager import migration
 from strongroom.cluster.pki import audit_statement
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead

@@ -42,9 +42,9 @@ WITHOUT: Final = {
     "cluster/features/docker_api/routes_events.py::_Reading.encoded": (
         "the time of an event of our own"
     ),
-    "cluster/api/routes_audit.py::checkpoint_routes": "signed here",
+    "cluster/features/audit_reports/routes.py::checkpoint_routes": "signed here",
     "cluster/backup/export_copies.py::_Peer.list_exports": MANAGER,
-    "cluster/cli/audit.py::_prove": "what `context` took",
+    "cluster/features/audit_reports/command.py::_prove": "what `context` took",
     "cluster/cli/config.py::_content": MANAGER,
     "cluster/client/connection.py::Connection._tls": "what `context` took",
     "cluster/client/enrolment.py::_chain": MANAGER,

@@ -5,7 +5,6 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 from fastapi import FastAPI
 
-from strongroom.cluster.api import routes_audit
 from strongroom.cluster.api.application import application
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.export_copies import ExportCopies
@@ -40,7 +39,7 @@ def unconnected_applications() -> dict[str, FastAPI]:
     """Return new applications by their listener; their handlers cannot run."""
     cases = UseCases.build(MagicMock(), "test", "m1", Mock(), Mock(), admits_managers=False)
     applications = applications_of(cases)
-    admin_routers = (routes_admin.routes, *FEATURES.admin_routes, routes_audit.archive_routes)
+    admin_routers = (routes_admin.routes, *FEATURES.admin_routes)
     listeners = {
         "api": applications.create_api(),
         "join": applications.create_join_api(),

@@ -1,5 +1,4 @@
-"""Shows which nodes have or had a secret, which secrets a node has or had, and the cluster as a
-picture.
+"""Shows which nodes have or had a secret, and which secrets a node has or had.
 
 Read-only, from receipts and the nodes' reports after a restore; no response has a field that could
 hold a secret value.
@@ -13,8 +12,7 @@ from typing import Final
 from strongroom.cluster.control.operations.exposed_values import ExposedValues, Versions
 from strongroom.cluster.control.operations.nodes import scheduled_primary
 from strongroom.cluster.control.operations.secrets import SECRETS
-from strongroom.cluster.control.pages import Paging, page_through
-from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
+from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.eviction_damage import (
     intact_held_versions,
@@ -42,7 +40,6 @@ from strongroom.cluster.control.rules.receipts import (
 from strongroom.cluster.control.rules.restored import may_lack_receipts
 from strongroom.cluster.protocol.api import exposure as api
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
-from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.store.records import (
     Kind,
     ReceiptRecord,
@@ -54,8 +51,6 @@ from strongroom.cluster.system import iso_time
 ROWS: Final = 10_000
 """Most rows of a response, the newest versions first; the counts are of all."""
 
-NODES: Final = 12
-"""Nodes on a page of the matrix."""
 _GONE: Final = frozenset({EVICTED, REMOVED})
 
 
@@ -121,78 +116,10 @@ class Exposure:
             "removed": secret is None,
             "must_rotate": must_rotate(secret) if secret is not None else "",
             "versions": counted,
-            "receipts": receipts_response(view, _newest(receipts), principal),
+            "receipts": receipts_response(view, newest_receipts(receipts), principal),
             "left_out": max(0, len(receipts) - ROWS),
             "incomplete": may_lack_receipts(view, secret.created_at if secret else 0.0),
             **paged,
-        }
-
-    def matrix(
-        self,
-        principal: Principal,
-        *,
-        limit: int = 20,
-        after: str = "",
-        prefix: str = "",
-        contains: str = "",
-        label: Sequence[str] = (),
-        delivered: bool = False,
-        node: str = "",
-        nodes_after: str = "",
-    ) -> api.DeliveryMatrix:
-        """Return a page of secrets, with their receipts for a page of the nodes that had any of
-        them.
-
-        `prefix` and `contains`: of the secrets' names; `label`: filters `KEY` or `KEY=VALUE`;
-        `node`: a part of the nodes' names; `nodes_after`: the last node of the page before.
-        Raises InvalidRequest for an invalid page.
-        """
-        self._requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
-        view = self._requests.store.view
-        part = contains.lower()
-        paging = Paging(limit, after)
-        paging.check()
-        if delivered:
-            sent = frozenset(one.record.secret_id for one in view.receipts.values())
-            candidates = iter(sorted(view.secrets.pick(sent), key=lambda one: one.record.name))
-        else:
-            candidates = view.secrets.by_name(after, prefix, scopes_of(principal))
-
-        def is_wanted(secret: SecretRecord) -> bool:
-            name = secret.name
-            is_named = name > after and name.startswith(prefix) and part in name.lower()
-            return is_named and carries(secret.labels, label) and in_reach(principal, secret.labels)
-
-        wanted = (one for one in candidates if is_wanted(one.record))
-        page = page_through(wanted, paging, lambda stored: _without_receipts(stored.record))
-        receipts = {
-            secret["id"]: [
-                one.record
-                for one in view.receipts_of_secret(SecretId(secret["id"]))
-                if node in one.record.node_name
-            ]
-            for secret in page.entries
-        }
-        found = sorted({one.node_name for of_one in receipts.values() for one in of_one})
-        names = [name for name in found if name > nodes_after][:NODES]
-        columns = frozenset(names)
-        return {
-            "secrets": [
-                {
-                    **secret,
-                    "receipts": receipts_response(
-                        view,
-                        _newest([r for r in receipts[secret["id"]] if r.node_name in columns]),
-                        principal,
-                    ),
-                }
-                for secret in page.entries
-            ],
-            "next": page.next,
-            "nodes": list(names),
-            "searched": True,
-            "nodes_found": len(found),
-            "nodes_next": names[-1] if names and names[-1] != found[-1] else None,
         }
 
     def of_node(self, principal: Principal, name: str) -> api.NodeExposure:
@@ -218,15 +145,6 @@ class Exposure:
             "eviction": _eviction(view, held),
             "secrets": with_damaged_secrets(view, node_id, outcomes) if is_gone else [],
         }
-
-
-def _without_receipts(secret: SecretRecord) -> api.SecretDeliveries:
-    return {
-        "id": secret.id,
-        "name": secret.name,
-        "must_rotate": must_rotate(secret),
-        "receipts": [],
-    }
 
 
 def node_exposure(
@@ -286,7 +204,8 @@ def receipts_name(receipts: Iterable[ReceiptRecord], otherwise: str) -> str:
     return next((receipt.secret_name for receipt in receipts), otherwise)
 
 
-def _newest(receipts: list[ReceiptRecord]) -> list[ReceiptRecord]:
+def newest_receipts(receipts: list[ReceiptRecord]) -> list[ReceiptRecord]:
+    """Return at most `ROWS` receipts, those of the newest versions."""
     if len(receipts) <= ROWS:
         return receipts
     return sorted(receipts, key=lambda receipt: (-receipt.version, receipt.id))[:ROWS]

@@ -33,7 +33,6 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
-from strongroom.cluster.control.rules.access import secret_access
 from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.control.rules.responses import (
     ListedSecrets,
@@ -74,7 +73,6 @@ from strongroom.cluster.control.rules.versions import (
     with_overlaps_ended,
 )
 from strongroom.cluster.protocol.api import secrets as api
-from strongroom.cluster.protocol.api.access import SecretAccess
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import SecretInUse, SecretNotFound
 from strongroom.cluster.protocol.ids import SecretId, check_name
@@ -287,13 +285,6 @@ class Secrets(Contents[SecretRecord, api.Secret]):
             prefix,
             lambda stored: self._listed.encode(view, principal, stored),
         )
-
-    def access(self, principal: Principal, name: str) -> SecretAccess:
-        """Return who can get or change a secret, and by which grant. Raises SecretNotFound."""
-        view = self._requests.store.view
-        self._requests.check(principal, Action.SECRET_ACCESS, SECRETS.resource(view, name))
-        secret = SECRETS.get(view, name).record
-        return secret_access(view, principal, secret, self._requests.clock.now_s())
 
     def check_new(
         self, context: RequestContext, name: str, labels: Mapping[str, str], terms: VersionTerms

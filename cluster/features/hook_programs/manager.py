@@ -1,9 +1,14 @@
-"""Connects a description to the module for its type of server, which is loaded at first use."""
+"""Attaches the hooks and the routes of lost credentials; their modules are loaded at first use."""
 
 from functools import partial
 from pathlib import Path
+from typing import Final
 
+from strongroom.cluster.api.router import Router
+from strongroom.cluster.backup.lost import LostVersions
 from strongroom.cluster.hook.database import DatabaseHook
+from strongroom.cluster.manager.feature_interfaces import FeatureRoutes, ManagerParts, Routers
+from strongroom.cluster.protocol.api import lost as api
 
 
 def read_database_hook(description: Path, fields: dict[str, str]) -> DatabaseHook:
@@ -19,3 +24,19 @@ def read_database_hook(description: Path, fields: dict[str, str]) -> DatabaseHoo
         test=partial(modules[server.type].test, server),
         role_server=postgresql.VersionRoles(server) if server.type == "postgresql" else None,
     )
+
+
+def _load(parts: ManagerParts) -> Routers:
+    from strongroom.cluster.features.hook_programs.lost_credentials import LostCredentials
+
+    cases, reports = parts.cases, parts.cases.presence.lost
+    lost = LostVersions(cases.requests, cases.scheduled, reports)
+    credentials = LostCredentials(cases.requests, cases.hooks, reports, lost)
+    remote, local = Router(cases.edge), Router(parts.local_edge)
+    for router in (remote, local):
+        router.read(api.list_lost_credentials)(credentials.list)
+        router.write(api.revoke_lost_credential)(credentials.revoke)
+    return Routers(api=[remote], local=[local])
+
+
+ROUTES: Final = FeatureRoutes(_load, "/v1/lost-credentials")

@@ -2,7 +2,7 @@
 
 It is a client like the other commands: it asks the managers with the operator's own certificate,
 so rights and audit are the operator's. No route of it fetches a secret's value.
-It needs no other feature.
+It imports no other feature; its audit page calls a route of `audit_reports`.
 
     command    the flags of `strongroom ui`
     server     the sockets and the address of a run
@@ -14,5 +14,5 @@ It needs no other feature.
     listing    search, order and pages of a list
     views/     one module for each noun: answers of the managers in, the template's values out
     forms/     the forms of --edit
-    manager/   the two routes that managers serve for the page
+    manager/   the routes that managers serve for the page
 """

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from strongroom.cluster.control import callers, requests
-from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role
 from strongroom.cluster.dispatcher import assignments, health_notes, issue
 from strongroom.cluster.dispatcher.assignments import assignments_of
+from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.pki import csr
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -73,14 +73,14 @@ async def test_label_is_compared_and_not_matched(
     assert lab.view.secret_by_name("db") is None
 
 
-@pytest.mark.control("T-42", without="cluster/control/operations/audit.py::AuditQuery")
+@pytest.mark.control("T-42", without="cluster/features/audit_reports/operations.py::AuditQuery")
 async def test_deployer_reads_no_audit(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
     await lab.secret("db")
     query = AuditQuery(lab.requests)
     with pytest.raises(PermissionDenied):
         await query.read(DEPLOYER, AuditFilter())
     monkeypatch.setattr(requests, "authorize", allow)
-    monkeypatch.setattr("strongroom.cluster.control.operations.audit.authorize", allow)
+    monkeypatch.setattr("strongroom.cluster.features.audit_reports.operations.authorize", allow)
     answer = await query.read(DEPLOYER, AuditFilter())
     assert "secret/db" in str(answer["entries"])
 

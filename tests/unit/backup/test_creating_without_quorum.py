@@ -7,7 +7,7 @@ from strongroom.cluster.backup.reading import read_cover
 from strongroom.cluster.cli.backup_sending import send_backup
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.control.callers import LOCAL_ROOT
-from strongroom.cluster.control.operations.audit import AuditFilter
+from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.protocol.errors import NoQuorum, Unavailable
 from tests.unit.backup.lab import ADA, BackupLab, verified
 from tests.unit.features.backup_schedule.test_schedule import DAY_S, files, schedule_of, scheduled
@@ -22,7 +22,7 @@ async def test_root_gets_a_backup_that_is_audited_later(lab: BackupLab) -> None:
     assert verified(path, lab.founded.unlock_key).records["secret"] == 1
     store.majority.record(is_lost=False)
     await cases.refusals.flush(store)
-    (entry,) = (await cases.audit.read(ADA, AuditFilter(action="backup")))["entries"]
+    (entry,) = (await AuditQuery(cases.requests).read(ADA, AuditFilter(action="backup")))["entries"]
     assert (entry["caller"], entry["allowed"]) == ("local-root", True)
     assert entry["detail"] == "without a quorum"
 

@@ -11,9 +11,9 @@ from typing import cast
 
 import pytest
 
-from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.dispatcher.sessions import AgentSession
 from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.pki.node_envelope import ISSUE, NodeKeys, Recipient
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import SessionExpired

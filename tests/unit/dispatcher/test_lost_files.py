@@ -7,10 +7,10 @@ import msgspec
 import pytest
 
 from strongroom.cluster.backup.lost import LostVersions, findings
-from strongroom.cluster.backup.lost_credentials import LostCredentials
 from strongroom.cluster.control.rules.restored import is_paused
 from strongroom.cluster.dispatcher import lost_reports
 from strongroom.cluster.dispatcher.lost_reports import LostReports
+from strongroom.cluster.features.hook_programs.lost_credentials import LostCredentials
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire

@@ -7,12 +7,15 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from strongroom.cluster.config import load
 from strongroom.cluster.features.events.routes import event_places
-from strongroom.cluster.manager.feature_interfaces import ManagerParts
+from strongroom.cluster.manager.feature_interfaces import Features
 from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.manager.use_cases import UseCases
+from strongroom.cluster.protocol.errors import InvalidRequest
 from tests.support.applications import applications_of
 from tests.unit.api.lab import ask
+from tests.unit.test_config import LEAST
 
 
 @pytest.fixture
@@ -26,7 +29,7 @@ def example_path(route):
 
 @pytest.mark.parametrize("feature", FEATURES.routes, ids=lambda feature: feature.paths)
 def test_each_route_is_within_the_paths_of_its_feature(cases, feature):
-    loaded = feature.load(ManagerParts(cases, Mock(), cases.edge))
+    loaded = feature.load(applications_of(cases).parts)
     assert bool(loaded.join) == bool(feature.join_paths)
     for paths, routers in (
         (feature.paths, [*loaded.api, *loaded.local]),
@@ -62,9 +65,17 @@ def test_description_has_routes_that_nobody_has_called(cases):
 
 
 def test_features_share_a_limit_on_one_manager_only(cases):
-    first, second = (ManagerParts(cases, Mock(), cases.edge) for _ in range(2))
+    first, second = (applications_of(cases).parts for _ in range(2))
     assert first.create_once(event_places) is first.create_once(event_places)
     assert first.create_once(event_places) is not second.create_once(event_places)
+
+
+def test_metrics_address_is_refused_without_the_feature():
+    config = load(None, {**LEAST, "metrics_listen": "127.0.0.1:7446"})
+    FEATURES.check_settings(config)
+    Features().check_settings(load(None, LEAST))
+    with pytest.raises(InvalidRequest):
+        Features().check_settings(config)
 
 
 @pytest.mark.slow

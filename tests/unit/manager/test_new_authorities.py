@@ -17,14 +17,18 @@ import pytest
 from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.config import Config
-from strongroom.cluster.control.operations import former_authorities
-from strongroom.cluster.control.operations.audit import AuditArchives, AuditStatements
 from strongroom.cluster.control.operations.exposed_values import exposed_value_record
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.control.rules.receipts import must_rotate
 from strongroom.cluster.control.rules.rotation import with_new_version
 from strongroom.cluster.engine.interface import REQUEST_ID_SIZE, Delete
+from strongroom.cluster.features.audit_reports import former_authorities
+from strongroom.cluster.features.audit_reports.operations import (
+    AuditArchives,
+    AuditQuery,
+    AuditStatements,
+)
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.pki import audit_statement
@@ -96,7 +100,11 @@ def _statements(cases: UseCases, signer: BackupLab) -> AuditStatements:
     """Return the checkpoints of a cluster, signed with the key of the old manager."""
     requests, old_id = cases.requests, signer.founded.cases.manager_id
     return AuditStatements(
-        cases.audit, requests.store, requests.clock, old_id, lambda one: _sign(signer, one)
+        AuditQuery(cases.requests),
+        requests.store,
+        requests.clock,
+        old_id,
+        lambda one: _sign(signer, one),
     )
 
 
@@ -308,7 +316,7 @@ async def test_old_keys_vouch_only_for_the_old_audit(
                 await statements.compare(ADA, forged)
 
         directory = shutil.copytree(tmp_path / "audit", tmp_path / "copied")
-        archives = AuditArchives(cases.requests, directory, cases.own, cases.manager_id)
+        archives = AuditArchives(cases.requests, directory, cases.manager_id)
         await _trim(cases, directory)
         verdict = cast("dict[str, Any]", await archives.verify())
         assert [(one["verdict"], bool(one["follows"])) for one in verdict["archives"]] == [
@@ -332,7 +340,7 @@ async def _forge_checkpoints(old: OldCluster, statements: AuditStatements) -> li
 
 
 @pytest.mark.control(
-    "T-134", without="cluster/control/operations/former_authorities.py::_is_of_its_time"
+    "T-134", without="cluster/features/audit_reports/former_authorities.py::_is_of_its_time"
 )
 async def test_thief_signs_for_the_new_cluster_without_the_limit(
     old: OldCluster, config: Config, monkeypatch: pytest.MonkeyPatch

@@ -15,6 +15,8 @@ from strongroom.cluster.backup.audit_exports import list_exports
 from strongroom.cluster.backup.reading import read_cover
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.features.audit_reports.manager import create_archives
+from strongroom.cluster.features.audit_reports.operations import AuditQuery
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.received_backup import ReceivedBackup, RestoreSize
 from strongroom.cluster.protocol.errors import IntegrityError, StorageFull
@@ -63,12 +65,13 @@ async def test_exports_of_a_backup_and_its_increments_come_back(
         await restore_files(life, lab, "sqlite", whole, quiet, last)
         assert list_exports(config.data_dir / "audit") == list_exports(lab.exports.directory)
         manager = life.serving()
-        assert (await manager.cases.audit.verify(LOCAL_ROOT))["whole"]
-        found = await manager.archives.verify()
+        assert (await AuditQuery(manager.cases.requests).verify(LOCAL_ROOT))["whole"]
+        archives = create_archives(manager.applications.parts)
+        found = await archives.verify()
         assert found["whole"]
         names = [one["name"] for one in found["archives"]]
         assert [one["follows"] for one in found["archives"]] == ["", *names[:2]]
-        entries = [entry async for entry in manager.archives.entries(names[0])]
+        entries = [entry async for entry in archives.entries(names[0])]
         assert "secret/first" in {entry["resource"] for entry in entries}
     assert not list(config.data_dir.glob("restoring*"))
 

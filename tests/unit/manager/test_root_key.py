@@ -18,11 +18,11 @@ from strongroom.cluster.backup.creating import Base
 from strongroom.cluster.backup.reading import OpenBackup, digest_of, read_cover
 from strongroom.cluster.control.duties.audit import AuditDuty
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
-from strongroom.cluster.control.operations.audit import AuditArchives
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.sqlite import SqliteEngine
+from strongroom.cluster.features.audit_reports.operations import AuditArchives
 from strongroom.cluster.manager.admission import JOIN_PURPOSE
 from strongroom.cluster.manager.engine_start import open_keyring
 from strongroom.cluster.manager.root_key import RootKeyDuty, RootKeyShares
@@ -84,7 +84,7 @@ class Manager:
         shares = RootKeyShares(file, store, cases.manager_id, entropy)
         holder = DutyHolder(store, clock, own, lambda write: write, lambda: {cases.manager_id})
         duty = RootKeyDuty(holder, shares, audit.look_soon)
-        archives = AuditArchives(cases.requests, exports, own, cases.manager_id)
+        archives = AuditArchives(cases.requests, exports, cases.manager_id)
         return cls(seal, store, shares, duty, audit, archives, cases)
 
     async def rotation(self) -> dict[str, Any]:

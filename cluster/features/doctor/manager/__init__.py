@@ -6,19 +6,19 @@ from fastapi import Request
 
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.issuing import get_cluster
-from strongroom.cluster.manager.use_cases import UseCases
+from strongroom.cluster.manager.feature_interfaces import ManagerParts
 from strongroom.cluster.protocol.api import admin as api
 
 
-def create_routes(get_cases: Callable[[], UseCases]) -> Router:
-    """Return the route; `get_cases` raises while the manager is locked."""
+def create_routes(get_parts: Callable[[], ManagerParts]) -> Router:
+    """Return the route; `get_parts` raises while the manager is locked."""
     router = Router()
 
     @router.public(api.check_members)
     async def check_members(_request: Request) -> api.MemberCheckList:
         from strongroom.cluster.features.doctor.manager.members import MemberChecks
 
-        requests = get_cases().requests
+        requests = get_parts().cases.requests
         view = requests.store.view
         checks = await MemberChecks(view, get_cluster(view).trust_domain, requests.clock).run()
         return {

@@ -1,4 +1,4 @@
-"""The manager's side of the page: the search, and the data of the cluster's picture."""
+"""The manager's side of the page: the search, the cluster's picture and the table of deliveries."""
 
 from typing import Final
 
@@ -15,4 +15,4 @@ def _load(parts: ManagerParts) -> Routers:
     )
 
 
-ROUTES: Final = FeatureRoutes(_load, "/v1/(search|topology)")
+ROUTES: Final = FeatureRoutes(_load, "/v1/(search|topology|deliveries)")

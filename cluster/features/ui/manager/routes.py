@@ -1,4 +1,4 @@
-"""`/v1/search` finds secrets, configs, services and nodes; `/v1/topology` shows the nodes."""
+"""`/v1/search` finds objects; `/v1/topology` and `/v1/deliveries` show what the nodes have."""
 
 from collections.abc import Sequence
 
@@ -6,9 +6,11 @@ from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.features.ui.manager.deliveries import Deliveries
 from strongroom.cluster.features.ui.manager.search import Query, Search
 from strongroom.cluster.features.ui.manager.topology import TopologyReader
 from strongroom.cluster.protocol.api import search as api
+from strongroom.cluster.protocol.api.exposure import list_deliveries
 from strongroom.cluster.protocol.api.topology import show_topology
 
 
@@ -36,7 +38,8 @@ def search_routes(edge: Edge, requests: Requests) -> Router:
 
 
 def topology_routes(edge: Edge, requests: Requests) -> Router:
-    """Return the route of the picture's data."""
+    """Return the routes of the picture's data and of the table of deliveries."""
     router = Router(edge)
     router.read(show_topology)(TopologyReader(requests).read)
+    router.read(list_deliveries)(Deliveries(requests).matrix)
     return router

@@ -9,9 +9,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.control.operations.contents import MAX_VALUE_BYTES
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.secrets import Prune, Rollback

@@ -5,11 +5,12 @@ from datetime import timedelta
 import pytest
 
 from strongroom.cluster.control.duties.sweep import KEPT_S
-from strongroom.cluster.control.operations import exposure
 from strongroom.cluster.control.operations.exposure import ROWS
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.receipts import held_versions, must_rotate
 from strongroom.cluster.dispatcher.assignments import assignments_of
+from strongroom.cluster.features.ui.manager import deliveries
+from strongroom.cluster.features.ui.manager.deliveries import Deliveries
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import NodeNotFound, PermissionDenied, SecretNotFound
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, ServiceId, VersionNumber
@@ -94,21 +95,21 @@ async def test_where_tells_versions_nodes_and_services(lab: DispatchLab) -> None
 async def test_matrix_has_a_page_of_secrets_and_of_nodes(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(exposure, "NODES", 1)
+    monkeypatch.setattr(deliveries, "NODES", 1)
     await deliver(lab, await lab.running("db", "key"))
     await deliver(lab, await lab.running("mail", service="web"))
-    whole = lab.exposure.matrix(AUDITOR, limit=10)
+    whole = Deliveries(lab.requests).matrix(AUDITOR, limit=10)
     assert (whole["nodes"], whole["nodes_found"]) == (["node-of-red"], 2)
     assert (whole["next"], whole["nodes_next"]) == (None, "node-of-red")
-    second = lab.exposure.matrix(AUDITOR, limit=10, nodes_after="node-of-red")
+    second = Deliveries(lab.requests).matrix(AUDITOR, limit=10, nodes_after="node-of-red")
     assert (second["nodes"], second["nodes_next"]) == (["node-of-web"], None)
-    first = lab.exposure.matrix(AUDITOR, limit=1)
+    first = Deliveries(lab.requests).matrix(AUDITOR, limit=1)
     assert (first["next"], len(matrix_rows(first))) == ("db", 1)
-    searched = lab.exposure.matrix(AUDITOR, limit=10, node="web")
+    searched = Deliveries(lab.requests).matrix(AUDITOR, limit=10, node="web")
     assert searched["nodes"] == ["node-of-web"]
     held = {str(one["name"]): [row["node"] for row in rows(one)] for one in matrix_rows(searched)}
     assert held == {"db": [], "key": [], "mail": ["node-of-web"]}
-    (key,) = matrix_rows(lab.exposure.matrix(AUDITOR, limit=10, prefix="k"))
+    (key,) = matrix_rows(Deliveries(lab.requests).matrix(AUDITOR, limit=10, prefix="k"))
     assert (key["name"], key["must_rotate"]) == ("key", "")
 
 
@@ -133,8 +134,8 @@ async def test_where_has_a_page_of_nodes(lab: DispatchLab) -> None:
 async def test_matrix_shows_deployers_what_they_reach(lab: DispatchLab) -> None:
     await deliver(lab, await lab.running("db"))
     stranger = operator("eve", Role.DEPLOYER, team="blue")
-    assert lab.exposure.matrix(stranger, limit=10)["secrets"] == []
-    assert lab.exposure.matrix(stranger, limit=10)["nodes"] == []
+    assert Deliveries(lab.requests).matrix(stranger, limit=10)["secrets"] == []
+    assert Deliveries(lab.requests).matrix(stranger, limit=10)["nodes"] == []
 
 
 def matrix_rows(answer: dict[str, object]) -> list[dict[str, object]]:

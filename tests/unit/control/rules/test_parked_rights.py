@@ -19,6 +19,7 @@ from strongroom.cluster.control.rules.waiting_rights import (
     choose_unlock_key_name,
     list_waiting_rights,
 )
+from strongroom.cluster.features.secret_access.operations import AccessReport
 from strongroom.cluster.manager.suspending import suspend_and_list_rights
 from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
@@ -125,7 +126,7 @@ async def test_access_to_a_secret_lists_them_as_waiting(lab):
     await lab.secret("db", team="red")
     assert "bob" in {
         way["name"]
-        for way in lab.secrets.access(ADMIN, "db")["access"]
+        for way in AccessReport(lab.requests).read(ADMIN, "db")["access"]
         if way["waits_for"] == "admission"
     }
 

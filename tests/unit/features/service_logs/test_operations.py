@@ -7,8 +7,8 @@ from typing import Any, cast
 import pytest
 
 from strongroom.cluster.control.fair_slots import FairSlots
-from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.control.policy import Role
+from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.features.service_logs.operations import (
     MAX_CONCURRENT,
     RECORDED_S,

@@ -6,11 +6,11 @@ from base64 import b64encode
 import msgspec
 import pytest
 
-from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.control.operations.secrets import NewSecret
 from strongroom.cluster.control.requests import Decision
 from strongroom.cluster.control.rules import value_marks
 from strongroom.cluster.control.rules.value_marks import MAX_MISMATCHES, checked_mark
+from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.features.imports.manager import operations as imports
 from strongroom.cluster.features.imports.manager.operations import Imports, NewVersion

@@ -2,6 +2,7 @@
 
 import pytest
 
+from strongroom.cluster.features.ui.manager.deliveries import Deliveries
 from strongroom.cluster.features.ui.manager.search import Query, Search
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
@@ -30,9 +31,11 @@ async def test_any_part_of_a_name_and_labels_select(filled: ControlLab) -> None:
     assert find(filled, contains="stripe", labels=["team=red"]) == (["b-Stripe"], 1)
     assert find(filled, labels=["team"])[1] == 3
     assert find(filled, only_attention=True) == (["d-token"], 1)
-    matrix = filled.exposure.matrix(ADMIN, limit=20, label=["team=red"], contains="STRIPE")
+    matrix = Deliveries(filled.requests).matrix(
+        ADMIN, limit=20, label=["team=red"], contains="STRIPE"
+    )
     assert [one["name"] for one in matrix["secrets"]] == ["b-Stripe"]
-    assert filled.exposure.matrix(ADMIN, limit=20, delivered=True)["secrets"] == []
+    assert Deliveries(filled.requests).matrix(ADMIN, limit=20, delivered=True)["secrets"] == []
 
 
 @pytest.mark.parametrize(

@@ -10,14 +10,14 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.engine.interface import Put
+from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead, open_link
 from strongroom.cluster.store.records import AuditEntry, AuditRecord, encode
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, ControlLab
-from tests.unit.control.operations.test_audit_statements import (
+from tests.unit.features.audit_reports.test_operations_statements import (
     Signer,
     compare,
     statements_on,
@@ -68,7 +68,9 @@ async def doers(lab: ControlLab) -> set[str]:
 
 
 @pytest.mark.threat("T-56")
-@pytest.mark.control("T-56", without="cluster/control/operations/audit.py::AuditStatements")
+@pytest.mark.control(
+    "T-56", without="cluster/features/audit_reports/operations.py::AuditStatements"
+)
 async def test_rewritten_chain_is_found_by_whoever_kept_a_checkpoint(
     lab: ControlLab, second: ControlLab, stores: StoreLab
 ) -> None:

@@ -3,22 +3,20 @@
 The admin socket serves this manager's export files.
 """
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Literal
 
 import msgspec
-from fastapi import Request
 
 from strongroom.cluster.api.edge import Edge
-from strongroom.cluster.api.router import Lines, Router
-from strongroom.cluster.control.operations.audit import (
-    AuditArchives,
+from strongroom.cluster.api.router import Router
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.features.audit_reports.operations import (
     AuditFilter,
     AuditQuery,
     AuditStatements,
 )
-from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 
@@ -69,31 +67,6 @@ def routes(edge: Edge, audit: AuditQuery) -> Router:
 
     router.read(api.verify_audit)(audit.verify)
     return router
-
-
-def archive_routes(archives: Callable[[], AuditArchives]) -> Router:
-    """Return the routes for export files; `archives` raises while the manager is locked."""
-    router = Router()
-
-    @router.public(api.verify_archives)
-    async def verify_archives(_request: Request) -> api.ArchiveList:
-        return await archives().verify()
-
-    @router.stream(api.read_archive)
-    async def read_archive(
-        _request: Request, name: str
-    ) -> Lines[api.AuditLogEntry | api.ArchiveEnd]:
-        return Lines(_with_end(archives().entries(name)))
-
-    return router
-
-
-async def _with_end(
-    entries: AsyncIterator[api.AuditLogEntry],
-) -> AsyncIterator[api.AuditLogEntry | api.ArchiveEnd]:
-    async for entry in entries:
-        yield entry
-    yield {"done": True}
 
 
 def _moment(text: str) -> float | None:

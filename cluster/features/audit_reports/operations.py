@@ -1,8 +1,8 @@
 """The audit for operators: reads and verifies it, its exported files and its signed checkpoints.
 
-A read is itself audited before it is answered; so is the deletion of a file. A verification reports
-contradictions; the start check and the audit duty act on them. No entry has a field that could hold
-a secret value. `store.audit_export` defines the format of the files, which only local root reads.
+A read is itself audited before it is answered. A verification reports contradictions; the start
+check and the audit duty act on them. No entry has a field that could hold a secret value.
+`store.audit_export` defines the format of the files, which only local root reads.
 
 The chains alone cannot show that their newest links were cut off together with the records they
 describe. A signed checkpoint that is kept outside the cluster shows it. `pki.audit_statement`
@@ -18,26 +18,22 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-import structlog
-
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.issuing import trust_bundle
-from strongroom.cluster.control.operations.audit_deliveries import Delivery, DeliveryNames
-from strongroom.cluster.control.operations.former_authorities import (
-    find_forged_export,
-    verify_former_statement,
-)
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.value_marks import compared_names
+from strongroom.cluster.features.audit_reports.deliveries import Delivery, DeliveryNames
+from strongroom.cluster.features.audit_reports.former_authorities import (
+    find_forged_export,
+    verify_former_statement,
+)
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, verify_statement
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.api.audit import MAX_ENTRIES
 from strongroom.cluster.protocol.errors import (
     AuditChainBroken,
-    ClusterError,
-    IntegrityError,
     InvalidRequest,
     Unavailable,
 )
@@ -48,7 +44,6 @@ from strongroom.cluster.store.audit_export import (
     Archived,
     ExportReader,
     archive_path,
-    archive_paths,
     verify_archive,
 )
 from strongroom.cluster.store.audit_index import MAX_RUN, AuditIndex, Place, Placed
@@ -83,9 +78,7 @@ RESERVED: Final = 2
 """Slots reserved for admins, of either."""
 _TERM: Final = re.compile(r"[A-Za-z0-9._:/@\[\]-]{1,200}")
 _END: Final = 2**62
-log = structlog.get_logger(__name__)
 
-POLL_S: Final = 3_600.0
 LINKS_AT_ONCE: Final = 200
 Sign = Callable[[AuditStatement], bytes]
 """Returns the file of a statement, signed with this manager's key."""
@@ -336,15 +329,11 @@ class AuditArchives:
 
     requests: Requests
     directory: Path
-    own: Principal
-    """This manager itself, which deletes old files."""
     manager_id: ManagerId
-    keep_s: float | None = None
-    """How much older than the newest file a file may get; None: nothing is deleted."""
 
     async def verify(self) -> api.ArchiveList:
         """Return every file with its verdict, for local root."""
-        await self._record(LOCAL_ROOT, Action.AUDIT_READ, "verify archives")
+        await self._record("verify archives")
         checkpoint = checkpoint_of(self.requests.store)
         judged = await asyncio.to_thread(
             verify_archive,
@@ -370,7 +359,7 @@ class AuditArchives:
         link: the entries yielded before it are verified.
         """
         path = archive_path(self.directory, name)
-        await self._record(LOCAL_ROOT, Action.AUDIT_READ, f"export {name}")
+        await self._record(f"export {name}")
         if why := await self._find_forgery(name):
             raise AuditChainBroken(f"this audit export is not accepted: {why}")
         former = self._former_root_keys()
@@ -380,30 +369,6 @@ class AuditArchives:
             for link in some:
                 for entry in link.entries:
                     yield _entry_response(link, entry, names.delivery_of(entry))
-
-    async def run(self) -> None:
-        """Delete old files every hour; returns at once if `keep_s` is None."""
-        while self.keep_s is not None:
-            await asyncio.sleep(POLL_S)
-            try:
-                await self.expire()
-            except IntegrityError:
-                raise
-            except (ClusterError, OSError) as error:
-                log.warning("audit.not_expired", error=type(error).__name__)
-
-    async def expire(self) -> list[str]:
-        """Delete the files that are too old and return their names.
-
-        Age is measured from the newest file, not from now: otherwise a clock that jumps ahead
-        would delete the whole audit.
-        """
-        old = await asyncio.to_thread(self._old)
-        for path in old:
-            await self._record(self.own, Action.AUDIT_EXPIRE, path.name)
-            await asyncio.to_thread(path.unlink, missing_ok=True)
-            log.info("audit.archive_removed", archive=path.name)
-        return [path.name for path in old]
 
     async def _find_forgery(self, name: str) -> str:
         store = self.requests.store
@@ -415,15 +380,9 @@ class AuditArchives:
         records = self.requests.store.view.root_keys.values()
         return [SecretBytes(stored.record.key) for stored in records]
 
-    def _old(self) -> list[Path]:
-        times = [(path, path.stat().st_mtime) for path in archive_paths(self.directory)]
-        if self.keep_s is None or not times:
-            return []
-        end = max(time for _, time in times) - self.keep_s
-        return [path for path, time in times if time < end]
-
-    async def _record(self, principal: Principal, action: Action, detail: str) -> None:
-        entry = authorize(principal, action, RESOURCE, self.requests.clock.now(), detail)
+    async def _record(self, detail: str) -> None:
+        now = self.requests.clock.now()
+        entry = authorize(LOCAL_ROOT, Action.AUDIT_READ, RESOURCE, now, detail)
         await self.requests.store.commit(Write((), (entry,)))
 
 

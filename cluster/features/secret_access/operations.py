@@ -1,4 +1,4 @@
-"""Lists who can get or change a secret, and by which grant. Pure.
+"""Lists who can get or change a secret, and by which grant.
 
 It has no rules of its own. It splits each operator's rights into their sources (role, scope, each
 grant by each membership) and asks `policy.level_on`, which authorises requests, about each source.
@@ -12,7 +12,9 @@ from msgspec.structs import replace
 
 from strongroom.cluster.control import policy
 from strongroom.cluster.control.callers import TEAM_ROLES, granted, operator_rights, teams_of
-from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.operations.secrets import SECRETS
+from strongroom.cluster.control.policy import Action, Principal, Role
+from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.holders import holding_services, services_in_reach
 from strongroom.cluster.control.rules.parked_rights import with_parked_memberships
 from strongroom.cluster.protocol.api.access import Access, HoldingService, SecretAccess
@@ -51,6 +53,20 @@ class _Subject:
     name: str
     waits_for: str
     sources: Sequence[_Source]
+
+
+@dataclass(frozen=True, slots=True)
+class AccessReport:
+    """Operators' query on the access to a secret."""
+
+    requests: Requests
+
+    def read(self, principal: Principal, name: str) -> SecretAccess:
+        """Return who can get or change a secret, and by which grant. Raises SecretNotFound."""
+        view = self.requests.store.view
+        self.requests.check(principal, Action.SECRET_ACCESS, SECRETS.resource(view, name))
+        secret = SECRETS.get(view, name).record
+        return secret_access(view, principal, secret, self.requests.clock.now_s())
 
 
 def secret_access(

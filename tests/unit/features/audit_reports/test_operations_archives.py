@@ -7,8 +7,13 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from strongroom.cluster.control.operations.audit import AuditArchives, AuditFilter, AuditQuery
+from strongroom.cluster.control.duties.audit_expiry import AuditExpiry
 from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.features.audit_reports.operations import (
+    AuditArchives,
+    AuditFilter,
+    AuditQuery,
+)
 from strongroom.cluster.protocol.errors import AuditChainBroken, InvalidRequest
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
@@ -29,9 +34,8 @@ class Archive:
         self.directory = directory / "audit"
         identity = SpiffeId(TRUST_DOMAIN, Kind.MANAGER, MANAGER)
         own = Principal(identity, str(identity), Role.MANAGER)
-        self.archives = AuditArchives(
-            lab.requests, self.directory, own, ManagerId(MANAGER), 30 * DAY_S
-        )
+        self.archives = AuditArchives(lab.requests, self.directory, ManagerId(MANAGER))
+        self.expiry = AuditExpiry(lab.requests, self.directory, own, 30 * DAY_S)
         self._trim = AuditTrim(
             lab.store, stores.clock, stores.entropy, self.directory, ManagerId(MANAGER)
         )
@@ -148,14 +152,14 @@ async def test_old_files_go_and_it_is_on_record(lab: ControlLab, archive: Archiv
         at = 1_000 * DAY_S - age_days * DAY_S
         os.utime(path, (at, at))
     lab.clock.advance(10_000 * DAY_S)
-    assert await archive.archives.expire() == [old.name]
+    assert await archive.expiry.expire() == [old.name]
     assert not old.exists()
     assert kept.exists()
     assert newest.exists()
     answer = await AuditQuery(lab.requests).read(AUDITOR, AuditFilter(action="audit.expire"))
     (entry,) = cast("list[dict[str, Any]]", answer["entries"])
     assert entry["detail"] == old.name
-    assert await archive.archives.expire() == []
+    assert await archive.expiry.expire() == []
 
 
 def _entry(detail: str) -> AuditEntry:

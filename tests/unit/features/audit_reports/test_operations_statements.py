@@ -8,9 +8,13 @@ import msgspec
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery, AuditStatements
 from strongroom.cluster.control.requests import Refusals, Requests
 from strongroom.cluster.engine.interface import Delete, Operation, Put
+from strongroom.cluster.features.audit_reports.operations import (
+    AuditFilter,
+    AuditQuery,
+    AuditStatements,
+)
 from strongroom.cluster.pki import audit_statement, csr
 from strongroom.cluster.pki.audit_statement import AuditStatement
 from strongroom.cluster.pki.ca import Authority, issue_leaf
@@ -118,7 +122,9 @@ async def test_what_was_written_since_is_no_fault(
 
 
 @pytest.mark.threat("T-55")
-@pytest.mark.control("T-55", without="cluster/control/operations/audit.py::AuditStatements")
+@pytest.mark.control(
+    "T-55", without="cluster/features/audit_reports/operations.py::AuditStatements"
+)
 async def test_store_that_was_put_back_with_its_audit_is_found(
     lab: ControlLab, stores: StoreLab, statements: AuditStatements, signer: Signer
 ) -> None:

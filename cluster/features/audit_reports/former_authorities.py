@@ -7,11 +7,9 @@ Source: docs/how-to/theft.md#the-old-audit-log.
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from hashlib import sha256
 from pathlib import Path
 
-import msgspec
-
+from strongroom.cluster.manager.new_authorities import digest_checkpoint
 from strongroom.cluster.pki.audit_statement import AuditStatement, verify_statement
 from strongroom.cluster.protocol.errors import AuditChainBroken, PermissionDenied
 from strongroom.cluster.protocol.ids import Incarnation
@@ -21,7 +19,6 @@ from strongroom.cluster.store.records import (
     AuditCheckpointRecord,
     ClusterRecord,
     FormerAuthorities,
-    encode,
 )
 
 
@@ -59,11 +56,6 @@ def _is_of_its_time(statement: AuditStatement, former: FormerAuthorities) -> boo
             for head in statement.chains
         )
     )
-
-
-def digest_checkpoint(checkpoint: AuditCheckpointRecord) -> bytes:
-    """Return the SHA-256 of a checkpoint without its revision, which changes in a restore."""
-    return sha256(encode(msgspec.structs.replace(checkpoint, revision=0))).digest()
 
 
 def find_forged_export(

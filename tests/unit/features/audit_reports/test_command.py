@@ -6,13 +6,15 @@ from typing import Any
 
 import pytest
 
-from strongroom.cluster.cli import audit
 from strongroom.cluster.client.context_files import Context
+from strongroom.cluster.features.audit_reports import command as audit
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, sign
 from strongroom.cluster.protocol.identity import Kind
 from tests.support.authority import TRUST_DOMAIN, ClusterAuthority
 from tests.unit.cli.canned import Asked, Canned, Reply
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.conftest import Run, admin, authority, context, files, home, manager, run
+
+__all__ = ["admin", "authority", "context", "files", "home", "manager", "run"]  # fixtures
 
 REQUEST_ID = "r" * 26
 ENTRY: dict[str, Any] = {

@@ -6,10 +6,10 @@ from typing import Any, cast
 
 import pytest
 
-from strongroom.cluster.control.operations import audit as module
-from strongroom.cluster.control.operations.audit import AuditFilter, AuditQuery
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.engine.interface import Delete, Put
+from strongroom.cluster.features.audit_reports import operations as module
+from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, TooManyRequests
 from strongroom.cluster.protocol.ids import ManagerId

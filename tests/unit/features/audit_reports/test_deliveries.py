@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.client.summaries import with_delivery_names
-from strongroom.cluster.control.operations.audit import AuditQuery
+from strongroom.cluster.features.audit_reports.operations import AuditQuery
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3
@@ -14,9 +14,9 @@ from strongroom.cluster.store.audit_index import AuditIndex
 from strongroom.cluster.store.steps import Remove, Write
 from tests.support.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import AUDITOR
-from tests.unit.control.operations.test_audit_query import read
 from tests.unit.control.operations.test_exposure import deliver
 from tests.unit.dispatcher.lab import DispatchLab
+from tests.unit.features.audit_reports.test_operations_query import read
 
 
 @pytest.fixture(params=[FIRST_FORMAT, FORMAT_2, FORMAT_3], ids="format {}".format)

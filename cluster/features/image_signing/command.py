@@ -137,7 +137,7 @@ def add_commands(parser: Parser) -> None:
 
 
 def _sign(args: Namespace) -> int:
-    from strongroom.cluster.cli.image_programs import resolve_image, sign_with_ssh_key
+    from strongroom.cluster.features.image_signing.programs import resolve_image, sign_with_ssh_key
 
     connection = connect(args)
     references = list(resolve_image(args.image).values())
@@ -145,7 +145,7 @@ def _sign(args: Namespace) -> int:
 
 
 def _add(args: Namespace) -> int:
-    from strongroom.cluster.cli.signing_files import read_signature
+    from strongroom.cluster.features.image_signing.files import read_signature
 
     document = read_signature(args.file)
     return _submit(args, connect(args), document)
@@ -169,7 +169,7 @@ def _find_digests(images: Sequence[str]) -> list[str]:
         return list(dict.fromkeys(digests))
     if len(images) > 1:
         raise InvalidRequest("give one image: its name, or all its digests")
-    from strongroom.cluster.cli.image_programs import resolve_image
+    from strongroom.cluster.features.image_signing.programs import resolve_image
 
     return list(resolve_image(images[0]))
 

@@ -17,7 +17,7 @@ _COLUMNS: Columns[api.SigningKey] = (
 )
 
 
-def add_signing_key_verbs(operator_verbs: Verbs) -> None:
+def add_verbs(operator_verbs: Verbs) -> None:
     """Add `operator signing-key` and its verbs."""
     parser = operator_verbs.add_parser("signing-key", help="manage the keys that sign images")
     verbs = verbs_of(parser, "key_verb")
@@ -46,7 +46,7 @@ def add_signing_key_verbs(operator_verbs: Verbs) -> None:
 
 
 def _add(args: Namespace) -> int:
-    from strongroom.cluster.cli.signing_files import read_public_key
+    from strongroom.cluster.features.image_signing.files import read_public_key
 
     key = read_public_key(args.file)
     response = connect(args).send(

@@ -8,7 +8,7 @@ from strongroom.cluster.client.output import Columns, ExitCode, cell, print_json
 from strongroom.cluster.protocol.api import access as api
 
 
-def add_access(verbs: Verbs) -> None:
+def add_verbs(verbs: Verbs) -> None:
     """Add `secret access`."""
     access = verbs.add_parser(
         "access",

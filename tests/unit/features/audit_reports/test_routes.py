@@ -5,11 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.api import routes_audit
 from strongroom.cluster.api.application import application
+from strongroom.cluster.features.audit_reports.manager import archive_routes
 from tests.support.stores import StoreLab
+from tests.unit.api.conftest import lab, stores
 from tests.unit.api.lab import ApiLab, ask
-from tests.unit.control.operations.test_audit_archives import Archive
+from tests.unit.features.audit_reports.test_operations_archives import Archive
+
+__all__ = ["lab", "stores"]  # fixtures
 
 REQUEST_ID = "a" * 26
 
@@ -58,7 +61,7 @@ async def test_export_file_is_streamed_with_its_end(
 ) -> None:
     archive = Archive(lab.control, stores, tmp_path)
     file = await archive.export("db")
-    app = application("admin", routes_audit.archive_routes(lambda: archive.archives))
+    app = application("admin", archive_routes(lambda: archive.archives))
     (listed,) = (await ask(app, "GET", "/admin/audit/archives")).body["archives"]
     assert (listed["name"], listed["verdict"]) == (file.name, "whole")
     response = await ask(app, "GET", f"/admin/audit/archives/{file.name}")

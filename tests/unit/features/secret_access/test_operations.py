@@ -4,6 +4,7 @@ import pytest
 
 from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.rules.waiting_rights import suspend_rights
+from strongroom.cluster.features.secret_access.operations import AccessReport
 from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.protocol.errors import InvalidReference, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind
@@ -15,7 +16,10 @@ from strongroom.cluster.store.records import (
     SignOnRecord,
 )
 from strongroom.cluster.store.steps import Write
+from tests.unit.control.conftest import lab, stores
 from tests.unit.control.lab import ADMIN, ControlLab, drafted
+
+__all__ = ["lab", "stores"]  # fixtures
 
 CONTROL, USE, VIEW = "control", "use", "view"
 PEOPLE = {
@@ -60,7 +64,7 @@ async def teams(lab: ControlLab) -> Teams:
 
 
 def ways(lab, *fields, caller=ADMIN):
-    found = lab.secrets.access(caller, "db")["access"]
+    found = AccessReport(lab.requests).read(caller, "db")["access"]
     return [tuple(way[field] for field in ("name", *fields)) for way in found]
 
 
@@ -99,8 +103,10 @@ async def test_a_service_that_kept_the_secret_is_a_way_to_it(lab: ControlLab, te
     withdrawal = TeamUpdate(grants={"env=prod": "none"}, keep_services=True)
     await teams.update(lab.context(), "red", withdrawal)
     assert ("user", "get", "service", "shop") in ways(lab, "can", "by", "service")
-    assert [one["name"] for one in lab.secrets.access(ADMIN, "db")["services"]] == ["shop"]
-    told = lab.secrets.access(lab.principal(Kind.OPERATOR, "owner", "1"), "db")
+    assert [one["name"] for one in AccessReport(lab.requests).read(ADMIN, "db")["services"]] == [
+        "shop"
+    ]
+    told = AccessReport(lab.requests).read(lab.principal(Kind.OPERATOR, "owner", "1"), "db")
     assert told["other_services"] == 1
     assert "shop" not in str(told)
 

@@ -1,0 +1,68 @@
+"""Deletes old audit exports, on every manager. Each deletion is audited first."""
+
+import asyncio
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
+from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    IntegrityError,
+)
+from strongroom.cluster.store.audit_export import (
+    archive_paths,
+)
+from strongroom.cluster.store.steps import Write
+
+log = structlog.get_logger(__name__)
+
+POLL_S: Final = 3_600.0
+
+
+@dataclass(frozen=True, slots=True)
+class AuditExpiry:
+    """Applies `audit_keep_days` to the export files in one manager's data directory."""
+
+    requests: Requests
+    directory: Path
+    own: Principal
+    """This manager itself, which deletes old files."""
+    keep_s: float | None
+    """How much older than the newest file a file may get; None: nothing is deleted."""
+
+    async def run(self) -> None:
+        """Delete old files every hour; returns at once if `keep_s` is None."""
+        while self.keep_s is not None:
+            await asyncio.sleep(POLL_S)
+            try:
+                await self.expire()
+            except IntegrityError:
+                raise
+            except (ClusterError, OSError) as error:
+                log.warning("audit.not_expired", error=type(error).__name__)
+
+    async def expire(self) -> list[str]:
+        """Delete the files that are too old and return their names.
+
+        Age is measured from the newest file, not from now: otherwise a clock that jumps ahead
+        would delete the whole audit.
+        """
+        old = await asyncio.to_thread(self._old)
+        for path in old:
+            now = self.requests.clock.now()
+            entry = authorize(self.own, Action.AUDIT_EXPIRE, Resource("audit"), now, path.name)
+            await self.requests.store.commit(Write((), (entry,)))
+            await asyncio.to_thread(path.unlink, missing_ok=True)
+            log.info("audit.archive_removed", archive=path.name)
+        return [path.name for path in old]
+
+    def _old(self) -> list[Path]:
+        times = [(path, path.stat().st_mtime) for path in archive_paths(self.directory)]
+        if self.keep_s is None or not times:
+            return []
+        end = max(time for _, time in times) - self.keep_s
+        return [path for path, time in times if time < end]

@@ -1,0 +1,110 @@
+"""The table of secrets by nodes, from the receipts."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from strongroom.cluster.control.operations.exposure import newest_receipts
+from strongroom.cluster.control.pages import Paging, page_through
+from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
+from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.control.rules.receipts import (
+    must_rotate,
+    receipts_response,
+)
+from strongroom.cluster.protocol.api import exposure as api
+from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.protocol.labels import carries
+from strongroom.cluster.store.records import (
+    Kind,
+    SecretRecord,
+)
+
+NODES: Final = 12
+"""Nodes on a page of the matrix."""
+
+
+@dataclass(frozen=True, slots=True)
+class Deliveries:
+    """Operators' query on the deliveries of many secrets."""
+
+    requests: Requests
+
+    def matrix(
+        self,
+        principal: Principal,
+        *,
+        limit: int = 20,
+        after: str = "",
+        prefix: str = "",
+        contains: str = "",
+        label: Sequence[str] = (),
+        delivered: bool = False,
+        node: str = "",
+        nodes_after: str = "",
+    ) -> api.DeliveryMatrix:
+        """Return a page of secrets, with their receipts for a page of the nodes that had any of
+        them.
+
+        `prefix` and `contains`: of the secrets' names; `label`: filters `KEY` or `KEY=VALUE`;
+        `node`: a part of the nodes' names; `nodes_after`: the last node of the page before.
+        Raises InvalidRequest for an invalid page.
+        """
+        self.requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
+        view = self.requests.store.view
+        part = contains.lower()
+        paging = Paging(limit, after)
+        paging.check()
+        if delivered:
+            sent = frozenset(one.record.secret_id for one in view.receipts.values())
+            candidates = iter(sorted(view.secrets.pick(sent), key=lambda one: one.record.name))
+        else:
+            candidates = view.secrets.by_name(after, prefix, scopes_of(principal))
+
+        def is_wanted(secret: SecretRecord) -> bool:
+            name = secret.name
+            is_named = name > after and name.startswith(prefix) and part in name.lower()
+            return is_named and carries(secret.labels, label) and in_reach(principal, secret.labels)
+
+        wanted = (one for one in candidates if is_wanted(one.record))
+        page = page_through(wanted, paging, lambda stored: _without_receipts(stored.record))
+        receipts = {
+            secret["id"]: [
+                one.record
+                for one in view.receipts_of_secret(SecretId(secret["id"]))
+                if node in one.record.node_name
+            ]
+            for secret in page.entries
+        }
+        found = sorted({one.node_name for of_one in receipts.values() for one in of_one})
+        names = [name for name in found if name > nodes_after][:NODES]
+        columns = frozenset(names)
+        return {
+            "secrets": [
+                {
+                    **secret,
+                    "receipts": receipts_response(
+                        view,
+                        newest_receipts(
+                            [r for r in receipts[secret["id"]] if r.node_name in columns]
+                        ),
+                        principal,
+                    ),
+                }
+                for secret in page.entries
+            ],
+            "next": page.next,
+            "nodes": list(names),
+            "searched": True,
+            "nodes_found": len(found),
+            "nodes_next": names[-1] if names and names[-1] != found[-1] else None,
+        }
+
+
+def _without_receipts(secret: SecretRecord) -> api.SecretDeliveries:
+    return {
+        "id": secret.id,
+        "name": secret.name,
+        "must_rotate": must_rotate(secret),
+        "receipts": [],
+    }
