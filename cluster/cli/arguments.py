@@ -93,6 +93,14 @@ class Parser(argparse.ArgumentParser):
             how.setdefault("type", _not_empty)
         return super().add_argument(*words, **how)
 
+    def add_switch(self, *flags: str, **how: object) -> None:
+        """Add a flag without a value, which is False unless it is given."""
+        self.add_argument(*flags, action="store_true", **how)
+
+    def add_repeatable(self, *flags: str, **how: object) -> None:
+        """Add a flag whose values are collected in a list, which is empty unless it is given."""
+        self.add_argument(*flags, action="append", default=[], **how)
+
     def parse_known_args(  # type: ignore[override]  # argparse's overloads say the same
         self, args: Sequence[str] | None = None, namespace: argparse.Namespace | None = None
     ) -> tuple[argparse.Namespace, list[str]]:
@@ -268,10 +276,8 @@ def add_connection(parser: Parser) -> None:
         default="table",
         help="output format (default: table)",
     )
-    parser.add_argument("-q", "--quiet", action="store_true", help="print names or ids only")
-    parser.add_argument(
-        "-v", "--verbose", action="store_true", help="print the id of every request"
-    )
+    parser.add_switch("-q", "--quiet", help="print names or ids only")
+    parser.add_switch("-v", "--verbose", help="print the id of every request")
 
 
 def add_format(parser: Parser) -> None:
@@ -345,7 +351,7 @@ def add_waiting(parser: Parser) -> None:
         "change continues (default: 30s, or no limit for a staged rollout)",
     )
     parser.set_defaults(timeout_given=False)
-    parser.add_argument("--detach", action="store_true", help="do not wait for the nodes")
+    parser.add_switch("--detach", help="do not wait for the nodes")
 
 
 def add_consent(parser: Parser, change: str) -> None:
@@ -359,19 +365,15 @@ def add_consent(parser: Parser, change: str) -> None:
 
 def add_signing_policy(parser: Parser, *, change: bool) -> None:
     """Add the flags that set the signing policy of a service or secret, or that `change` it."""
-    parser.add_argument(
+    parser.add_repeatable(
         "--signed-by",
-        action="append",
-        default=[],
         metavar="TEAM",
         help="mount the files only for images signed by a member of this team; teams that are "
         "already required stay required; repeatable; admins only",
     )
     if change:
-        parser.add_argument(
+        parser.add_repeatable(
             "--signed-by-rm",
-            action="append",
-            default=[],
             metavar="TEAM",
             help="stop requiring this team's signature; repeatable; admins only",
         )
@@ -380,10 +382,8 @@ def add_signing_policy(parser: Parser, *, change: bool) -> None:
 
 def add_reservation(parser: Parser, subject: str) -> None:
     """Add the flag that reserves nodes; `subject` names them in the help."""
-    parser.add_argument(
+    parser.add_repeatable(
         "--reserve",
-        action="append",
-        default=[],
         metavar="KEY=VALUE",
         help=f"reserve {subject} for services with this label, which only operators with `control` "
         "of it can then give to a service; repeatable: a service needs one of the labels",
@@ -392,19 +392,15 @@ def add_reservation(parser: Parser, subject: str) -> None:
 
 def add_confinement(parser: Parser, *, change: bool) -> None:
     """Add the flags that confine a secret to some nodes, or that `change` its confinement."""
-    parser.add_argument(
+    parser.add_repeatable(
         "--confine",
-        action="append",
-        default=[],
         metavar="CONSTRAINT",
         help="deliver the secret only to nodes that satisfy this, such as node.labels.env==prod, "
         "whichever service refers to it; repeatable: all must hold",
     )
     if change:
-        parser.add_argument(
+        parser.add_repeatable(
             "--confine-rm",
-            action="append",
-            default=[],
             metavar="CONSTRAINT",
             help="remove this constraint of the secret; repeatable",
         )
@@ -456,18 +452,15 @@ def add_label_change(parser: Parser, noun: str) -> None:
         help="set a label, as --label-add does",
     )
     add_labels(parser, "--label-add", "--add")
-    parser.add_argument(
+    parser.add_repeatable(
         "--label-rm",
         "--remove",
         dest="remove",
-        action="append",
-        default=[],
         metavar="KEY",
         help="remove a label: KEY, or KEY=VALUE if it has this value",
     )
-    parser.add_argument(
+    parser.add_switch(
         "--keep-services",
-        action="store_true",
         help=f"let services keep the {noun} even if their deployers may no longer use it",
     )
 

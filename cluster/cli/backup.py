@@ -136,9 +136,8 @@ def add_commands(parser: Parser) -> None:
         help="with a recovery key or --new-authorities: write the new unlock key of the cluster to "
         "this new file (0600)",
     )
-    restore.add_argument(
+    restore.add_switch(
         "--new-authorities",
-        action="store_true",
         help="after a theft, or for an expiring root CA: replace the root CA and every key, and "
         "mark every secret for rotation; each node then needs `strongroom-agent trust`; see "
         "docs/how-to/theft.md",

@@ -44,12 +44,10 @@ _FORMS: Final = "a filter has the form name=PART, label=KEY=VALUE or label=KEY"
 
 def add_filter(parser: Parser, noun: str) -> None:
     """Add the flag to a verb that lists objects, which `noun` names in the plural."""
-    parser.add_argument(
+    parser.add_repeatable(
         "-f",
         "--filter",
         type=_filter,
-        action="append",
-        default=[],
         metavar="KEY=VALUE",
         help=f"list only {noun} that match name=PART (part of the name) or label=KEY=VALUE; "
         "repeatable: any one name and all labels must match",

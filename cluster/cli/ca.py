@@ -65,9 +65,7 @@ def add_commands(parser: Parser) -> None:
         help="control signs the certificates of managers, nodes and operators; workload signs the "
         "certificates of services",
     )
-    rotate.add_argument(
-        "--detach", action="store_true", help="do not wait until the rotation has finished"
-    )
+    rotate.add_switch("--detach", help="do not wait until the rotation has finished")
     add_connection(rotate)
     rotate.set_defaults(run=_rotate)
 

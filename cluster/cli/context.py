@@ -52,11 +52,9 @@ def add_commands(parser: Parser) -> None:
         if name in {"use", "rm"}:
             verb.add_argument("name", metavar="NAME", help="the context's name")
             if name == "use":
-                verb.add_argument(
+                verb.add_repeatable(
                     "--manager",
                     type=flag(api_address),
-                    action="append",
-                    default=[],
                     metavar="HOST:PORT",
                     help="try this manager address first from now on; use it when a manager has "
                     "moved or is reached through NAT; repeatable",
@@ -70,7 +68,7 @@ def add_commands(parser: Parser) -> None:
                 help="the context's name (default: the current context)",
             )
         add_format(verb)
-        verb.add_argument("-q", "--quiet", action="store_true", help="print names only")
+        verb.add_switch("-q", "--quiet", help="print names only")
     add_feature_verbs("context", verbs)
 
 

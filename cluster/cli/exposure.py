@@ -127,9 +127,8 @@ def add_node_verbs(verbs: Verbs) -> None:
         "again for a node that is already evicted.",
     )
     evict.add_argument("name", metavar="NAME", help="the node's name or id")
-    evict.add_argument(
+    evict.add_switch(
         "--rotate",
-        action="store_true",
         help="rotate the node's secrets that have a schedule, and flag the others for rotation",
     )
     add_waiting(evict)

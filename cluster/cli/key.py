@@ -56,22 +56,15 @@ def add_commands(parser: Parser) -> None:
         "--root waits for every manager: start and unlock managers that are down, or "
         "remove them.",
     )
-    rotate.add_argument(
-        "--root",
-        action="store_true",
-        help="replace the root key too, for example when an administrator leaves",
+    rotate.add_switch(
+        "--root", help="replace the root key too, for example when an administrator leaves"
     )
-    rotate.add_argument(
+    rotate.add_switch(
         "--again",
-        action="store_true",
         help="with --root: rotate even if the last root key rotation was less than an hour ago, "
         "and no key, operator or manager was removed since",
     )
-    rotate.add_argument(
-        "--detach",
-        action="store_true",
-        help="with --root: do not wait until the rotation has finished",
-    )
+    rotate.add_switch("--detach", help="with --root: do not wait until the rotation has finished")
     add_connection_or_admin_socket(rotate)
     rotate.set_defaults(run=_rotate)
     _add_unlock_verbs(verbs.add_parser("unlock", help="manage the keys that unlock managers"))

@@ -153,7 +153,7 @@ def add_commands(parser: Parser) -> None:
         help="how long to wait for the removal; after the timeout the command exits with 4 and "
         "the removal continues (default: 60s)",
     )
-    rm.add_argument("--detach", action="store_true", help="do not wait for the removal")
+    rm.add_switch("--detach", help="do not wait for the removal")
     add_connection_or_admin_socket(rm)
     rm.set_defaults(run=remove)
 

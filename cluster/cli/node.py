@@ -70,7 +70,7 @@ def add_commands(parser: Parser) -> None:
         "terminal.",
     )
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
-    rm.add_argument("-f", "--force", action="store_true", help="do not ask for confirmation")
+    rm.add_switch("-f", "--force", help="do not ask for confirmation")
     add_connection_or_admin_socket(rm)
     rm.set_defaults(run=_remove)
 
@@ -83,19 +83,15 @@ def add_commands(parser: Parser) -> None:
         verb = verbs.add_parser(name, help=help_text)
         verb.add_argument("name", metavar="NAME", help="the node's name")
         add_labels(verb, "--label-add")
-        verb.add_argument(
-            "--label-rm", action="append", default=[], metavar="KEY", help="remove a label"
-        )
+        verb.add_repeatable("--label-rm", metavar="KEY", help="remove a label")
         verb.add_argument(
             "--availability",
             choices=("active", "drain"),
             help="the same as `node activate` or `node drain`",
         )
         add_reservation(verb, "the node")
-        verb.add_argument(
+        verb.add_repeatable(
             "--reserve-rm",
-            action="append",
-            default=[],
             metavar="KEY=VALUE",
             help="remove this label from the reservation; without any, the node takes all services",
         )

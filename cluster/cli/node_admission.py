@@ -53,12 +53,8 @@ def add_admission_verbs(verbs: Verbs) -> None:
         metavar="TIME",
         help="how long the token is valid, at most 24h (default: 1h)",
     )
-    trust.add_argument(
-        "--network",
-        action="append",
-        default=[],
-        metavar="CIDR",
-        help="accept the token only from this network; repeatable",
+    trust.add_repeatable(
+        "--network", metavar="CIDR", help="accept the token only from this network; repeatable"
     )
     trust.add_argument(
         "--output",

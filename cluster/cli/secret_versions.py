@@ -106,19 +106,17 @@ def add_schedule_change(parser: Parser) -> None:
     """Add the flags that change or end a schedule."""
     add_generation(parser)
     add_schedule(parser)
-    parser.add_argument(
+    parser.add_switch(
         "--no-rotate-every",
-        action="store_true",
         help="remove the rotation schedule; `secret rotate --generate` still calls the hook",
     )
-    parser.add_argument("--no-hook", action="store_true", help="remove the hook")
+    parser.add_switch("--no-hook", help="remove the hook")
 
 
 def add_give_up(parser: Parser) -> None:
     """Add the flag that takes back a rotation."""
-    parser.add_argument(
+    parser.add_switch(
         "--give-up",
-        action="store_true",
         help="cancel the rotation that is in progress; nodes keep or return to the old version, "
         "unless the new version is already confirmed",
     )
@@ -401,7 +399,7 @@ def add_version_verbs(verbs: Verbs) -> None:
     prune.add_argument(
         "names", metavar="NAME", nargs="*", help="the secrets to prune; or use --all"
     )
-    prune.add_argument("--all", action="store_true", help="prune every secret that you may use")
+    prune.add_switch("--all", help="prune every secret that you may use")
     prune.add_argument(
         "--keep",
         type=count,

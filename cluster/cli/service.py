@@ -96,19 +96,16 @@ def add_commands(parser: Parser) -> None:
         add_spec_flags(verb)
         verb.set_defaults(run=run)
     add_health_flags(create, change=False)
-    create.add_argument(
+    create.add_switch(
         "--volume",
-        action="store_true",
         help="for containers: report all missing secrets at once, and print the volume definition "
         "for the compose file",
     )
     add_change_flags(update)
     add_signing_policy(create, change=False)
     add_signing_policy(update, change=True)
-    update.add_argument(
-        "--rollback",
-        action="store_true",
-        help="restore the service's previous spec; the same as `service rollback`",
+    update.add_switch(
+        "--rollback", help="restore the service's previous spec; the same as `service rollback`"
     )
 
     rollback = verbs.add_parser("rollback", help="restore the service's previous spec")
@@ -139,9 +136,8 @@ def add_commands(parser: Parser) -> None:
 
     rm = verbs.add_parser("rm", help="remove a service and its files on every node")
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more service names")
-    rm.add_argument(
+    rm.add_switch(
         "--give-up-name",
-        action="store_true",
         help="release the name for any deployer; by default it stays reserved, see `service names`",
     )
     add_connection(rm)

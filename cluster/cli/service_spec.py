@@ -121,24 +121,16 @@ def add_change_flags(parser: Parser) -> None:
     add_reference_changes(parser)
     for noun, metavar in (("constraint", "EXPR"), ("placement-pref", "spread=node.labels.KEY")):
         for ending, verb in (("add", "add"), ("rm", "remove")):
-            parser.add_argument(
+            parser.add_repeatable(
                 f"--{noun}-{ending}",
-                action="append",
-                default=[],
                 metavar=metavar,
                 help=f"{verb} a {noun.replace('-pref', ' preference')}",
             )
     add_labels(parser, "--label-add")
-    parser.add_argument(
-        "--label-rm", action="append", default=[], metavar="KEY", help="remove a label"
-    )
-    parser.add_argument(
-        "--on-change-rm", action="store_true", help="remove the on-change signal or command"
-    )
-    parser.add_argument(
-        "--account-rm",
-        action="store_true",
-        help="stop using --account and return to the service's own uid",
+    parser.add_repeatable("--label-rm", metavar="KEY", help="remove a label")
+    parser.add_switch("--on-change-rm", help="remove the on-change signal or command")
+    parser.add_switch(
+        "--account-rm", help="stop using --account and return to the service's own uid"
     )
     add_health_flags(parser, change=True)
 
@@ -365,18 +357,14 @@ def add_reference_flags(parser: Parser) -> None:
 def add_reference_changes(parser: Parser) -> None:
     """Add the flags that add and remove single references."""
     for kind, read in (("secret", reference), ("config", config_reference)):
-        parser.add_argument(
+        parser.add_repeatable(
             f"--{kind}-add",
             type=read,
-            action="append",
-            default=[],
             metavar=kind.upper(),
             help="add a reference, or replace the reference that has the same target (file name)",
         )
-        parser.add_argument(
+        parser.add_repeatable(
             f"--{kind}-rm",
-            action="append",
-            default=[],
             metavar="NAME",
             help=f"remove all references to this {kind}, or the reference with this target (file "
             "name)",

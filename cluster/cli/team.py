@@ -47,7 +47,7 @@ def add_commands(parser: Parser) -> None:
         ("--no-grant", "remove the grant for a label"),
     ):
         metavar = "KEY=VALUE" if flag == "--no-grant" else "NAME"
-        update.add_argument(flag, action="append", default=[], metavar=metavar, help=words)
+        update.add_repeatable(flag, metavar=metavar, help=words)
 
     ls = verbs.add_parser(
         "ls", help="list teams; only admins and auditors see teams that they are not in"
@@ -59,9 +59,8 @@ def add_commands(parser: Parser) -> None:
     )
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more team names")
     for verb in (update, rm):
-        verb.add_argument(
+        verb.add_switch(
             "--keep-services",
-            action="store_true",
             help="let services keep secrets and configs that their teams may no longer use",
         )
     runs = ((create, _create), (update, _update), (ls, _list), (looked, _inspect), (rm, _remove))
@@ -75,14 +74,10 @@ def _add_changes(parser: Parser) -> None:
         ("--member", "add an operator; with :LEVEL, they get at most this level"),
         ("--group", "add everyone in a sign-on group; with :LEVEL, they get at most this level"),
     ):
-        parser.add_argument(
-            flag, type=_member, action="append", default=[], metavar="NAME[:LEVEL]", help=words
-        )
-    parser.add_argument(
+        parser.add_repeatable(flag, type=_member, metavar="NAME[:LEVEL]", help=words)
+    parser.add_repeatable(
         "--grant",
         type=_grant,
-        action="append",
-        default=[],
         metavar="KEY=VALUE:LEVEL",
         help="grant view, use or control of all objects that have a label",
     )

@@ -65,16 +65,11 @@ def add_commands(parser: Parser) -> None:
     create.add_argument(
         "--name", default="", metavar="NAME", help="admit only a machine with this name"
     )
-    create.add_argument(
-        "--network",
-        action="append",
-        default=[],
-        metavar="CIDR",
-        help="admit only machines in this network; repeatable",
+    create.add_repeatable(
+        "--network", metavar="CIDR", help="admit only machines in this network; repeatable"
     )
-    create.add_argument(
+    create.add_switch(
         "--drained",
-        action="store_true",
         help="nodes that join with the token start drained: they get no tasks until `strongroom "
         "node activate NAME`",
     )

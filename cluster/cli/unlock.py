@@ -18,9 +18,7 @@ def add_commands(parser: Parser) -> None:
         metavar="FILE",
         help="file with the unlock key (default: standard input or a prompt)",
     )
-    parser.add_argument(
-        "--detach", action="store_true", help="do not wait until a majority of managers is up"
-    )
+    parser.add_switch("--detach", help="do not wait until a majority of managers is up")
     add_admin_socket(parser)
     parser.set_defaults(run=_unlock)
 

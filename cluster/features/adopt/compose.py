@@ -85,9 +85,7 @@ def add_commands(parser: Parser) -> None:
         verb = verbs.add_parser(name, help=help_text)
         for option, description in options:
             # Read by `act`: nobody sees an error of argparse.
-            verb.add_argument(
-                f"--{option}", action="append", default=[], metavar="VALUE", help=description
-            )
+            verb.add_repeatable(f"--{option}", metavar="VALUE", help=description)
         verb.add_argument(
             "compose_service", metavar="SERVICE", help="the service's name in the compose file"
         )

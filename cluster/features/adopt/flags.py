@@ -30,10 +30,8 @@ def add_adopt(verbs: Verbs) -> None:
         help="the compose project's directory (default: the current directory)",
     )
     for flags, what in ((("-f", "--file"), "compose file"), (("--env-file",), "file of variables")):
-        verb.add_argument(
+        verb.add_repeatable(
             *flags,
-            action="append",
-            default=[],
             metavar="FILE",
             help=f"a {what} in DIR, the same that you pass to docker compose; repeatable",
         )
@@ -77,25 +75,17 @@ def add_adopt(verbs: Verbs) -> None:
 
 
 def _add_corrections(verb: Parser) -> None:
-    verb.add_argument(
-        "--include",
-        action="append",
-        default=[],
-        metavar="[SERVICE.]NAME",
-        help="move this variable too; repeatable",
+    verb.add_repeatable(
+        "--include", metavar="[SERVICE.]NAME", help="move this variable too; repeatable"
     )
-    verb.add_argument(
+    verb.add_repeatable(
         "--exclude",
-        action="append",
-        default=[],
         metavar="[SERVICE.]NAME",
         help="do not move this variable, entry of `secrets:` or whole service; repeatable",
     )
-    verb.add_argument(
+    verb.add_repeatable(
         "--secret-name",
-        action="append",
         type=_assignment,
-        default=[],
         metavar="[SERVICE.]NAME=SECRET",
         help="choose a secret's name; equal values that get the same name become one secret; "
         "repeatable",
@@ -109,10 +99,8 @@ def _add_corrections(verb: Parser) -> None:
 
 
 def _add_evidence(verb: Parser) -> None:
-    verb.add_argument(
+    verb.add_repeatable(
         "--backup",
-        action="append",
-        default=[],
         metavar="FILE",
         help="for --remove-originals: a backup that contains these secrets; repeat the flag for "
         "its increments",
@@ -124,9 +112,8 @@ def _add_evidence(verb: Parser) -> None:
             metavar="FILE",
             help=f"decrypt the backup with {key} key from this file; - is standard input",
         )
-    verb.add_argument(
+    verb.add_switch(
         "--application-works",
-        action="store_true",
         help="confirm that you have tested the application in its recreated containers (default: "
         "ask on a terminal)",
     )

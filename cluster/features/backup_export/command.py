@@ -18,10 +18,8 @@ def add_verbs(verbs: Verbs) -> None:
     )
     add_files(export)
     add_opening_key(export, required=True)
-    export.add_argument(
+    export.add_repeatable(
         "--secret",
-        action="append",
-        default=[],
         metavar="NAME",
         help="export only this secret; may be repeated (default: all secrets)",
     )
@@ -32,10 +30,8 @@ def add_verbs(verbs: Verbs) -> None:
         help="write one file (0600) for each secret into this new or empty directory on a tmpfs "
         "(default: standard output, which must be a pipe)",
     )
-    export.add_argument(
-        "--raw",
-        action="store_true",
-        help="write only the bytes of one --secret to the pipe, for another program",
+    export.add_switch(
+        "--raw", help="write only the bytes of one --secret to the pipe, for another program"
     )
     export.set_defaults(run=_export)
 

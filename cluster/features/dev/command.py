@@ -34,7 +34,7 @@ def add_commands(parser: Parser) -> None:
     """Add the flags of `strongroom dev`."""
     parser.description, parser.epilog = _DESCRIPTION, _EPILOG
     parser.usage = "%(prog)s [-h] [-q] [--keep-alive SERVICE] [-- COMMAND ...]"
-    parser.add_argument("-q", "--quiet", action="store_true", help="print only warnings and errors")
+    parser.add_switch("-q", "--quiet", help="print only warnings and errors")
     parser.add_argument(
         "--keep-alive",
         action="append",

@@ -26,20 +26,16 @@ PAUSE_S: Final = 0.5
 
 def add_commands(parser: Parser) -> None:
     """Add the flags of `strongroom events`."""
-    parser.add_argument(
-        "-f", "--follow", action="store_true", help="keep running and print new events"
-    )
+    parser.add_switch("-f", "--follow", help="keep running and print new events")
     parser.add_argument(
         "--since",
         metavar="REVISION",
         help="only events after this revision (default: all retained events; with --follow, only "
         "new events)",
     )
-    parser.add_argument(
+    parser.add_repeatable(
         "--filter",
         type=_filter,
-        action="append",
-        default=[],
         metavar="KEY=VALUE",
         help="only events with this type, action or name; repeatable: filters with the same key "
         "are alternatives, and all keys must match",

@@ -32,21 +32,17 @@ def add_verbs(verbs: Verbs) -> None:
         choices=("env", "kubernetes", "vault"),
         help="the file's format (default: detected from its content)",
     )
-    imported.add_argument(
+    imported.add_switch(
         "--dry-run",
-        action="store_true",
         help="only show what would be imported; does not check your permissions, or names that "
         "other teams use",
     )
-    imported.add_argument(
-        "--rotate", action="store_true", help="rotate existing secrets to the values in the file"
-    )
+    imported.add_switch("--rotate", help="rotate existing secrets to the values in the file")
     imported.add_argument(
         "--prefix", default="", metavar="TEXT", help="add this prefix to the name of each secret"
     )
-    imported.add_argument(
+    imported.add_switch(
         "--keep-names",
-        action="store_true",
         help="keep names such as DB_PASSWORD instead of converting them to db-password",
     )
     add_labels(imported, help_text="set a label on new secrets; existing secrets must have it")

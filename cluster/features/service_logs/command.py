@@ -51,9 +51,7 @@ def add_verbs(verbs: Verbs) -> None:
         "only while the service's programs run.",
     )
     verb.add_argument("name", metavar="NAME", help="the service's name")
-    verb.add_argument(
-        "-f", "--follow", action="store_true", help="keep running and print new lines"
-    )
+    verb.add_switch("-f", "--follow", help="keep running and print new lines")
     verb.add_argument(
         "-n",
         "--tail",
@@ -62,16 +60,8 @@ def add_verbs(verbs: Verbs) -> None:
         metavar="N",
         help=f"number of past lines from each node, at most {MAX_LINES} (default: {TAIL})",
     )
-    verb.add_argument(
-        "-t", "--timestamps", action="store_true", help="show each line's time, by the node's clock"
-    )
-    verb.add_argument(
-        "--node",
-        action="append",
-        default=[],
-        metavar="NAME",
-        help="only lines from this node; repeatable",
-    )
+    verb.add_switch("-t", "--timestamps", help="show each line's time, by the node's clock")
+    verb.add_repeatable("--node", metavar="NAME", help="only lines from this node; repeatable")
     add_connection(verb)
     verb.set_defaults(run=_logs)
 

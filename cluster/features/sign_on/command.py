@@ -66,10 +66,8 @@ def add_commands(parser: Parser) -> None:
         help="file with the client secret, if the provider requires one; - is standard input; "
         "only managers use it",
     )
-    connected.add_argument(
+    connected.add_repeatable(
         "--scope",
-        action="append",
-        default=[],
         metavar="SCOPE",
         help="request this scope besides openid; repeatable (default: email, profile and the "
         "claims' names, if the provider lists them)",
@@ -91,17 +89,13 @@ def add_commands(parser: Parser) -> None:
     connected.add_argument(
         "--admin-group", default="", metavar="GROUP", help="people in this group are admins"
     )
-    connected.add_argument(
+    connected.add_repeatable(
         "--require-group",
-        action="append",
-        default=[],
         metavar="GROUP",
         help="only people in this group, or in the admin group, may log in; repeatable",
     )
-    connected.add_argument(
+    connected.add_repeatable(
         "--require-domain",
-        action="append",
-        default=[],
         metavar="DOMAIN",
         help="only people with a verified email address in this domain may log in; repeatable",
     )
@@ -119,10 +113,8 @@ def add_commands(parser: Parser) -> None:
         help="PEM file with the CA certificates that verify the provider's server (default: each "
         "machine's system certificates)",
     )
-    connected.add_argument(
-        "--device-codes",
-        action="store_true",
-        help="allow `operator login --device`, for machines without a browser",
+    connected.add_switch(
+        "--device-codes", help="allow `operator login --device`, for machines without a browser"
     )
     connected.add_argument(
         "--port",

@@ -45,10 +45,8 @@ def add_verbs(verbs: Verbs) -> None:
         description="Opens the provider's login page in a browser, or with --user asks for your "
         "directory password. Your private key is generated on this machine and never leaves it.",
     )
-    login.add_argument(
+    login.add_repeatable(
         "--manager",
-        action="append",
-        default=[],
         type=flag(_login_address),
         metavar="ADDRESS",
         help="a manager's address, as `strongroom sign-on show` prints it; needed for the first "
@@ -63,10 +61,8 @@ def add_verbs(verbs: Verbs) -> None:
     method.add_argument(
         "--device", action="store_true", help="show a code to enter in a browser on another machine"
     )
-    login.add_argument(
-        "--no-browser",
-        action="store_true",
-        help="print the login page's address instead of opening a browser",
+    login.add_switch(
+        "--no-browser", help="print the login page's address instead of opening a browser"
     )
     add_context_name(login)
     login.set_defaults(run=_login)

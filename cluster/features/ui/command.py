@@ -21,9 +21,8 @@ def add_commands(parser: Parser) -> None:
         "It never fetches secret values. Without --edit it is read-only, and shows the commands "
         "that make a change."
     )
-    parser.add_argument(
+    parser.add_switch(
         "--edit",
-        action="store_true",
         help="add forms that create, attach, rotate and roll back secrets, create services, and "
         "evict nodes, with your role's permissions",
     )
@@ -39,10 +38,8 @@ def add_commands(parser: Parser) -> None:
         help="address to listen on inside a container; publish its port only on the host's "
         "127.0.0.1 (default: $STRONGROOM_UI_LISTEN, else loopback)",
     )
-    parser.add_argument(
-        "--picture",
-        action="store_true",
-        help="start with the live picture of the cluster, for example on a projector",
+    parser.add_switch(
+        "--picture", help="start with the live picture of the cluster, for example on a projector"
     )
     add_connection(parser)
     parser.set_defaults(run=_serve)
