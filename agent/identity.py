@@ -20,6 +20,7 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from strongroom.agent import linux
 from strongroom.cluster import durable
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.csr import UNREADABLE, is_signed
@@ -170,10 +171,8 @@ class DataDirectory:
         except BlockingIOError:
             message = refusal or f"another agent uses {self.path}; stop it first"
             raise AlreadyExists(message) from None
-        try:
+        with linux.closing(descriptor):
             yield
-        finally:
-            os.close(descriptor)
 
     @property
     def has_identity(self) -> bool:

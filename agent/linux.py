@@ -12,8 +12,8 @@ import errno
 import os
 import re
 import struct
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -76,6 +76,22 @@ class _MountAttr(ctypes.Structure):
     )
 
 
+@contextmanager
+def closing(descriptor: int) -> Iterator[int]:
+    """Close a descriptor at the end of a `with` block."""
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def opened(
+    path: str | Path, flags: int, mode: int = 0o600, *, dir_fd: int | None = None
+) -> AbstractContextManager[int]:
+    """Open a descriptor for the time of a `with` block."""
+    return closing(os.open(path, flags, mode, dir_fd=dir_fd))
+
+
 def _checked(result: int, what: str) -> int:
     if result < 0:
         number = ctypes.get_errno()
@@ -95,27 +111,22 @@ def new_tmpfs(source: str, options: Mapping[str, str | None], attributes: int) -
     refused option raises OSError with the kernel's message, such as "tmpfs: Unknown parameter
     'noswap'".
     """
-    context = _syscall("fsopen", _FSOPEN, b"tmpfs", _FSOPEN_CLOEXEC)
-    try:
+    with closing(_syscall("fsopen", _FSOPEN, b"tmpfs", _FSOPEN_CLOEXEC)) as context:
         for key, value in {"source": source, **options}.items():
             command = _FSCONFIG_SET_FLAG if value is None else _FSCONFIG_SET_STRING
             text = None if value is None else value.encode()
             _fsconfig(context, command, key.encode(), text)
         _fsconfig(context, _FSCONFIG_CMD_CREATE, None, None)
         return _syscall("fsmount", _FSMOUNT, context, _FSMOUNT_CLOEXEC, attributes)
-    finally:
-        os.close(context)
 
 
 def reconfigure(mount_fd: int, options: Mapping[str, str]) -> None:
     """Change options of the filesystem at a mount's root; the others stay. Raises OSError."""
     context = _syscall("fspick", _FSPICK, mount_fd, b"", _FSPICK_CLOEXEC | _FSPICK_EMPTY_PATH)
-    try:
+    with closing(context):
         for key, value in options.items():
             _fsconfig(context, _FSCONFIG_SET_STRING, key.encode(), value.encode())
         _fsconfig(context, _FSCONFIG_CMD_RECONFIGURE, None, None)
-    finally:
-        os.close(context)
 
 
 def _fsconfig(context: int, command: int, key: bytes | None, value: bytes | None) -> None:

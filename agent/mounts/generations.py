@@ -24,6 +24,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
+from strongroom.agent import linux
 from strongroom.cluster.protocol.errors import InvalidReference, MountRefused
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
@@ -217,11 +218,8 @@ class Generations:
 
     @contextmanager
     def _opened(self, name: str) -> "Iterator[int]":
-        generation = os.open(name, _DIRECTORY_FLAGS, dir_fd=self._directory)
-        try:
+        with linux.opened(name, _DIRECTORY_FLAGS, dir_fd=self._directory) as generation:
             yield generation
-        finally:
-            os.close(generation)
 
     def _unchanged(self, files: Iterable[PlainFile]) -> frozenset[str]:
         """Return the targets of the files that the current set has with the same content."""
@@ -300,23 +298,17 @@ def _holds(generation: int, file: PlainFile) -> bool:
 
 
 def _write(generation: int, file: PlainFile) -> None:
-    fd = os.open(file.target, _CREATE_FLAGS, 0o600, dir_fd=generation)
-    try:
+    with linux.opened(file.target, _CREATE_FLAGS, 0o600, dir_fd=generation) as fd:
         _write_all(fd, file.value.reveal())
         if file.uid is not None:
             os.fchown(fd, file.uid, file.gid)
         _set_group(fd, file.gid)
         os.fchmod(fd, file.mode)
-    finally:
-        os.close(fd)
 
 
 def _write_bytes(generation: int, name: str, content: bytes, mode: int) -> None:
-    fd = os.open(name, _CREATE_FLAGS, mode, dir_fd=generation)
-    try:
+    with linux.opened(name, _CREATE_FLAGS, mode, dir_fd=generation) as fd:
         _write_all(fd, content)
-    finally:
-        os.close(fd)
 
 
 def _write_all(fd: int, content: bytes) -> None:

@@ -357,11 +357,8 @@ class ServiceMount:
         linux.set_mount_attributes(self._detached, set_=linux.MOUNT_ATTR_RDONLY)
         # Not earlier: a unit that binds the path would start with an empty directory.
         self.path.mkdir(mode=0o500, exist_ok=True)
-        target = os.open(self.path, _PATH_FLAGS)
-        try:
+        with linux.opened(self.path, _PATH_FLAGS) as target:
             linux.attach_mount(self._detached, target)
-        finally:
-            os.close(target)
         os.close(self._detached)
         self._detached = None
         self._take_over_attached()
@@ -460,14 +457,11 @@ def _new_tmpfs(source: str, options: Mapping[str, str | None]) -> int:
 
 
 def _writable_clone(attached: int) -> int:
-    clone = linux.clone_mount(attached)
-    try:
+    with linux.closing(linux.clone_mount(attached)) as clone:
         linux.set_mount_attributes(
             clone, clear=linux.MOUNT_ATTR_RDONLY, propagation=linux.MS_PRIVATE
         )
         return os.open(".", _READ_FLAGS, dir_fd=clone)
-    finally:
-        os.close(clone)
 
 
 def _accepted(proof: MountProof) -> MountProof:
@@ -483,10 +477,8 @@ def _recorded_owner(path: Path, service: str) -> _Owner:
         attached = os.open(path, _PATH_FLAGS)
     except OSError:
         raise MountRefused(f"nothing is mounted at {path}; create the mount") from None
-    try:
+    with linux.closing(attached):
         entry = linux.mount_of(attached)
-    finally:
-        os.close(attached)
     source = entry.source.split(":") if entry is not None else []
     match source:
         case [kind, name, uid, gid] if (kind, name) == (_SOURCE, service):

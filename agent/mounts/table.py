@@ -663,10 +663,8 @@ def _probe_tmpfs() -> Strength:
         # There is no noswap here. `agent.mounts.mounts` then refuses to mount if swap is active.
         strength = Strength.WEAK
         tmpfs = linux.new_tmpfs("strongroom-probe", {}, linux.ATTR_CLOSED)
-    try:
+    with linux.closing(tmpfs):
         linux.set_mount_attributes(tmpfs, set_=linux.MOUNT_ATTR_RDONLY)
-    finally:
-        os.close(tmpfs)
     return strength
 
 

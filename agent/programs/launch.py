@@ -242,11 +242,8 @@ def _arrange_mounts(launch: Launch) -> None:
 
 def _private_copy(path: Path) -> int:
     """Return a read-only copy of the mount at `path`. Call it before the original is covered."""
-    source = os.open(path, _PATH_FLAGS)
-    try:
+    with linux.opened(path, _PATH_FLAGS) as source:
         copy = linux.clone_mount(source)
-    finally:
-        os.close(source)
     linux.set_mount_attributes(
         copy,
         set_=linux.ATTR_CLOSED | linux.MOUNT_ATTR_RDONLY,

@@ -174,7 +174,7 @@ def _finishes(child: int, progress: int) -> bool:
         return True
     clock = Clock()
     until_s = clock.monotonic_s() + FINISH_S
-    try:
+    with linux.closing(handle):
         while clock.monotonic_s() < until_s:
             ready = select.select((handle, progress), (), (), STALLED_S)[0]
             if handle in ready or not ready:
@@ -182,8 +182,6 @@ def _finishes(child: int, progress: int) -> bool:
             if not os.read(progress, _CHUNK):
                 return bool(select.select((handle,), (), (), STALLED_S)[0])  # it ends
         return False
-    finally:
-        os.close(handle)
 
 
 def capture(socket_path: Path, mount_path: Path) -> Captured:

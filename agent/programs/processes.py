@@ -11,7 +11,7 @@ import os
 import re
 import signal
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -63,7 +63,7 @@ def programs_of(device: int, uid: int) -> Iterator[Program]:
     pidfd is opened before the checks, so a reused pid is never taken for a program.
     """
     for entry in _list_processes(uid):
-        with suppress(OSError, LookupError), _opened(int(entry.name)) as pidfd:
+        with suppress(OSError, LookupError), linux.closing(open_pidfd(int(entry.name))) as pidfd:
             found = _program(entry, pidfd, device, uid)
             if found is not None:
                 yield found
@@ -106,7 +106,7 @@ def containers_with(device: int, path: Path) -> Iterator[Container]:
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
             continue
-        with suppress(OSError, LookupError), _opened(int(entry.name)) as pidfd:
+        with suppress(OSError, LookupError), linux.closing(open_pidfd(int(entry.name))) as pidfd:
             facts = _facts(entry)
             if facts["NSpid"][1:][-1:] != ["1"]:
                 continue
@@ -132,15 +132,6 @@ def open_namespace(device: int, uid: int) -> int | None:
                 os.close(first[1])
             first = program.started, os.dup(program.pidfd)
     return first[1] if first is not None else None
-
-
-@contextmanager
-def _opened(pid: int) -> Iterator[int]:
-    pidfd = open_pidfd(pid)
-    try:
-        yield pidfd
-    finally:
-        os.close(pidfd)
 
 
 def _program(process: Path, pidfd: int, device: int, uid: int) -> Program | None:

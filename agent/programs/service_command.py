@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from strongroom.agent import linux
 from strongroom.cluster.protocol.errors import TooManyRequests
 from strongroom.cluster.protocol.system_calls import open_pidfd, send_pidfd_signal
 
@@ -177,8 +178,7 @@ def _kill_children(pid: int) -> bool:
     killed = False
     with suppress(OSError):
         for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-            pidfd = open_pidfd(int(child))
-            try:
+            with linux.closing(open_pidfd(int(child))) as pidfd:
                 # Checked after the pidfd was opened, so a process with a reused pid is not killed.
                 lines = Path(f"/proc/{child}/status").read_text().splitlines()
                 if f"PPid:\t{pid}" in lines:
@@ -186,6 +186,4 @@ def _kill_children(pid: int) -> bool:
                     is_init = pids.endswith("\t1")
                     send_pidfd_signal(pidfd, signal.SIGKILL if is_init else signal.SIGTERM)
                     killed = True
-            finally:
-                os.close(pidfd)
     return killed

@@ -50,15 +50,12 @@ def make_run_private() -> None:
 
     Call it in a new mount namespace. Mount points that are created there end with the namespace.
     """
-    covered = os.open(_RUN, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
+    with linux.opened(_RUN, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) as covered:
         linux.mount("strongroom-run", str(_RUN), "tmpfs", os.ST_NOSUID | os.ST_NODEV, "mode=0755")
         for entry in Path(f"/proc/self/fd/{covered}").iterdir():
             if entry.name not in _REPLACED:
                 with suppress(FileNotFoundError):  # it was removed meanwhile
                     bind(entry, _RUN / entry.name)
-    finally:
-        os.close(covered)
 
 
 def bind(source: Path, target: Path) -> None:

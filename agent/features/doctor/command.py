@@ -171,10 +171,8 @@ def _volume_checks(volume: Path) -> list[Check]:
         directory = os.open(volume, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     except OSError as error:
         return [Check(str(volume), Strength.INSECURE, f"{error.strerror}")]
-    try:
+    with linux.closing(directory):
         proof = prove(directory, str(volume))
-    finally:
-        os.close(directory)
     return [Check(f"{volume} {c.name}", c.strength, c.detail) for c in proof.checks]
 
 

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from strongroom.agent import linux
 from strongroom.agent.feature_interfaces import SendLogs
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.log_keeper import Line, Redactor, redacted
@@ -107,10 +108,8 @@ class ServiceLogs:
 
 def _read(directory: Path, files: int, request: LogRequest, clock: Clock) -> LogChunk:
     """Return the answer to a request, and close `files`."""
-    try:
+    with linux.closing(files):
         return _look(directory, Path(f"/proc/self/fd/{files}"), request, clock)
-    finally:
-        os.close(files)
 
 
 def _look(directory: Path, mount: Path, request: LogRequest, clock: Clock) -> LogChunk:

@@ -354,9 +354,6 @@ def _engine(writer: asyncio.StreamWriter) -> Path:
 
 
 def _propagates(directory: Path) -> bool:
-    descriptor = os.open(directory, os.O_PATH | os.O_CLOEXEC)
-    try:
+    with linux.opened(directory, os.O_PATH | os.O_CLOEXEC) as descriptor:
         mount = linux.mount_of(descriptor)
-    finally:
-        os.close(descriptor)
     return mount is not None and mount.shared
