@@ -34,6 +34,8 @@ def weakest(checks: Iterable[Check]) -> Strength:
     return max((check.strength for check in checks), key=_ORDER.index, default=Strength.SECURE)
 
 
-def check_if(name: str, *, good: bool, yes: str, no: str, otherwise: Strength) -> Check:
+def check_if(
+    name: str, *, good: bool, yes: str, no: str, otherwise: Strength = Strength.WEAK
+) -> Check:
     """Return a secure check with detail `yes`, or one of strength `otherwise` with `no`."""
     return Check(name, Strength.SECURE, yes) if good else Check(name, otherwise, no)

@@ -20,8 +20,7 @@ from strongroom.agent.programs import seccomp
 from strongroom.agent.programs.id_owners import owners_within
 from strongroom.cluster.protocol import memory
 from strongroom.cluster.protocol.checks import Check, Strength, check_if, weakest
-from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.parsing import path_flag
+from strongroom.cluster.protocol.parsing import flag, path_flag
 from strongroom.cluster.protocol.service_ids import IdRange
 
 _OLDEST_KERNEL = (5, 12)
@@ -46,7 +45,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--service-ids",
-        type=_range,
+        type=flag(IdRange.parse),
         default=IdRange(),
         metavar="FIRST-LAST",
         help="the range of uids and gids for services, from `strongroom service ids` (default: "
@@ -72,7 +71,7 @@ def _kernel() -> Check:
     numbers = release.split("-")[0].split(".")[:2]
     good = tuple(int(number) for number in numbers) >= _OLDEST_KERNEL
     no = f"Linux {release}; kernel mounts and exec need 5.12, given volumes work"
-    return check_if("kernel", good=good, yes=f"Linux {release}", no=no, otherwise=Strength.WEAK)
+    return check_if("kernel", good=good, yes=f"Linux {release}", no=no)
 
 
 def _capabilities() -> Check:
@@ -81,7 +80,6 @@ def _capabilities() -> Check:
         good=memory.has_capability(linux.CAP_SYS_ADMIN),
         yes="may mount: kernel mounts and exec work",
         no="may not mount (CAP_SYS_ADMIN); each service needs a given volume, and exec is off",
-        otherwise=Strength.WEAK,
     )
 
 
@@ -100,12 +98,12 @@ def _noswap() -> Check:
 def _swap() -> Check:
     swaps = ", ".join(memory.active_swaps())
     no = f"active on {swaps}; memory that is not locked can reach it"
-    return check_if("swap", good=not swaps, yes="none", no=no, otherwise=Strength.WEAK)
+    return check_if("swap", good=not swaps, yes="none", no=no)
 
 
 def _memory_lock() -> Check:
     no = memory.lock_refusal()
-    return check_if("memory lock", good=not no, yes="permitted", no=no, otherwise=Strength.WEAK)
+    return check_if("memory lock", good=not no, yes="permitted", no=no)
 
 
 def _core_dumps() -> Check:
@@ -118,7 +116,7 @@ def _core_dumps() -> Check:
     no = f"other programs' dumps go to {where} ({pattern}); the agent and exec turn theirs off"
     # 1 byte fits no dump. A program ignores 0, but not 1.
     good = limit == 1 or (limit == 0 and not pattern.startswith("|"))
-    return check_if("core dumps", good=good, yes="off", no=no, otherwise=Strength.WEAK)
+    return check_if("core dumps", good=good, yes="off", no=no)
 
 
 def _peer_liveness() -> Check:
@@ -134,7 +132,6 @@ def _peer_liveness() -> Check:
         good=pidfd is not None,
         yes="SO_PEERPIDFD proves that the peer still runs",
         no=no,
-        otherwise=Strength.WEAK,
     )
 
 
@@ -142,13 +139,13 @@ def _seccomp() -> Check:
     actions = Path("/proc/sys/kernel/seccomp/actions_avail")
     good = seccomp.is_supported() and actions.exists() and "errno" in actions.read_text()
     no = f"no filter for {os.uname().machine} or in this kernel; exec runs without one"
-    return check_if("seccomp", good=good, yes="supported", no=no, otherwise=Strength.WEAK)
+    return check_if("seccomp", good=good, yes="supported", no=no)
 
 
 def _clock() -> Check:
     no = "not synchronised, but certificates depend on it; run chrony or timesyncd"
     good = linux.clock_is_synchronised()
-    return check_if("clock", good=good, yes="synchronised", no=no, otherwise=Strength.WEAK)
+    return check_if("clock", good=good, yes="synchronised", no=no)
 
 
 def _service_ids(ids: IdRange) -> Check:
@@ -156,14 +153,7 @@ def _service_ids(ids: IdRange) -> Check:
     more = f" and {len(found) - _NAMED} more" if len(found) > _NAMED else ""
     no = f"{', '.join(found[:_NAMED])}{more}: services with these ids are refused on this node"
     yes = f"{ids} are unused"
-    return check_if("service ids", good=not found, yes=yes, no=no, otherwise=Strength.WEAK)
-
-
-def _range(text: str) -> IdRange:
-    try:
-        return IdRange.parse(text)
-    except InvalidRequest as error:
-        raise argparse.ArgumentTypeError(error.message) from None
+    return check_if("service ids", good=not found, yes=yes, no=no)
 
 
 def _volume_checks(volume: Path) -> list[Check]:

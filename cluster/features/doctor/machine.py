@@ -35,7 +35,7 @@ def swap_check(active: Sequence[str]) -> Check:
         f"active on {', '.join(active)}; a manager locks its memory if permitted, but other "
         "programs do not: turn swap off, or encrypt it with a random key"
     )
-    return check_if("swap", good=not active, yes="none", no=no, otherwise=Strength.WEAK)
+    return check_if("swap", good=not active, yes="none", no=no)
 
 
 def core_dump_check(pattern: str, limits: str) -> Check:
@@ -52,7 +52,6 @@ def core_dump_check(pattern: str, limits: str) -> Check:
         good=limit == "1" or (limit == "0" and not piped),
         yes="off",
         no=f"other programs' dumps go to {where} ({pattern}); the manager turns its own off",
-        otherwise=Strength.WEAK,
     )
 
 
@@ -77,7 +76,6 @@ def _memory_lock() -> Check:
         good=not no,
         yes="permitted in this shell; a service has the limits of its unit",
         no=no,
-        otherwise=Strength.WEAK,
     )
 
 
@@ -85,7 +83,7 @@ def _clock() -> Check:
     libc = ctypes.CDLL(None, use_errno=True)
     good = libc.adjtimex(ctypes.create_string_buffer(512)) not in {-1, _TIME_ERROR}
     no = "not synchronised; certificates and leases depend on it: run chrony or timesyncd"
-    return check_if("clock", good=good, yes="synchronised", no=no, otherwise=Strength.WEAK)
+    return check_if("clock", good=good, yes="synchronised", no=no)
 
 
 _CHECKS: tuple[Callable[[], Check], ...] = (_swap, _memory_lock, _core_dumps, _clock)
@@ -220,7 +218,6 @@ def space_check(free_bytes: int, free_files: int) -> Check:
         good=free_bytes >= LITTLE_BYTES,
         yes=detail,
         no=f"{detail}; the engine's data and the audit exports grow: free more space",
-        otherwise=Strength.WEAK,
     )
 
 
@@ -241,7 +238,6 @@ def flush_check(times_s: list[float]) -> Check:
         good=typical <= SLOW_FLUSH_S * 1000,
         yes=detail,
         no=f"{detail}; every write waits for a flush: use a faster disk for the data directory",
-        otherwise=Strength.WEAK,
     )
 
 
