@@ -296,13 +296,8 @@ class _Duty:
 
     def __init__(self, engine: SqliteEngine, guard: Held) -> None:
         self._engine = engine
-        self._guard = guard
+        self.guard = guard
         self._ended = asyncio.Event()
-
-    @property
-    def guard(self) -> Held:
-        """The compare that fails once the duty is given up."""
-        return self._guard
 
     def end(self) -> None:
         """Wake callers of `lost`."""

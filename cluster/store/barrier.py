@@ -49,19 +49,15 @@ class OwnCommits:
     def __init__(self, view: View, clock: Clock) -> None:
         self._view = view
         self._clock = clock
-        self._sent = 0
+        self.sent = 0
+        """Number of transactions sent so far."""
         self._last = InFlight(0, 0.0, 0)
         self._revision = 0
 
-    @property
-    def sent(self) -> int:
-        """Number of transactions sent so far."""
-        return self._sent
-
     def sending(self) -> InFlight:
         """Record that a transaction is sent now."""
-        self._sent += 1
-        return InFlight(self._sent, self._clock.boottime_s(), self._view.revision)
+        self.sent += 1
+        return InFlight(self.sent, self._clock.boottime_s(), self._view.revision)
 
     def committed(self, sending: InFlight, revision: int) -> None:
         """Record a transaction's revision. Raises StoreRolledBack if it is not a new one."""

@@ -85,11 +85,11 @@ class Batcher:
         clock: Clock,
         entropy: Entropy,
     ) -> None:
-        self._engine = engine
-        self._cell = cell
-        self._commits = commits
-        self._clock = clock
-        self._entropy = entropy
+        self.engine = engine
+        self.cell = cell
+        self.commits = commits
+        self.clock = clock
+        self.entropy = entropy
         self._queue: deque[Pending] = deque()
         self._filled = asyncio.Event()
         self._lanes = [_Lane(self, ChainHead(manager_id, boot, number)) for number in range(LANES)]
@@ -155,31 +155,6 @@ class Batcher:
         """Return writes that were certainly not applied to the front of the queue."""
         self._queue.extendleft(reversed(writes))
         self._filled.set()
-
-    @property
-    def engine(self) -> Engine:
-        """The engine that the lanes write to."""
-        return self._engine
-
-    @property
-    def cell(self) -> KeyringCell:
-        """The keyring that the lanes seal with."""
-        return self._cell
-
-    @property
-    def commits(self) -> OwnCommits:
-        """Where the lanes record their transactions."""
-        return self._commits
-
-    @property
-    def clock(self) -> Clock:
-        """The clock of audit streams, and of the time that a transaction takes."""
-        return self._clock
-
-    @property
-    def entropy(self) -> Entropy:
-        """The source of request ids and salts."""
-        return self._entropy
 
 
 class _Lane:

@@ -62,18 +62,10 @@ class RecordHistory:
         self._store = store
         self._kinds = frozenset(kinds)
         self._known: dict[bytes, Record] = {}
-        self._since = 0
-        self._cut = False
-
-    @property
-    def since(self) -> int:
+        self.since = 0
         """The revision after which `revisions` starts."""
-        return self._since
-
-    @property
-    def cut(self) -> bool:
+        self.cut = False
         """Whether everything was asked for, and changes up to `since` can no longer be read."""
-        return self._cut
 
     async def begin(self, since: int | None) -> None:
         """Read the records as of the revision `since`; None: the oldest that can be read.
@@ -82,8 +74,8 @@ class RecordHistory:
         """
         store = self._store
         if since is None:
-            since, self._cut = await self._oldest()
-        self._since = since
+            since, self.cut = await self._oldest()
+        self.since = since
         if since == store.view.revision:
             # No await in this block, so the view does not change meanwhile.
             for kind in self._kinds:
@@ -102,7 +94,7 @@ class RecordHistory:
 
         Raises HistoryGone if the client is too slow.
         """
-        batches = self._store.engine.watch(b"", self._since + 1)
+        batches = self._store.engine.watch(b"", self.since + 1)
         try:
             async for batch in batches:
                 yield self._changes_of(batch)
@@ -181,7 +173,7 @@ class RecordHistory:
 
     async def _gone(self) -> HistoryGone:
         oldest, _ = await self._oldest()
-        if oldest <= self._since:
+        if oldest <= self.since:
             # A state that was tampered with, or that lost its key a moment ago.
             return HistoryGone()
         return HistoryGone(
