@@ -155,7 +155,7 @@ def _parse_front(words: list[str], given: Namespace) -> list[str]:
         description="Delivers each secret only to the nodes and services that need it.",
         epilog=_EXAMPLES,
     )
-    parser.add_argument("--version", action="store_true", help="print the version and exit")
+    parser.add_switch("--version", help="print the version and exit")
     parser.add_argument("--context", metavar="NAME", help="the context (cluster) to use")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", dest="command")
     for name, help_line in COMMANDS.items():

@@ -81,10 +81,8 @@ def _add_all(verbs: Verbs) -> None:
 
     inspect = verbs.add_parser("inspect", help="show a secret's versions and what uses it")
     inspect.add_argument("names", metavar="NAME", nargs="+", help="one or more secret names")
-    inspect.add_argument(
-        "--public-key",
-        action="store_true",
-        help="print only the public half of the current version of a generated key",
+    inspect.add_switch(
+        "--public-key", help="print only the public half of the current version of a generated key"
     )
     add_connection(inspect)
     inspect.set_defaults(run=_inspect)

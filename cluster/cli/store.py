@@ -98,15 +98,12 @@ def add_commands(parser: Parser) -> None:
         "the other managers received are lost, including revocations. If managers are "
         "only down, locked or disconnected, fix them instead.",
     )
-    quorum.add_argument(
+    quorum.add_switch(
         "--await-admission",
-        action="store_true",
         help="recommended: operators have no access and nodes get nothing until you admit them, "
         "so that you can repeat lost removals and restrictions first",
     )
-    quorum.add_argument(
-        "--yes", action="store_true", help="do not ask for confirmation; for scripts"
-    )
+    quorum.add_switch("--yes", help="do not ask for confirmation; for scripts")
     add_admin_socket(quorum)
     quorum.set_defaults(run=recover)
 

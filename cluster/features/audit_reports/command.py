@@ -83,9 +83,7 @@ def add_commands(parser: Parser) -> None:
         metavar="N",
         help="number of entries to show (default: 20)",
     )
-    tail.add_argument(
-        "-f", "--follow", action="store_true", help="keep running and print new entries"
-    )
+    tail.add_switch("-f", "--follow", help="keep running and print new entries")
     _add_filters(tail)
     add_connection_or_admin_socket(tail)
     tail.set_defaults(run=_tail)
@@ -153,7 +151,7 @@ def add_commands(parser: Parser) -> None:
     )
     add_admin_socket(archives)
     add_format(archives)
-    archives.add_argument("-q", "--quiet", action="store_true", help="print names only")
+    archives.add_switch("-q", "--quiet", help="print names only")
     archives.set_defaults(run=_archives)
 
 
@@ -186,7 +184,7 @@ def _add_filters(verb: Parser) -> None:
         help="only this object and its deliveries, such as secret/db; `secret` matches all secrets",
     )
     verb.add_argument("--request-id", metavar="ID", help="only the request with this id")
-    verb.add_argument("--refused", action="store_true", help="only refused requests")
+    verb.add_switch("--refused", help="only refused requests")
 
 
 def _moment(text: str) -> "timedelta | datetime":
@@ -435,9 +433,8 @@ def _add_checkpoint_flags(verify: Parser) -> None:
         metavar="FILE",
         help="also compare with this file from `audit checkpoint` or `audit export`",
     )
-    verify.add_argument(
+    verify.add_switch(
         "--offline",
-        action="store_true",
         help="only check the signature of the --checkpoint file, without contacting a manager",
     )
 

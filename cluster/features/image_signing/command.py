@@ -85,7 +85,7 @@ def add_commands(parser: Parser) -> None:
         "image", metavar="IMAGE", nargs="?", help=f"only signatures of this image: {_IMAGE_HELP}"
     )
     ls.add_argument("--signer", metavar="NAME", help="only the signatures of this operator")
-    ls.add_argument("--withdrawn", action="store_true", help="also list withdrawn signatures")
+    ls.add_switch("--withdrawn", help="also list withdrawn signatures")
 
     check = verbs.add_parser(
         "check",
@@ -110,9 +110,7 @@ def add_commands(parser: Parser) -> None:
         "give.",
     )
     withdraw.add_argument("image", metavar="IMAGE", nargs="?", help=_IMAGE_HELP)
-    withdraw.add_argument(
-        "--id", action="append", default=[], help="a signature's id from `image ls`; repeatable"
-    )
+    withdraw.add_repeatable("--id", help="a signature's id from `image ls`; repeatable")
     withdraw.add_argument("--signer", metavar="NAME", help="only signatures by this operator")
     withdraw.add_argument("--key", metavar="FINGERPRINT", help="only signatures made with this key")
     add_consent(withdraw, "the withdrawal")
