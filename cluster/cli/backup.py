@@ -228,7 +228,7 @@ def add_files(parser: Parser) -> None:
 # --- creating ---
 
 
-def _create(args: Namespace) -> int:
+def _create(args: Namespace) -> None:
     from strongroom.cluster.cli.backup_create import create_backup
 
     head, name, links = create_backup(args)
@@ -245,7 +245,6 @@ def _create(args: Namespace) -> int:
         print_result(
             args, shown, f"{name}: {kind} of {shown['as_of']}, {what}", name=shown.get("file")
         )
-    return ExitCode.DONE
 
 
 # --- verifying and listing ---
@@ -308,7 +307,7 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
     return ExitCode.DONE
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     from strongroom.cluster.backup.listing import list_backups
 
     rows: list[dict[str, object]] = []
@@ -324,7 +323,6 @@ def _list(args: Namespace) -> int:
         rows.append(row)
     rows.sort(key=lambda row: str(row.get("as_of", "")), reverse=True)
     print_rows(args, rows, [(heading, methodcaller("get", field)) for heading, field in _FILES])
-    return ExitCode.DONE
 
 
 def _shown(head: "Head") -> dict[str, object]:
@@ -348,7 +346,7 @@ def _time(unix_s: float) -> str:
 # --- restoring ---
 
 
-def _restore(args: Namespace) -> int:
+def _restore(args: Namespace) -> None:
     from contextlib import nullcontext
 
     from strongroom.cluster.cli.backup_input import backup_files, check_standard_input
@@ -417,7 +415,6 @@ def _restore(args: Namespace) -> int:
     clear_progress()
     restored = present(restored, "reply")
     print_restore_report(args, restored, _time(restored.get("as_of") or 0.0), name)
-    return ExitCode.DONE
 
 
 def _show_step(step: str) -> None:
@@ -431,7 +428,7 @@ def _show_step(step: str) -> None:
 # --- recovery keys ---
 
 
-def _create_key(args: Namespace) -> int:
+def _create_key(args: Namespace) -> None:
     from strongroom.cluster.backup.keys import RecoveryKey
     from strongroom.cluster.client.credentials import keep_new_key
     from strongroom.cluster.system import Entropy
@@ -451,18 +448,15 @@ def _create_key(args: Namespace) -> int:
     else:
         warn(f"this is recovery key {response.get('id')}; it opens all backups from now on")
     ask_for_backup(args, connection)
-    return ExitCode.DONE
 
 
-def _list_keys(args: Namespace) -> int:
+def _list_keys(args: Namespace) -> None:
     keys = connect(args).send(api.list_recovery_keys())["recovery_keys"]
     print_rows(args, keys, _KEYS)
-    return ExitCode.DONE
 
 
-def _remove_key(args: Namespace) -> int:
+def _remove_key(args: Namespace) -> None:
     connection = connect(args)
     response = connection.send(api.remove_recovery_key(args.id))
     print_result(args, response, f"recovery key {args.id} removed", name=response.get("id"))
     ask_for_backup(args, connection)
-    return ExitCode.DONE

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from strongroom.cluster.cli.arguments import Verbs, add_connection_or_admin_socket, verbs_of
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import ExitCode, print_json, print_result, say, warn
+from strongroom.cluster.client.output import print_json, print_result, say, warn
 from strongroom.cluster.protocol.errors import NotFound
 
 if TYPE_CHECKING:
@@ -66,14 +66,13 @@ def print_rights(
             commands.show(right["command"], f"{right['id']}: {right['description']}")
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     from strongroom.cluster.protocol.api import rights as api
 
     rights = connect(args).send(api.list_waiting_rights())["rights"]
     print_rights(args, rights, args.admin_socket)
     if not rights and not args.quiet:
         warn("no right waits for admission")
-    return ExitCode.DONE
 
 
 def _decide(args: Namespace) -> int:

@@ -70,10 +70,9 @@ def add_commands(parser: Parser) -> None:
     rotate.set_defaults(run=_rotate)
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     rows = connect(args).send(api.list_authorities())["authorities"]
     print_rows(args, rows, _COLUMNS, lambda row: row.get("id"))
-    return ExitCode.DONE
 
 
 def _rotate(args: Namespace) -> int:

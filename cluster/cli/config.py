@@ -26,7 +26,6 @@ from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.credentials import read_value
 from strongroom.cluster.client.output import (
     Columns,
-    ExitCode,
     print_object,
     print_result,
     print_rows,
@@ -106,7 +105,7 @@ def add_commands(parser: Parser) -> None:
         add_connection(verb)
 
 
-def _create(args: Namespace) -> int:
+def _create(args: Namespace) -> None:
     if args.file in {None, "-"} and sys.stdin.isatty():
         raise InvalidRequest("name a file with the content, or pipe it in")
     content = read_value(args.file)
@@ -116,10 +115,9 @@ def _create(args: Namespace) -> int:
     )
     response = connect(args).send(request)
     print_result(args, response, f"config {args.name} created", name=response.get("name"))
-    return ExitCode.DONE
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     configs = [
         one
         for page in connect(args).pages(api.list_configs(label=label_filters(args.filter)))
@@ -127,7 +125,6 @@ def _list(args: Namespace) -> int:
         if matches(args.filter, one.get("name"), one.get("labels"))
     ]
     print_rows(args, configs, _COLUMNS)
-    return ExitCode.DONE
 
 
 def _inspect(args: Namespace) -> int:

@@ -12,7 +12,6 @@ from strongroom.cluster.client.context_files import (
     read_settings,
 )
 from strongroom.cluster.client.output import (
-    ExitCode,
     print_object,
     print_rows,
     say,
@@ -72,7 +71,7 @@ def add_commands(parser: Parser) -> None:
     add_feature_verbs("context", verbs)
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     files = ContextFiles(read_settings())
     try:
         used = files.chosen(args.context).name
@@ -91,29 +90,26 @@ def _list(args: Namespace) -> int:
             warn(error.message)
     columns = [(heading, itemgetter(field)) for heading, field in _FIELDS]
     print_rows(args, rows, columns, itemgetter("name"))
-    return ExitCode.DONE
 
 
-def _show(args: Namespace) -> int:
+def _show(args: Namespace) -> None:
     files = ContextFiles(read_settings())
     context = files.chosen(args.name or args.context)
     shown = _shown(files, context, is_used=False)
     del shown["used"]
     print_object(args, {**shown, "revision": files.seen(context.name).revision}, name=context.name)
-    return ExitCode.DONE
 
 
-def _use(args: Namespace) -> int:
+def _use(args: Namespace) -> None:
     files = ContextFiles(read_settings())
     files.use(args.name)
     if args.manager:
         seen = files.seen(args.name)
         files.remember(args.name, seen._replace(given=tuple(args.manager), last_good=""))
     say(f"context {args.name} is in use")
-    return ExitCode.DONE
 
 
-def _remove(args: Namespace) -> int:
+def _remove(args: Namespace) -> None:
     files = ContextFiles(read_settings())
     try:
         operator = files.load(args.name).operator
@@ -124,7 +120,6 @@ def _remove(args: Namespace) -> int:
         f"context {args.name} removed; to revoke its certificate too, an admin can run "
         f"`strongroom operator rm {operator}`"
     )
-    return ExitCode.DONE
 
 
 def _shown(files: ContextFiles, context: Context, is_used: bool) -> dict[str, object]:

@@ -172,19 +172,18 @@ def _readers(volume: Volume) -> str:
     return " ".join(volume["containers"]) or none
 
 
-def _where(args: Namespace) -> int:
+def _where(args: Namespace) -> None:
     response = connect(args).send(api.locate_secret(args.name, version=args.version))
     if args.format == "json":
         print_json(response)
-        return ExitCode.DONE
+        return
     rows = response["receipts"]
     if args.quiet:
         for node in dict.fromkeys(cell(row.get("node")) for row in rows):
             say(node)
-        return ExitCode.DONE
+        return
     print_files(args, rows, _WHERE, _place_of)
     _warn_about(response, args.version)
-    return ExitCode.DONE
 
 
 def _warn_about(response: api.SecretExposure, version: int | None) -> None:
@@ -206,7 +205,7 @@ def _warn_about(response: api.SecretExposure, version: int | None) -> None:
         warn(f"secret {name} {response['must_rotate']}")
 
 
-def _exposure(args: Namespace) -> int:
+def _exposure(args: Namespace) -> None:
     response = connect(args).send(api.show_node_exposure(args.name))
     rows = response["receipts"]
     if args.format == "json":
@@ -229,7 +228,6 @@ def _exposure(args: Namespace) -> int:
         print_files(args, rows, _EXPOSURE, _place_of)
         for line in cautions.of_lost_records(response):
             warn(line)
-    return ExitCode.DONE
 
 
 def _evict(args: Namespace) -> int:

@@ -262,26 +262,23 @@ def _add_new_key(parser: Parser) -> None:
     add_connection(parser)
 
 
-def _add(args: Namespace) -> int:
+def _add(args: Namespace) -> None:
     connection = connect(args)
     response = _create(args, connection, lambda body: api.add_unlock_key(args.name, body=body))
     _report(args, connection, response, f"unlock key {response.get('id')} of {args.name} is valid")
-    return ExitCode.DONE
 
 
-def _rotate_unlock_key(args: Namespace) -> int:
+def _rotate_unlock_key(args: Namespace) -> None:
     connection = connect(args)
     response = _create(args, connection, lambda body: api.rotate_unlock_key(args.name, body=body))
     line = f"unlock key {response.get('id')} of {args.name} replaces the old one"
     _report(args, connection, response, line, leaver=True)
-    return ExitCode.DONE
 
 
-def _remove(args: Namespace) -> int:
+def _remove(args: Namespace) -> None:
     connection = connect(args)
     response = connection.send(api.remove_unlock_key(args.name))
     _report(args, connection, response, f"the unlock key of {args.name} is removed", leaver=True)
-    return ExitCode.DONE
 
 
 def _create(
@@ -355,20 +352,19 @@ def _warn_of_self_unlocking(keys: api.UnlockKeyList | None, *, was_removed: bool
             warn(f"manager {name} unlocks itself: if it uses the old key, {then}")
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     found = connect(args).send(api.list_unlock_keys())
     keys = found["unlock_keys"]
     waiting = found["waiting"]
     if args.format == "json":
         print_json({"unlock_keys": keys, "waiting": list(waiting)})
-        return ExitCode.DONE
+        return
     print_rows(args, keys, _COLUMNS)
     if waiting and not args.quiet:
         warn(
             f"without the last change: {', '.join(waiting)}; start and unlock it with a key that "
             "opens it"
         )
-    return ExitCode.DONE
 
 
 def _verify(args: Namespace) -> int:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 
 from strongroom.cluster.cli.arguments import Verbs, add_connection, add_connection_or_admin_socket
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import ExitCode, print_result, say, warn
+from strongroom.cluster.client.output import print_result, say, warn
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -72,7 +72,7 @@ def warn_of_unknown_origins(name: str, operators: "Sequence[str]") -> None:
     )
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     from strongroom.cluster.cli.backup_rights import print_rights
     from strongroom.cluster.protocol.api import rights as api
 
@@ -82,14 +82,12 @@ def _list(args: Namespace) -> int:
         _print_root_rotation(args, leftovers)
     if not leftovers and not args.quiet:
         warn("nothing is left to remove or accept, as far as the store records who made what")
-    return ExitCode.DONE
 
 
-def _accept(args: Namespace) -> int:
+def _accept(args: Namespace) -> None:
     from strongroom.cluster.protocol.api import rights as api
 
     choice = api.LeftoverChoice(operator=args.name, ids=args.ids)
     response = connect(args).send(api.accept_leftovers(body=choice))
     line = f"leftovers of {args.name} accepted: {response['accepted']}"
     print_result(args, response, line, name=response["name"])
-    return ExitCode.DONE

@@ -9,7 +9,6 @@ from strongroom.cluster.cli.arguments import Parser, add_connection_or_admin_soc
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
     Columns,
-    ExitCode,
     cell,
     print_json,
     print_result,
@@ -98,7 +97,7 @@ def add_arguments(parser: Parser) -> None:
     parser.set_defaults(run=_run)
 
 
-def _run(args: Namespace) -> int:
+def _run(args: Namespace) -> None:
     if args.node and not (args.discard or args.discard_all):
         raise InvalidRequest("--node goes with --discard or --discard-all")
     connection = connect(args)
@@ -116,7 +115,6 @@ def _run(args: Namespace) -> int:
         print_result(args, resumed, line, name="")
     else:
         _list(args, connection)
-    return ExitCode.DONE
 
 
 def _list(args: Namespace, connection: Connection) -> None:

@@ -67,7 +67,10 @@ class _CommandModule(Protocol):
     """The interface of a command's module."""
 
     def add_commands(self, parser: Parser) -> None:
-        """Add the command's flags and verbs; each verb sets `run`."""
+        """Add the command's flags and verbs; each verb sets `run`.
+
+        `run(args)` returns the exit code, or nothing if it can fail only by an exception.
+        """
         ...
 
 
@@ -122,9 +125,9 @@ def _dispatch(words: list[str]) -> int:
     parser.asked = words[1] if len(words) > 1 and not words[1].startswith("-") else None
     command_module(words[0]).add_commands(parser)
     args = parser.parse_strictly(words[1:], given)
-    code: int = args.run(args)
+    code: int | None = args.run(args)
     sys.stdout.flush()
-    return code
+    return ExitCode.DONE if code is None else code
 
 
 def _reordered(words: list[str]) -> list[str]:

@@ -173,10 +173,9 @@ def _run(args: Namespace) -> int:
     return process.run(config.load(Path(args.config) if args.config else None, overrides))
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     managers = connect(args).send(api.list_managers())["managers"]
     print_rows(args, managers, _COLUMNS)
-    return ExitCode.DONE
 
 
 def _refuse_role(args: Namespace) -> int:

@@ -23,7 +23,7 @@ from strongroom.cluster.cli.bulk import (
 from strongroom.cluster.cli.exposure import add_node_verbs
 from strongroom.cluster.cli.node_admission import add_admission_verbs
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, warn
+from strongroom.cluster.client.output import Columns, print_result, print_rows, warn
 from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.printable import printable
@@ -100,7 +100,7 @@ def add_commands(parser: Parser) -> None:
         verb.set_defaults(run=_update)
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     nodes = [
         one
         for page in connect(args).pages(api.list_nodes())
@@ -121,28 +121,27 @@ def _list(args: Namespace) -> int:
                 f"two agents run as node {node.get('name')}, at {node.get('address')} and "
                 f"{node.get('rival_address')}; join one of them again with an empty data directory"
             )
-    return ExitCode.DONE
 
 
 def _inspect(args: Namespace) -> int:
     return inspect_each(args, args.names, api.inspect_node)
 
 
-def _update(args: Namespace) -> int:
+def _update(args: Namespace) -> None:
     from strongroom.cluster.cli import restrictions
     from strongroom.cluster.protocol.api.previews import preview_node
 
     reserves = bool(args.reserve or args.reserve_rm)
     if reserves and not (args.label_add or args.label_rm or args.availability):
         restrictions.update_reservation(args, has_other_changes=False)
-        return ExitCode.DONE
+        return
     body = api.NodeChange(
         add_labels=dict(args.label_add), remove_labels=args.label_rm, availability=args.availability
     )
     connection, request = connect(args), preview_node(args.name, body=body)
     if args.dry_run:
         restrictions.print_node_preview(args, connection.send(request))
-        return ExitCode.DONE
+        return
     try:
         preview = connection.preview(request)
     except IntegrityError:  # a damaged task must not keep its node from being drained
@@ -155,7 +154,6 @@ def _update(args: Namespace) -> int:
         warn(line)
     warn_of_absent(f"node {args.name}", response.get("absent_labels"))
     print_result(args, response, f"node {args.name} updated", name=response.get("name"))
-    return ExitCode.DONE
 
 
 def _drain(args: Namespace) -> int:

@@ -18,7 +18,7 @@ from strongroom.cluster.cli.leftovers import (
     warn_of_unknown_origins,
 )
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, say, warn
+from strongroom.cluster.client.output import Columns, print_result, print_rows, say, warn
 from strongroom.cluster.protocol.api import operators as api
 
 _COLUMNS: Columns[api.Operator] = (
@@ -132,11 +132,10 @@ def _add(args: Namespace) -> int:
     )
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     operators = connect(args).send(api.list_operators())["operators"]
     has_provider = any(operator.get("provider") for operator in operators)
     print_rows(args, operators, (*_COLUMNS, *_PROVIDER_COLUMNS) if has_provider else _COLUMNS)
-    return ExitCode.DONE
 
 
 def _remove(args: Namespace) -> int:
@@ -161,18 +160,16 @@ def _remove(args: Namespace) -> int:
     return for_each(args.names, remove)
 
 
-def _enrol(args: Namespace) -> int:
+def _enrol(args: Namespace) -> None:
     from strongroom.cluster.client.credentials import read_credential
     from strongroom.cluster.client.enrolment import enrol
 
     context = enrol(args.manager, read_credential(args.token_file, "join token"), args.context)
     say(f"enrolled as {context.operator} ({context.role}); context {context.name} is ready")
-    return ExitCode.DONE
 
 
-def _renew(args: Namespace) -> int:
+def _renew(args: Namespace) -> None:
     from strongroom.cluster.client.enrolment import renew_as_root
 
     context = renew_as_root(args.admin_socket, args.name, args.context)
     say(f"renewed {context.operator} ({context.role}); context {context.name} is ready")
-    return ExitCode.DONE

@@ -6,7 +6,7 @@ from typing import Final
 from strongroom.cluster.cli.arguments import Parser, add_connection, count, label, verbs_of
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows
+from strongroom.cluster.client.output import Columns, print_result, print_rows
 from strongroom.cluster.protocol.api import projects as api
 from strongroom.cluster.protocol.api.declaration import UNSET
 
@@ -82,7 +82,7 @@ def _limit(text: str) -> int | None:
         raise ArgumentTypeError("takes a whole number, or none for no limit") from None
 
 
-def _create(args: Namespace) -> int:
+def _create(args: Namespace) -> None:
     draft = api.ProjectDraft(
         name=args.name,
         label=dict([args.label]),
@@ -94,19 +94,17 @@ def _create(args: Namespace) -> int:
         draft = api.ProjectDraft(name=draft.name, label=draft.label, closed=True).over(draft)
     project = connect(args).send(api.create_project(body=draft))
     print_result(args, project, f"project {args.name} created", name=project.get("name"))
-    return ExitCode.DONE
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     print_rows(args, connect(args).send(api.list_projects())["projects"], _COLUMNS)
-    return ExitCode.DONE
 
 
 def _usage(used: int, limit: int | None) -> str:
     return str(used) if limit is None else f"{used} of {limit}"
 
 
-def _update(args: Namespace) -> int:
+def _update(args: Namespace) -> None:
     limits = api.ProjectLimits(
         max_secrets=args.max_secrets, max_bytes=args.max_bytes, max_services=args.max_services
     )
@@ -114,7 +112,6 @@ def _update(args: Namespace) -> int:
         limits = api.ProjectLimits(closed=args.closed).over(limits)
     project = connect(args).send(api.update_project(args.name, body=limits))
     print_result(args, project, f"project {args.name} updated", name=project.get("name"))
-    return ExitCode.DONE
 
 
 def _remove(args: Namespace) -> int:

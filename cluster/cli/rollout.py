@@ -92,15 +92,13 @@ def add_commands(parser: Parser) -> None:
         verb.set_defaults(run=run)
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     print_rows(args, connect(args).send(api.list_rollouts())["rollouts"], _COLUMNS)
-    return ExitCode.DONE
 
 
-def _inspect(args: Namespace) -> int:
+def _inspect(args: Namespace) -> None:
     progress = connect(args).send(api.inspect_rollout(args.rollout))
     print_object(args, progress, name=progress.get("id"))
-    return ExitCode.DONE
 
 
 def _wait(args: Namespace) -> int:
@@ -110,11 +108,10 @@ def _wait(args: Namespace) -> int:
     return follow(args, connection, change_of(awaited), _what(progress))
 
 
-def _pause(args: Namespace) -> int:
+def _pause(args: Namespace) -> None:
     response = connect(args).send(api.pause_rollout(args.rollout))
     line = f"rollout paused; continue it with `strongroom rollout resume {args.rollout}`"
     print_result(args, response, line, name=response.get("rollout"))
-    return ExitCode.DONE
 
 
 def _resume(args: Namespace) -> int:

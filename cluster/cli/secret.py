@@ -24,7 +24,6 @@ from strongroom.cluster.cli.features import add_feature_verbs
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
     Columns,
-    ExitCode,
     cell,
     print_json,
     print_rows,
@@ -104,7 +103,7 @@ def _add_all(verbs: Verbs) -> None:
     rm.set_defaults(run=_remove)
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     secrets = [
         one
         for page in connect(args).pages(api.list_secrets(label=label_filters(args.filter)))
@@ -123,7 +122,6 @@ def _list(args: Namespace) -> int:
                 f"the rotation of secret {name} fails: {rotation.get('error')}; see "
                 f"`strongroom secret rotation {name}`"
             )
-    return ExitCode.DONE
 
 
 def _inspect(args: Namespace) -> int:

@@ -410,11 +410,10 @@ def add_version_verbs(verbs: Verbs) -> None:
     prune.set_defaults(run=_prune)
 
 
-def _versions(args: Namespace) -> int:
+def _versions(args: Namespace) -> None:
     versions = connect(args).send(api.list_versions(args.name))["versions"]
     has_hook = any(one.get("revocation") for one in versions)
     print_rows(args, versions, _COLUMNS if has_hook else _COLUMNS[:-1])
-    return ExitCode.DONE
 
 
 def _roll_back(args: Namespace) -> int:

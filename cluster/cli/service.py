@@ -245,7 +245,7 @@ def _spec(response: api.ServiceChanged) -> str:
     return f"spec {response['spec_number']}"
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     services = [
         one
         for page in connect(args).pages(api.list_services())
@@ -254,7 +254,6 @@ def _list(args: Namespace) -> int:
     ]
     has_configs = any(_sources(one, config=True) for one in services)
     print_rows(args, services, [one for one in _COLUMNS if has_configs or one[0] != "CONFIGS"])
-    return ExitCode.DONE
 
 
 def _inspect(args: Namespace) -> int:
@@ -271,7 +270,7 @@ def _remove(args: Namespace) -> int:
     return for_each(args.names, remove)
 
 
-def _ids(args: Namespace) -> int:
+def _ids(args: Namespace) -> None:
     request = api.show_service_ids()
     if args.range is not None:
         wanted = IdRange.parse(args.range)
@@ -281,18 +280,16 @@ def _ids(args: Namespace) -> int:
     ids = connect(args).send(request)
     line = f"services have uids and gids from {ids['first']}-{ids['last']}"
     print_result(args, ids, line, name=ids["first"])
-    return ExitCode.DONE
 
 
-def _names(args: Namespace) -> int:
+def _names(args: Namespace) -> None:
     connection = connect(args)
     if not args.give_up:
         pages = connection.pages(api.list_service_names())
         print_rows(args, [one for page in pages for one in page["names"]], _NAME_COLUMNS)
-        return ExitCode.DONE
+        return
     for name in args.give_up:
         response = connection.send(api.release_service_name(name))
         print_result(
             args, response, f"name {name} is free for any deployer", name=response.get("name")
         )
-    return ExitCode.DONE

@@ -6,7 +6,7 @@ from typing import Final
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
 from strongroom.cluster.cli.bulk import for_each, inspect_each
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, ExitCode, cell, print_result, print_rows, warn
+from strongroom.cluster.client.output import Columns, cell, print_result, print_rows, warn
 from strongroom.cluster.protocol.api import teams as api
 
 LEVELS: Final = ("none", "view", "use", "control")
@@ -96,16 +96,15 @@ def _grant(text: str) -> tuple[str, str]:
     return label, level
 
 
-def _create(args: Namespace) -> int:
+def _create(args: Namespace) -> None:
     draft = api.TeamDraft(
         name=args.name, members=dict(args.member), groups=dict(args.group), grants=dict(args.grant)
     )
     team = connect(args).send(api.create_team(body=draft))
     print_result(args, team, f"team {args.name} created", name=team.get("name"))
-    return ExitCode.DONE
 
 
-def _update(args: Namespace) -> int:
+def _update(args: Namespace) -> None:
     update = api.TeamUpdate(
         members=dict(args.member) | dict.fromkeys(args.no_member, "none"),
         groups=dict(args.group) | dict.fromkeys(args.no_group, "none"),
@@ -115,7 +114,6 @@ def _update(args: Namespace) -> int:
     team = connect(args).send(api.update_team(args.name, body=update))
     print_result(args, team, f"team {args.name} updated", name=team.get("name"))
     _warn_of_remaining_reach(args.name, team)
-    return ExitCode.DONE
 
 
 def _warn_of_remaining_reach(team: str, response: api.RemainingReach) -> None:
@@ -132,9 +130,8 @@ def _warn_of_remaining_reach(team: str, response: api.RemainingReach) -> None:
         warn(f"{more:,} more objects stay in reach through these or other labels")
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     print_rows(args, connect(args).send(api.list_teams())["teams"], _COLUMNS)
-    return ExitCode.DONE
 
 
 def _as_flags(levels: dict[str, str], implied: str = "") -> list[str]:

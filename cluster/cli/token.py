@@ -16,7 +16,7 @@ from strongroom.cluster.cli.arguments import (
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import deliver_token
-from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, warn
+from strongroom.cluster.client.output import Columns, print_result, print_rows, warn
 from strongroom.cluster.protocol.api import tokens as api
 
 _COLUMNS: Columns[api.Token] = (
@@ -120,11 +120,10 @@ def _create(args: Namespace) -> int:
     )
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     tokens = connect(args).send(api.list_tokens())["tokens"]
     has_reserved = any(token.get("reserved_for") for token in tokens)
     print_rows(args, tokens, (*_COLUMNS, *_RESERVED) if has_reserved else _COLUMNS)
-    return ExitCode.DONE
 
 
 def _remove(args: Namespace) -> int:

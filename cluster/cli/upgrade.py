@@ -4,7 +4,7 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import ExitCode, print_result
+from strongroom.cluster.client.output import print_result
 from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.api.status import read_status
 from strongroom.cluster.protocol.errors import Conflict, NotFound
@@ -23,7 +23,7 @@ def add_commands(parser: Parser) -> None:
     finish.set_defaults(run=_finish)
 
 
-def _finish(args: Namespace) -> int:
+def _finish(args: Namespace) -> None:
     connection = connect(args)
     try:
         response = connection.send(api.finish_upgrade())
@@ -43,4 +43,3 @@ def _finish(args: Namespace) -> int:
         f"{done}; the store has format {response.get('format')}",
         name=response.get("format"),
     )
-    return ExitCode.DONE

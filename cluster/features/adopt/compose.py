@@ -92,7 +92,7 @@ def add_commands(parser: Parser) -> None:
         verb.set_defaults(run=_told, act=act)
 
 
-def _print_metadata(_args: Namespace) -> int:
+def _print_metadata(_args: Namespace) -> None:
     def described(options: Sequence[tuple[str, str]]) -> dict[str, object]:
         parameters = [
             {"name": name, "description": text, "required": name == "service", "type": "string"}
@@ -103,7 +103,6 @@ def _print_metadata(_args: Namespace) -> int:
     description = "Gives containers the secrets of a Strongroom service"
     content = {"description": description, "up": described(_UP), "down": described(_DOWN)}
     sys.stdout.write(f"{json.dumps(content)}\n")
-    return ExitCode.DONE
 
 
 class _Messages(io.TextIOBase):
@@ -179,7 +178,7 @@ def _up(args: Namespace) -> int:
     return await_files(connection, name, node, spec_number, timeout_s)
 
 
-def _down(args: Namespace) -> int:
+def _down(args: Namespace) -> None:
     name, node, owner = _named(args)
     connection = connect(args)
     found = _find(connection, name)
@@ -188,19 +187,18 @@ def _down(args: Namespace) -> int:
             f"service {name} was created by this project on {other}, and stays as it is; "
             f"`strongroom service rm {name}` removes it"
         )
-        return ExitCode.DONE
+        return
     if found is None or _owner(found) != owner:
         say(f"service {name} was not created by this project on {node}, and stays as it is")
-        return ExitCode.DONE
+        return
     if reason := _explain_foreign(connection, found, dict(map(label, args.label))):
         say(
             f"service {name} {reason}, and stays as it is; "
             f"`strongroom service rm {name}` removes it"
         )
-        return ExitCode.DONE
+        return
     connection.send(api.remove_service(name))
     say(f"service {name} removed")
-    return ExitCode.DONE
 
 
 def _explain_foreign(connection: Connection, service: api.Service, given: Mapping[str, str]) -> str:

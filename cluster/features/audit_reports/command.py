@@ -258,7 +258,7 @@ def _fetch_entries(args: Namespace, connection: Connection) -> Iterator[api.Audi
 _SECOND: Final = len("2026-01-01T00:00:00")
 
 
-def _tail(args: Namespace) -> int:
+def _tail(args: Namespace) -> None:
     connection = connect(args)
     times = _resolve_times(args, connection)
     last: list[api.AuditLogEntry] = []
@@ -277,10 +277,9 @@ def _tail(args: Namespace) -> int:
             for entry in page["entries"]:
                 _print_entry(args, entry)
             up_to = max(up_to, page.get("up_to", 0))
-    return ExitCode.DONE
 
 
-def _query(args: Namespace) -> int:
+def _query(args: Namespace) -> None:
     connection = connect(args)
     number = 0
     for number, entry in enumerate(_fetch_entries(args, connection), 1):
@@ -289,7 +288,6 @@ def _query(args: Namespace) -> int:
             break
     if not number:
         warn("no entry matches; `strongroom audit tail` shows how they are written")
-    return ExitCode.DONE
 
 
 def _print_entry(args: Namespace, entry: api.AuditLogEntry) -> None:
@@ -363,7 +361,7 @@ def _checkpoint_line(checkpoint: api.AuditCheckpoint | None) -> str:
     )
 
 
-def _export(args: Namespace) -> int:
+def _export(args: Namespace) -> None:
     if args.archive is None:
         connection = connect(args)
         entries: Iterator[object] = _fetch_entries(args, connection)
@@ -383,7 +381,6 @@ def _export(args: Namespace) -> int:
     if args.file != "-" and args.archive is None:
         # After the last page, so that the checkpoint covers all entries in the file.
         _write_checkpoint(connection, f"{args.file}{SUFFIX}")
-    return ExitCode.DONE
 
 
 def _archives(args: Namespace) -> int:
@@ -521,9 +518,8 @@ def new_file(name: str) -> Iterator[TextIO]:
         raise
 
 
-def _checkpoint(args: Namespace) -> int:
+def _checkpoint(args: Namespace) -> None:
     _write_checkpoint(connect(args), args.output)
-    return ExitCode.DONE
 
 
 def _load(name: str) -> bytes:

@@ -9,7 +9,6 @@ from importlib.resources import files
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser
-from strongroom.cluster.client.output import ExitCode
 
 _SCRIPTS: Final = {"bash": "strongroom.bash", "zsh": "_strongroom", "fish": "strongroom.fish"}
 _EPILOG: Final = """\
@@ -29,7 +28,6 @@ def add_commands(parser: Parser) -> None:
     parser.set_defaults(run=_print)
 
 
-def _print(args: Namespace) -> int:
+def _print(args: Namespace) -> None:
     script = files("strongroom") / "completion" / _SCRIPTS[args.shell]
     sys.stdout.write(script.read_text(encoding="utf-8"))
-    return ExitCode.DONE

@@ -8,7 +8,6 @@ from strongroom.cluster import durable
 from strongroom.cluster.cli.arguments import Verbs, add_connection
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
-    ExitCode,
     print_result,
 )
 from strongroom.cluster.protocol.api.authorities import list_anchors
@@ -35,7 +34,7 @@ def add_verbs(verbs: Verbs) -> None:
     export.set_defaults(run=_export)
 
 
-def _export(args: Namespace) -> int:
+def _export(args: Namespace) -> None:
     connection = connect(args)
     anchors = connection.send(list_anchors()).get("anchors")
     if anchors is None:
@@ -64,4 +63,3 @@ def _export(args: Namespace) -> int:
         f"written; use it with: . {shlex.quote(str(directory / 'env.sh'))}",
         name=str(directory),
     )
-    return ExitCode.DONE

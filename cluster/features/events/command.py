@@ -14,7 +14,7 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import ExitCode, cell, say, warn
+from strongroom.cluster.client.output import cell, say, warn
 from strongroom.cluster.protocol.api.events import EventLine, follow_events
 from strongroom.cluster.protocol.errors import MalformedMessage, Unavailable
 
@@ -58,10 +58,9 @@ def _filter(text: str) -> tuple[str, str]:
     return key, value
 
 
-def _events(args: Namespace) -> int:
+def _events(args: Namespace) -> None:
     for event in _followed(args) if args.follow else _past(args):
         _show(args, event)
-    return ExitCode.DONE
 
 
 def _past(args: Namespace) -> Iterator[EventLine]:

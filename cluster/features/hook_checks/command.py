@@ -59,9 +59,8 @@ def add_commands(parser: Parser) -> None:
     test.set_defaults(run=_test)
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     print_rows(args, connect(args).send(api.list_hooks())["hooks"], _COLUMNS)
-    return ExitCode.DONE
 
 
 def _test(args: Namespace) -> int:

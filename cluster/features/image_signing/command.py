@@ -172,7 +172,7 @@ def _find_digests(images: Sequence[str]) -> list[str]:
     return list(resolve_image(images[0]))
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     digests = _find_digests([args.image]) if args.image else []
     connection = connect(args)
     by_id: dict[str, api.Signature] = {}
@@ -192,7 +192,6 @@ def _list(args: Namespace) -> int:
             f"{signer} has left a team that they signed for; their signatures count until you run "
             f"`strongroom image withdraw --signer {signer}`"
         )
-    return ExitCode.DONE
 
 
 def _check(args: Namespace) -> int:
@@ -263,7 +262,6 @@ def _describe(signature: api.Signature) -> str:
     )
 
 
-def _list_policies(args: Namespace) -> int:
+def _list_policies(args: Namespace) -> None:
     policies = connect(args).send(api.list_signing_policies())["policies"]
     print_rows(args, policies, _POLICY_COLUMNS, lambda policy: policy.get("name"))
-    return ExitCode.DONE

@@ -4,7 +4,7 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import Verbs, add_connection, verbs_of
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, ExitCode, print_result, print_rows, warn
+from strongroom.cluster.client.output import Columns, print_result, print_rows, warn
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import NotFound
 
@@ -45,7 +45,7 @@ def add_verbs(operator_verbs: Verbs) -> None:
         verb.set_defaults(run=run)
 
 
-def _add(args: Namespace) -> int:
+def _add(args: Namespace) -> None:
     from strongroom.cluster.features.image_signing.files import read_public_key
 
     key = read_public_key(args.file)
@@ -54,16 +54,14 @@ def _add(args: Namespace) -> int:
     )
     line = f"signing key {key.fingerprint} is registered for {response['operator']}"
     print_result(args, response, line, name=response.get("fingerprint"))
-    return ExitCode.DONE
 
 
-def _list(args: Namespace) -> int:
+def _list(args: Namespace) -> None:
     keys = connect(args).send(api.list_signing_keys())["keys"]
     print_rows(args, keys, _COLUMNS)
-    return ExitCode.DONE
 
 
-def _remove(args: Namespace) -> int:
+def _remove(args: Namespace) -> None:
     connection = connect(args)
     keys = connection.send(api.list_signing_keys())["keys"]
     key = next((one for one in keys if args.key in {one.get("fingerprint"), one.get("id")}), None)
@@ -79,4 +77,3 @@ def _remove(args: Namespace) -> int:
             f"signatures of this key still count ({count}); to end that, run `strongroom image "
             f"withdraw --key {fingerprint}`"
         )
-    return ExitCode.DONE

@@ -4,7 +4,7 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import Verbs, add_connection
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import Columns, ExitCode, cell, print_json, print_rows, say
+from strongroom.cluster.client.output import Columns, cell, print_json, print_rows, say
 from strongroom.cluster.protocol.api import access as api
 
 
@@ -22,7 +22,7 @@ def add_verbs(verbs: Verbs) -> None:
     access.set_defaults(run=_show)
 
 
-def _show(args: Namespace) -> int:
+def _show(args: Namespace) -> None:
     found = connect(args).send(api.list_secret_access(args.name))
     if args.quiet:
         for name in dict.fromkeys(map(_who, found["access"])):
@@ -36,7 +36,6 @@ def _show(args: Namespace) -> int:
             say(f"service {service['name']} has it, on {nodes}")
         if found["other_services"]:
             say(f"services outside your labels that have it: {found['other_services']}")
-    return ExitCode.DONE
 
 
 def _who(way: api.Access) -> str:

@@ -19,7 +19,6 @@ from strongroom.cluster.cli.arguments import (
 )
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
-    ExitCode,
     cell,
     say,
     warn,
@@ -73,11 +72,10 @@ def _tail(text: str) -> int:
     return number
 
 
-def _logs(args: Namespace) -> int:
+def _logs(args: Namespace) -> None:
     log = _Log(args)
     for line in log.followed() if args.follow else log.poll():
         _show(args, line)
-    return ExitCode.DONE
 
 
 class _Log:

@@ -193,11 +193,11 @@ def _set_provider(args: Namespace, authorities: str) -> api.SignOnSettings:
     return connect(args).send(api.set_sign_on(body=draft.without_defaults()))
 
 
-def _show(args: Namespace) -> int:
+def _show(args: Namespace) -> None:
     response = connect(args).send(api.show_sign_on())
     if args.format == "json" or args.quiet:
         print_object(args, response, name=response.get("issuer"))
-        return ExitCode.DONE
+        return
     if servers := response.get("directory"):
         shown = {**servers, **{key: response.get(key) for key in _SHOWN_FOR_DIRECTORY}}
     else:
@@ -210,17 +210,15 @@ def _show(args: Namespace) -> int:
     print_object(args, {**shown, **own}, name=None)
     say("people sign on with:")
     say(_command(response))
-    return ExitCode.DONE
 
 
-def _remove(args: Namespace) -> int:
+def _remove(args: Namespace) -> None:
     response = connect(args).send(api.remove_sign_on())
     print_result(args, response, "nobody signs on any more", name=response.get("issuer"))
     warn(
         "who is signed on has access until the certificate ends; `strongroom operator rm NAME` "
         "ends it at once"
     )
-    return ExitCode.DONE
 
 
 def _command(response: api.SignOnSettings) -> str:

@@ -11,7 +11,7 @@ from strongroom.cluster.cli.arguments import (
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.cli.operator import add_context_name
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import ExitCode, print_result, say
+from strongroom.cluster.client.output import print_result, say
 from strongroom.cluster.protocol.api.sign_on import admit_operator
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.parsing import flag
@@ -88,7 +88,7 @@ def _admit(args: Namespace) -> int:
     return for_each(args.names, admit)
 
 
-def _login(args: Namespace) -> int:
+def _login(args: Namespace) -> None:
     from strongroom.cluster.features.sign_on.login_command import login
 
     context = login(
@@ -100,4 +100,3 @@ def _login(args: Namespace) -> int:
     )
     until = datetime.fromtimestamp(context.not_after).astimezone().strftime("%Y-%m-%d %H:%M")
     say(f"signed on as {context.operator} ({context.role}) until {until}; context {context.name}")
-    return ExitCode.DONE

@@ -4,7 +4,7 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import Verbs, add_admin_socket
 from strongroom.cluster.client import admin_socket
-from strongroom.cluster.client.output import ExitCode, say
+from strongroom.cluster.client.output import say
 from strongroom.cluster.protocol.api import admin as api
 
 
@@ -23,11 +23,10 @@ def add_verbs(verbs: Verbs) -> None:
     migrate.set_defaults(run=_migrate)
 
 
-def _migrate(args: Namespace) -> int:
+def _migrate(args: Namespace) -> None:
     request = api.migrate_store(body=api.MigrateRequest(to=args.to))
     for step in admin_socket.steps(args.admin_socket, request):
         say(step)
     say(
         "the store is on etcd; to add managers, start with `strongroom token create --role manager`"
     )
-    return ExitCode.DONE

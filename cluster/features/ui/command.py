@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from strongroom.cluster.cli.arguments import Parser, add_connection, count
-from strongroom.cluster.client.output import ExitCode, print_json, say, warn
+from strongroom.cluster.client.output import print_json, say, warn
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 LAST_PORT: Final = 65_535
@@ -64,7 +64,7 @@ def default_place(environment: Mapping[str, str]) -> tuple[str, int]:
     return environment.get("STRONGROOM_UI_LISTEN", ""), port
 
 
-def _serve(args: Namespace) -> int:
+def _serve(args: Namespace) -> None:
     from strongroom.cluster.features.ui.server import Server
 
     listen, port = default_place(os.environ)
@@ -80,4 +80,3 @@ def _serve(args: Namespace) -> int:
     if not args.quiet and args.format != "json":
         warn("open this address in a browser on this machine; it works once. Ctrl-C ends the page")
     server.run()
-    return ExitCode.DONE
