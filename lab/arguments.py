@@ -3,7 +3,7 @@
 from argparse import SUPPRESS, BooleanOptionalAction
 from pathlib import Path
 
-from strongroom.cluster.cli.arguments import Parser, Verbs, verbs_of
+from strongroom.cluster.cli.arguments import Parser, Verbs
 from strongroom.lab.layout import DEFAULT_PORT, HOST
 
 BOARD_PORT = 8000
@@ -141,7 +141,7 @@ def _add_task_flags(task: Parser) -> None:
 def _add_class_verbs(parser: Parser) -> None:
     file_help = "the file with the students' keys and results (default: class.key)"
     parser.add_argument("--file", type=Path, metavar="FILE", help=file_help)
-    verbs = verbs_of(parser, "class_verb")
+    verbs = Verbs(parser, "class_verb")
     join = verbs.add_parser("join", help="as a student: join the class at the trainer's board")
     join.add_argument("address", metavar="ADDRESS", help="the board's address, as HOST:PORT")
     join.add_argument("code", metavar="CODE", help="the code of the class")

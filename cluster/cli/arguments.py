@@ -194,6 +194,7 @@ class Verbs:
     """Adds the verbs of a noun. Verbs that are not on the command line get no flags."""
 
     def __init__(self, parser: Parser, dest: str = "verb", *, required: bool = True) -> None:
+        """`dest` differs for verbs below a verb."""
         # Without `prog`, argparse formats the usage, which takes longer than everything else.
         self._added = parser.add_subparsers(
             title="commands", metavar="COMMAND", dest=dest, required=required, prog=parser.prog
@@ -245,11 +246,6 @@ class _UnusedVerb(Parser):
 _IGNORED = argparse.Action([], "ignored")
 _UNUSED_VERB = _UnusedVerb(add_help=False)
 _UNUSED_VERB.asked = ""  # so the verbs below it are unused too
-
-
-def verbs_of(parser: Parser, dest: str = "verb") -> Verbs:
-    """Return the object that adds a noun's verbs; `dest` differs for verbs below a verb."""
-    return Verbs(parser, dest)
 
 
 def refuse_flag(parser: Parser, flag: str, reason: str) -> None:

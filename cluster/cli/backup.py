@@ -19,7 +19,6 @@ from strongroom.cluster.cli.arguments import (
     add_connection_or_admin_socket,
     add_engine,
     add_format,
-    verbs_of,
 )
 from strongroom.cluster.cli.backup_advice import ask_for_backup
 from strongroom.cluster.cli.backup_rights import add_rights_verbs
@@ -66,7 +65,7 @@ _KEYS: Columns[api.RecoveryKeyState] = (
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom backup`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     create = verbs.add_parser(
         "create",
         help="write a backup of the whole cluster to a new file",
@@ -187,7 +186,7 @@ def _add_format_without_quiet(parser: Parser) -> None:
 
 def _add_key_verbs(verbs: Verbs) -> None:
     key = verbs.add_parser("key", help="manage recovery keys, which decrypt backups")
-    verbs = verbs_of(key, "key_verb")
+    verbs = Verbs(key, "key_verb")
     create = verbs.add_parser(
         "create",
         help="create a recovery key, which decrypts all later backups",

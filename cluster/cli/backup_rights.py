@@ -3,7 +3,7 @@
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from strongroom.cluster.cli.arguments import Verbs, add_connection_or_admin_socket, verbs_of
+from strongroom.cluster.cli.arguments import Verbs, add_connection_or_admin_socket
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import print_json, print_result, say, warn
@@ -20,7 +20,7 @@ def add_rights_verbs(verbs: Verbs) -> None:
     rights = verbs.add_parser(
         "rights", help="admit or discard the rights that wait after a restore or a quorum recovery"
     )
-    verbs = verbs_of(rights, "rights_verb")
+    verbs = Verbs(rights, "rights_verb")
     ls = verbs.add_parser(
         "ls",
         help="list the rights that wait, with the commands that admit them",

@@ -4,7 +4,7 @@ import time
 from argparse import Namespace
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
+from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection
 from strongroom.cluster.cli.backup_advice import ask_for_backup
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
@@ -42,7 +42,7 @@ _NAMED: Final = 10
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom ca`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     ls = verbs.add_parser("ls", help="list the certificate authorities")
     add_connection(ls)
     ls.set_defaults(run=_list)

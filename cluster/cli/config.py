@@ -7,10 +7,10 @@ from binascii import Error as NotBase64
 
 from strongroom.cluster.cli.arguments import (
     Parser,
+    Verbs,
     add_connection,
     add_label_change,
     add_labels,
-    verbs_of,
 )
 from strongroom.cluster.cli.bulk import (
     add_filter,
@@ -49,7 +49,7 @@ _DRIVER = "golang"
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom config`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
 
     create = verbs.add_parser(
         "create",

@@ -4,7 +4,7 @@ from argparse import Namespace
 from datetime import UTC, datetime
 from operator import itemgetter
 
-from strongroom.cluster.cli.arguments import Parser, add_format, verbs_of
+from strongroom.cluster.cli.arguments import Parser, Verbs, add_format
 from strongroom.cluster.cli.features import add_feature_verbs
 from strongroom.cluster.client.context_files import (
     Context,
@@ -39,7 +39,7 @@ _FIELDS = (
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom context`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     for name, run, help_text in (
         ("ls", _list, "list contexts; * marks the one in use"),
         ("show", _show, "show a context, without its key"),

@@ -10,9 +10,9 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import (
     Parser,
+    Verbs,
     add_connection,
     add_connection_or_admin_socket,
-    verbs_of,
 )
 from strongroom.cluster.cli.backup_advice import ask_for_backup, fetch_ready_managers
 from strongroom.cluster.client.connection import Connection, connect
@@ -46,7 +46,7 @@ LONG_S: Final = 60.0
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom key`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     rotate = verbs.add_parser(
         "rotate",
         help="create a new encryption key (a key epoch) and re-encrypt every record with it",
@@ -196,7 +196,7 @@ LEAVER: Final = (
 
 def _add_unlock_verbs(parser: Parser) -> None:
     """Add the verbs of unlock keys."""
-    verbs = verbs_of(parser, "unlock_verb")
+    verbs = Verbs(parser, "unlock_verb")
     add = verbs.add_parser(
         "add",
         help="create an unlock key for another person",

@@ -7,9 +7,9 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import (
     Parser,
+    Verbs,
     add_connection_or_admin_socket,
     duration,
-    verbs_of,
 )
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
@@ -118,7 +118,7 @@ _SETTINGS = (
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom manager`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     run = verbs.add_parser(
         "run",
         help="run the manager in the foreground",

@@ -5,13 +5,13 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import (
     Parser,
+    Verbs,
     add_connection,
     add_connection_or_admin_socket,
     add_consent,
     add_labels,
     add_reservation,
     on_terminal,
-    verbs_of,
     warn_of_absent,
 )
 from strongroom.cluster.cli.bulk import (
@@ -43,7 +43,7 @@ _RESERVED: Columns[api.Node] = (("RESERVED FOR", lambda node: node.get("reserved
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom node`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     ls = verbs.add_parser("ls", help="list nodes")
     add_filter(ls, "nodes")
     add_connection_or_admin_socket(ls)

@@ -4,11 +4,11 @@ from argparse import SUPPRESS, Namespace
 
 from strongroom.cluster.cli.arguments import (
     Parser,
+    Verbs,
     add_admin_socket,
     add_connection_or_admin_socket,
     add_join_addresses,
     add_labels,
-    verbs_of,
 )
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.cli.features import add_feature_verbs
@@ -35,7 +35,7 @@ _PROVIDER_COLUMNS: Columns[api.Operator] = (
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom operator`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     add = verbs.add_parser(
         "add",
         help="add an operator and create their one-time token",

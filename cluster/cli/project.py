@@ -3,7 +3,7 @@
 from argparse import ArgumentTypeError, Namespace
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, add_connection, count, label, verbs_of
+from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection, count, label
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, print_result, print_rows
@@ -27,7 +27,7 @@ _COLUMNS: Columns[api.Project] = (
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom project`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     create = verbs.add_parser(
         "create", help="create a project: quotas for all objects that have a label"
     )

@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 
 from strongroom.cluster.cli.arguments import (
     Parser,
+    Verbs,
     add_connection,
     add_waiting,
     on_terminal,
-    verbs_of,
 )
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import (
@@ -66,7 +66,7 @@ _COLUMNS: Columns[api.Rollout] = (
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom rollout`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
 
     ls = verbs.add_parser("ls", help="list rollouts, the newest first")
     add_connection(ls)

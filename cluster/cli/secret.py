@@ -8,7 +8,6 @@ from strongroom.cluster.cli.arguments import (
     Verbs,
     add_connection,
     add_label_change,
-    verbs_of,
 )
 from strongroom.cluster.cli.bulk import (
     add_filter,
@@ -55,7 +54,7 @@ _CONFINED: Columns[api.Secret] = (("CONFINED TO", lambda secret: secret.get("con
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom secret`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     if parser.asked == "ls":  # the modules of the other verbs would take a tenth of its time
         _add_list(verbs)
     else:

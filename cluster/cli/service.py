@@ -4,10 +4,10 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import (
     Parser,
+    Verbs,
     add_connection,
     add_signing_policy,
     add_waiting,
-    verbs_of,
 )
 from strongroom.cluster.cli.bulk import (
     add_filter,
@@ -80,7 +80,7 @@ _UPDATE_ATTEMPTS = 3
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom service`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
 
     create = verbs.add_parser(
         "create", help="create a service and wait until its files are on the nodes"

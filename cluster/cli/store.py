@@ -4,7 +4,7 @@ import sys
 from argparse import Namespace
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, add_admin_socket, verbs_of
+from strongroom.cluster.cli.arguments import Parser, Verbs, add_admin_socket
 from strongroom.cluster.cli.features import add_feature_verbs
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.output import ExitCode, cell, complain, say, warn
@@ -78,7 +78,7 @@ def _ask(*, awaits_admission: bool) -> None:
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom store`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     space = verbs.add_parser(
         "recover-space",
         help="free space after the storage engine's quota was reached",

@@ -3,7 +3,7 @@
 from argparse import ArgumentTypeError, Namespace
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
+from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection
 from strongroom.cluster.cli.bulk import for_each, inspect_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, cell, print_result, print_rows, warn
@@ -20,7 +20,7 @@ _COLUMNS: Columns[api.Team] = (
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom team`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     create = verbs.add_parser(
         "create",
         help="create a team",

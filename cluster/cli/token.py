@@ -7,11 +7,11 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.arguments import (
     Parser,
+    Verbs,
     add_connection_or_admin_socket,
     add_reservation,
     duration,
     positive,
-    verbs_of,
 )
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
@@ -33,7 +33,7 @@ _RESERVED: Columns[api.Token] = (("RESERVED FOR", lambda token: token.get("reser
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom token`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     create = verbs.add_parser(
         "create",
         help="create a join token",

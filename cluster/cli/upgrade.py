@@ -2,7 +2,7 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
+from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import print_result
 from strongroom.cluster.protocol.api import managers as api
@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.errors import Conflict, NotFound
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom upgrade`."""
-    finish = verbs_of(parser).add_parser(
+    finish = Verbs(parser).add_parser(
         "finish",
         help="allow the store to use the data format of this release",
         description="Run it when every manager runs this release. Afterwards, managers of earlier "

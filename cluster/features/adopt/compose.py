@@ -25,9 +25,9 @@ from typing import Final, TextIO
 from strongroom.cluster.cli.arguments import (
     DEFAULT_TIMEOUT_S,
     Parser,
+    Verbs,
     duration,
     label,
-    verbs_of,
 )
 from strongroom.cluster.cli.service_spec import config_reference, reference
 from strongroom.cluster.cli.service_volume import require_sources
@@ -74,7 +74,7 @@ def add_commands(parser: Parser) -> None:
     parser.add_argument(
         "--project-name", default="", metavar="NAME", help="the name of the compose project"
     )
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     add_adopt(verbs)
     metadata = verbs.add_parser("metadata", help="print the options that a compose file may set")
     metadata.set_defaults(run=_print_metadata)

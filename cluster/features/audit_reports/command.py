@@ -25,7 +25,6 @@ from strongroom.cluster.cli.arguments import (
     add_connection_or_admin_socket,
     add_format,
     positive,
-    verbs_of,
 )
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
@@ -70,7 +69,7 @@ _FILTERS: Final = ("caller", "action", "resource", "request_id")
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom audit`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
 
     tail = verbs.add_parser(
         "tail", help="show the newest audit entries, and optionally follow new ones"

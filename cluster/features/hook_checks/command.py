@@ -4,7 +4,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, add_connection, verbs_of
+from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
     Columns,
@@ -31,7 +31,7 @@ _LONGEST_S: Final = 630.0
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom hook`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     ls = verbs.add_parser(
         "ls",
         help="list the hooks of the manager that you are connected to, with any problems",

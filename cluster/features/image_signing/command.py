@@ -4,7 +4,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, add_connection, add_consent, verbs_of
+from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection, add_consent
 from strongroom.cluster.cli.signing_preview import (
     NO_IMPACT,
     confirm,
@@ -52,7 +52,7 @@ _POLICY_COLUMNS: Columns[api.SigningPolicy] = (
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom image`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     sign = verbs.add_parser(
         "sign",
         help="sign an image with an SSH key, on behalf of your teams",

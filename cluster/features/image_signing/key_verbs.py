@@ -2,7 +2,7 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import Verbs, add_connection, verbs_of
+from strongroom.cluster.cli.arguments import Verbs, add_connection
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, print_result, print_rows, warn
 from strongroom.cluster.protocol.api import signing as api
@@ -20,7 +20,7 @@ _COLUMNS: Columns[api.SigningKey] = (
 def add_verbs(operator_verbs: Verbs) -> None:
     """Add `operator signing-key` and its verbs."""
     parser = operator_verbs.add_parser("signing-key", help="manage the keys that sign images")
-    verbs = verbs_of(parser, "key_verb")
+    verbs = Verbs(parser, "key_verb")
     add = verbs.add_parser(
         "add",
         help="register your public key for signing images",

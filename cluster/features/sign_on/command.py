@@ -7,11 +7,11 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import (
     Parser,
+    Verbs,
     add_connection,
     add_connection_or_admin_socket,
     count,
     duration,
-    verbs_of,
 )
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import credential_text, read_value
@@ -38,7 +38,7 @@ _PROVIDER_FLAGS: Final = (
 
 def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom sign-on`."""
-    verbs = verbs_of(parser)
+    verbs = Verbs(parser)
     connected = verbs.add_parser(
         "set",
         help="set the identity provider or LDAP directory, replacing the current one",
