@@ -13,7 +13,7 @@ from strongroom.cluster.control.policy import Action, Principal, Resource, Role,
 from strongroom.cluster.protocol.api.declaration import Operation
 from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from strongroom.cluster.store.records import Level
+from strongroom.cluster.store.records.members import Level
 from tests.adversarial.test_authorisation import DOCKER_TABLE, TABLE
 
 _SUMMARY = re.compile(r"[^;]+?(?=;|\.( |$))")

@@ -36,7 +36,7 @@ from strongroom.cluster.control.rules.authorities import must_renew
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NoQuorum
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import Revision, is_id
-from strongroom.cluster.store.records import ManagerState
+from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import View, ViewChange
 from strongroom.cluster.system import Entropy

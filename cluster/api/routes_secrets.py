@@ -22,7 +22,7 @@ from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.api.rollouts import FailureActionName
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import FailureAction
+from strongroom.cluster.store.records.services import FailureAction
 
 
 def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:

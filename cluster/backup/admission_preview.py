@@ -21,7 +21,8 @@ from strongroom.cluster.dispatcher.lost_files import LostFiles
 from strongroom.cluster.protocol.api.lost import NewDelivery
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import FileSpec
-from strongroom.cluster.store.records import NodeRecord, ServiceRecord
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import View
 
 _ANY_SERVICE: Final = ""

@@ -53,15 +53,10 @@ from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3, Keyring
 from strongroom.cluster.seal.unlock import SealKey
 from strongroom.cluster.store.audit_chain import links_in_commit_order
-from strongroom.cluster.store.records import (
-    CHECKPOINT_ID,
-    AuditCheckpointRecord,
-    Kind,
-    Record,
-    RecoveryKeyRecord,
-    RootKeyStep,
-    encode,
-)
+from strongroom.cluster.store.records.audit import CHECKPOINT_ID, AuditCheckpointRecord
+from strongroom.cluster.store.records.cluster import RecoveryKeyRecord, RootKeyStep
+from strongroom.cluster.store.records.codec import encode
+from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import checkpoint_of
 from strongroom.cluster.store.steps import Create, Write

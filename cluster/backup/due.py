@@ -16,7 +16,8 @@ import msgspec
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.seal import aead
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import CLUSTER_ID, AuditEntry, ManagerState, RootKeyStep
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerState, RootKeyStep
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View

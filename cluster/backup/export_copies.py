@@ -45,7 +45,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.audit_export import ExportReader
-from strongroom.cluster.store.records import Kind, ManagerRecord, ManagerState
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.start_check import checkpoint_of
 
 log = structlog.get_logger(__name__)

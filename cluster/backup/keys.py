@@ -27,7 +27,7 @@ from strongroom.cluster.seal.unlock import (
     open_beside,
     seal_beside,
 )
-from strongroom.cluster.store.records import RecoveryKeyRecord
+from strongroom.cluster.store.records.cluster import RecoveryKeyRecord
 from strongroom.cluster.system import Entropy
 
 _TEXT: Final = KeyText(b"SRRECV-1-", b"strongroom recovery key 1", "a", "recovery key")

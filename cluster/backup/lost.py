@@ -37,13 +37,10 @@ from strongroom.cluster.protocol.ids import (
     VersionNumber,
 )
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    Kind,
-    ReceiptRecord,
-    SecretRecord,
-    receipt_id,
-)
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.steps import Create, Remove, Write
 from strongroom.cluster.store.view import View
 

@@ -40,19 +40,16 @@ from strongroom.cluster.seal.envelope import Opened, open_record, peek
 from strongroom.cluster.seal.keyring import PREFIX_SIZE, Keyring
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead, trimmed_head
 from strongroom.cluster.store.migration import Sealed
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.audit import (
     AuditCheckpointRecord,
     AuditStreamRecord,
     AuditSummaryRecord,
-    AuthorityRecord,
-    ClusterRecord,
-    Kind,
-    NodeRecord,
-    OperatorRecord,
-    decode,
-    decode_audit,
     summary_id,
 )
+from strongroom.cluster.store.records.cluster import AuthorityRecord, ClusterRecord
+from strongroom.cluster.store.records.codec import decode, decode_audit
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord
 from strongroom.cluster.store.start_check import ChainSummary
 
 PROGRESS_EVERY: Final = 1_000

@@ -12,7 +12,8 @@ from strongroom.cluster.control.rules.formats import require_format
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import BackupStatus, Kind, ManagerState
+from strongroom.cluster.store.records.cluster import BackupStatus, ManagerState
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import View
 

@@ -7,7 +7,9 @@ from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Kind, SecretValueRecord, decode, value_id
+from strongroom.cluster.store.records.codec import decode
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import SecretValueRecord, value_id
 
 
 def read_verified_values(

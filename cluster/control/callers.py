@@ -13,14 +13,8 @@ from strongroom.cluster.control.policy import LOCAL_ROOT_NAME, Principal, Role
 from strongroom.cluster.protocol.errors import Evicted, Unauthenticated
 from strongroom.cluster.protocol.identity import Caller, Kind
 from strongroom.cluster.store.indexes import label_of
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    Level,
-    ManagerState,
-    OperatorRecord,
-    OperatorRole,
-    TeamRecord,
-)
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerState
+from strongroom.cluster.store.records.members import Level, OperatorRecord, OperatorRole, TeamRecord
 from strongroom.cluster.store.view import Stored, View
 
 MOST_TEAMS: Final = 32

@@ -27,7 +27,7 @@ from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol.api.enrolment import Bundle, Enrolment
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     AuthorityRecord,
     ClusterRecord,

@@ -15,7 +15,7 @@ import msgspec
 from strongroom.cluster.protocol.api import declaration
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.store.records import Record
+from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.tables import EVERYTHING, name_of
 from strongroom.cluster.store.view import Stored, Table
 

@@ -12,7 +12,10 @@ from typing import Final, Self
 
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Caller, SpiffeId
-from strongroom.cluster.store.records import AuditEntry, Kind, Level, SecretRecord
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import Level
+from strongroom.cluster.store.records.secrets import SecretRecord
 
 LOCAL_ROOT_NAME: Final = "local-root"
 

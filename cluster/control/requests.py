@@ -46,7 +46,8 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.ids import is_id
-from strongroom.cluster.store.records import AuditEntry, Record, RequestRecord
+from strongroom.cluster.store.records.audit import AuditEntry, RequestRecord
+from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import (
     Create,

@@ -13,13 +13,11 @@ from strongroom.cluster.control.rules.restored import DISCARDED
 from strongroom.cluster.dispatcher.assignments import files_of
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.indexes import RolloutHolds, nodes_moved
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, RolloutRecord
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import (
     ClaimState,
-    Kind,
-    ReceiptRecord,
-    Record,
-    RolloutRecord,
-    SecretRecord,
     ServiceRecord,
     ServiceSpec,
     TaskHistoryRecord,

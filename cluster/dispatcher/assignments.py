@@ -26,17 +26,15 @@ from strongroom.cluster.protocol.wire import (
     VersionKey,
     VolumeReport,
 )
-from strongroom.cluster.store.records import (
-    ConfigRecord,
+from strongroom.cluster.store.records.deliveries import HeldSpec
+from strongroom.cluster.store.records.secrets import ConfigRecord, VersionedRecord, VersionState
+from strongroom.cluster.store.records.services import (
     Health,
-    HeldSpec,
     LeaseLoss,
     SecretReference,
     ServiceRecord,
     TaskRecord,
     TaskStatusRecord,
-    VersionedRecord,
-    VersionState,
     inserted_reference,
 )
 from strongroom.cluster.store.view import View

@@ -15,7 +15,7 @@ from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.protocol.wire import ServiceAssignment, VersionKey
-from strongroom.cluster.store.records import task_id
+from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
 
 # Upper bounds of the agent's memory for an assignment, with the longest names.

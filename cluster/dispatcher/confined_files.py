@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from strongroom.cluster.control.rules.restrictions import holds_forbidden_secret
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from strongroom.cluster.store.records import task_id
+from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
 
 

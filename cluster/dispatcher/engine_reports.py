@@ -13,8 +13,9 @@ import msgspec
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import MAX_HELD_CONTAINERS, EngineReport, UseReport
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import EngineState, HeldStart
-from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
+from strongroom.cluster.store.records.members import EngineState, HeldStart
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
 
 _NAME_LENGTH: Final = 128

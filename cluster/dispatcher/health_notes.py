@@ -26,8 +26,9 @@ from strongroom.cluster.protocol.wire import (
     VolumeUse,
 )
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
-from strongroom.cluster.store.records import TaskStatusRecord, TaskVolume, task_id
-from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
+from strongroom.cluster.store.records.services import TaskStatusRecord, TaskVolume, task_id
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Clock
 

@@ -27,8 +27,10 @@ from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import KeptVersion, ServiceAssignment, Use, VersionKey
-from strongroom.cluster.store.records import AuditEntry, ClaimState, LeaseLoss, task_id
-from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.services import ClaimState, LeaseLoss, task_id
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Clock
 

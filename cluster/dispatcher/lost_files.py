@@ -39,7 +39,9 @@ from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId, SecretId
 from strongroom.cluster.protocol.wire import RETAINED, FileSpec, HeldFile, ServiceAssignment
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import CLUSTER_ID, LostVersion, SecretVersion
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.members import LostVersion
+from strongroom.cluster.store.records.secrets import SecretVersion
 from strongroom.cluster.store.view import View
 
 MAX_RECORDED: Final = 100

@@ -18,7 +18,7 @@ from strongroom.cluster.dispatcher.signing import MAX_SERVICE_TEAMS
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidName
 from strongroom.cluster.protocol.ids import check_name, check_service_name
 from strongroom.cluster.protocol.wire import HeldPolicy, ServiceAssignment, SigningPolicy
-from strongroom.cluster.store.records import CLUSTER_ID
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.signing import policies_for, required_teams, team_signatures
 from strongroom.cluster.store.view import View
 

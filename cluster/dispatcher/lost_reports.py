@@ -33,7 +33,8 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import AuditEntry, LostVersion, NodeRecord, NodeStatusRecord
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.members import LostVersion, NodeRecord, NodeStatusRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Remove, Replace, Write
 from strongroom.cluster.store.view import View

@@ -43,7 +43,7 @@ from strongroom.cluster.protocol.wire import (
     Snapshot,
     VersionKey,
 )
-from strongroom.cluster.store.records import task_id
+from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Entropy
 

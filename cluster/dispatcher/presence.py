@@ -36,15 +36,11 @@ from strongroom.cluster.protocol.ids import (
 )
 from strongroom.cluster.protocol.wire import Hello, Managers
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
-from strongroom.cluster.store.records import (
-    EngineState,
-    Kind,
-    ManagerState,
-    NodeState,
-    NodeStatusRecord,
-    Record,
-)
-from strongroom.cluster.store.sealed_store import Create, Replace, SealedStore, Write
+from strongroom.cluster.store.records.cluster import ManagerState
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import EngineState, NodeState, NodeStatusRecord
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import Stored, View, ViewChange
 from strongroom.cluster.system import Clock
 

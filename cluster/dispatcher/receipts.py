@@ -49,29 +49,13 @@ from strongroom.cluster.protocol.wire import (
 )
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.indexes import Steps, StoredReceipt, without_results
-from strongroom.cluster.store.records import (
-    AuditEntry,
-    ConfigRecord,
-    Kind,
-    MountedVersion,
-    ReceiptRecord,
-    Record,
-    TaskStatusRecord,
-    VersionedRecord,
-    delivery_records,
-    receipt_id,
-    task_id,
-)
-from strongroom.cluster.store.sealed_store import (
-    UPDATE_ATTEMPTS,
-    Create,
-    Replace,
-    Require,
-    SealedStore,
-    Share,
-    Step,
-    Write,
-)
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, delivery_records, receipt_id
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.secrets import ConfigRecord, VersionedRecord
+from strongroom.cluster.store.records.services import MountedVersion, TaskStatusRecord, task_id
+from strongroom.cluster.store.sealed_store import UPDATE_ATTEMPTS, SealedStore
+from strongroom.cluster.store.steps import Create, Replace, Require, Share, Step, Write
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Clock, Entropy
 

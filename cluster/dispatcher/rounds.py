@@ -22,7 +22,7 @@ from strongroom.cluster.protocol.wire import (
     ServiceAssignment,
     VersionKey,
 )
-from strongroom.cluster.store.records import task_id
+from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
 
 ROUND_BYTES: Final = 4 * 1024 * 1024

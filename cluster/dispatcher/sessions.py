@@ -63,7 +63,7 @@ from strongroom.cluster.protocol.ids import (
 )
 from strongroom.cluster.protocol.message_parts import split_manifest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import NodeRecord
+from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import Clock, Entropy
 

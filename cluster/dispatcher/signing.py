@@ -19,7 +19,8 @@ from strongroom.cluster.dispatcher.manifests import placeholder
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import ServiceAssignment, SigningPolicy, TeamSignatures
-from strongroom.cluster.store.records import CLUSTER_ID, SigningPolicyRecord
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.signing import (
     has_policies,
     policies_for,

@@ -16,8 +16,9 @@ from strongroom.cluster.control.rules.findings import about, unhealthy
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import NodeState, NodeStatusRecord
-from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
+from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.suspensions import DELIVERIES
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Clock, iso_time

@@ -54,7 +54,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import hpke_seal
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from strongroom.cluster.seal.unlock import SealFileContents
-from strongroom.cluster.store.records import Kind, ManagerRecord, ManagerState, RootKeyStep
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState, RootKeyStep
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 
 log = structlog.get_logger(__name__)

@@ -19,7 +19,7 @@ from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.view import View
 
 log = structlog.get_logger(__name__)

@@ -16,13 +16,9 @@ from strongroom.cluster.pki.tls import LiveContext
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.identity import SpiffeId
-from strongroom.cluster.store.records import (
-    Kind,
-    ManagerRecord,
-    ManagerState,
-    NodeRecord,
-    OperatorRecord,
-)
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord
 from strongroom.cluster.store.view import ViewChange
 from strongroom.cluster.system import Clock, Entropy
 

@@ -33,7 +33,9 @@ from strongroom.cluster.protocol.ids import Incarnation, ManagerId
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal.keyring import FORMAT_2, Keyring
 from strongroom.cluster.seal.unlock import SealFileContents
-from strongroom.cluster.store.records import CHECKPOINT_ID, CLUSTER_ID, NameRecord, NodeState
+from strongroom.cluster.store.records.audit import CHECKPOINT_ID
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.members import NameRecord, NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import summarize_chains
 from strongroom.cluster.store.steps import Create, Replace, Step, Write

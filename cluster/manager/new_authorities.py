@@ -45,26 +45,23 @@ from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead
 from strongroom.cluster.store.audit_trim import PAIRS_PER_PIECE
 from strongroom.cluster.store.migration import Sealed
-from strongroom.cluster.store.records import (
-    AuditCheckpointRecord,
-    AuditRecord,
+from strongroom.cluster.store.records.audit import AuditCheckpointRecord, AuditRecord
+from strongroom.cluster.store.records.cluster import (
     AuthorityRecord,
     ClusterRecord,
-    ExposedValueRecord,
     FormerAuthorities,
-    Kind,
     ManagerRecord,
-    NameRecord,
-    NodeRecord,
-    Record,
     RootKeyRecord,
+)
+from strongroom.cluster.store.records.codec import decode, decode_audit, encode
+from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import NameRecord, NodeRecord
+from strongroom.cluster.store.records.secrets import (
     RotationRecord,
     SecretRecord,
     SecretValueRecord,
     SecretVersion,
-    decode,
-    decode_audit,
-    encode,
     value_id,
 )
 from strongroom.cluster.system import Clock, Entropy

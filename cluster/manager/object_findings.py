@@ -21,17 +21,11 @@ from strongroom.cluster.control.rules.rollout_steps import can_go_back
 from strongroom.cluster.control.rules.versions import pinned_by
 from strongroom.cluster.protocol.api.status import Finding, Fix
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    Level,
-    NodeRecord,
-    NodeState,
-    RolloutState,
-    SecretRecord,
-    ServiceRecord,
-    TaskStatusRecord,
-    VersionState,
-)
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.deliveries import RolloutState
+from strongroom.cluster.store.records.members import Level, NodeRecord, NodeState
+from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
+from strongroom.cluster.store.records.services import ServiceRecord, TaskStatusRecord
 from strongroom.cluster.store.view import View
 
 MAX_NAMED: Final = 10

@@ -72,7 +72,9 @@ from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.seal.unlock import SealFileContents, UnlockKeyHalf
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.migration import StoreCopy, engine_source, keyring_for_copy
-from strongroom.cluster.store.records import Kind, ManagerState, name_id
+from strongroom.cluster.store.records.cluster import ManagerState
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import name_id
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Remove, Replace, Step, Write
 from strongroom.cluster.store.view import View

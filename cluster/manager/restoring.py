@@ -62,16 +62,18 @@ from strongroom.cluster.seal.unlock import (
     create_seal_file,
 )
 from strongroom.cluster.store.migration import Sealed, StoreCopy, keyring_for_copy
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
-    Kind,
     ManagerRecord,
     ManagerState,
+    RootKeyRecord,
+    UnlockKeyEntry,
+)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import (
     NameRecord,
     OperatorRecord,
     OperatorRole,
-    RootKeyRecord,
-    UnlockKeyEntry,
     name_id,
 )
 from strongroom.cluster.store.sealed_store import SealedStore

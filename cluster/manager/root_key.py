@@ -49,9 +49,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import KEY_SIZE, frame, hpke_keypair, hpke_open, hpke_seal
 from strongroom.cluster.seal.keyring import root_key_id
 from strongroom.cluster.store.key_epochs import reseal
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
-    Kind,
     ManagerRecord,
     ManagerState,
     RootKeyRecord,
@@ -59,6 +58,7 @@ from strongroom.cluster.store.records import (
     RootKeyShare,
     RootKeyStep,
 )
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Require, Step, Write
 from strongroom.cluster.store.view import Stored, View

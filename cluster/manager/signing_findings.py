@@ -16,7 +16,7 @@ from strongroom.cluster.control.rules.signatures import (
 )
 from strongroom.cluster.manager.object_findings import MAX_NAMED
 from strongroom.cluster.protocol.api.status import Finding
-from strongroom.cluster.store.records import SigningPolicyRecord
+from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.signing import teams_designated_since_restore
 from strongroom.cluster.store.view import View
 

@@ -53,7 +53,8 @@ from strongroom.cluster.protocol.api.status import ClusterSummary, ExpiringVersi
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
 from strongroom.cluster.seal.keyring import FORMAT_2, NEWEST_FORMAT
-from strongroom.cluster.store.records import ManagerRecord, ManagerState, NodeState
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import iso_time

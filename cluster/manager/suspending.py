@@ -10,7 +10,7 @@ from typing import Final
 
 from strongroom.cluster.control.rules.waiting_rights import list_waiting_rights, suspend_rights
 from strongroom.cluster.protocol.api.rights import Right
-from strongroom.cluster.store.records import UnlockKeyEntry
+from strongroom.cluster.store.records.cluster import UnlockKeyEntry
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Step, Write
 

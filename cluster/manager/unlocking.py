@@ -44,7 +44,8 @@ from strongroom.cluster.seal.unlock import (
     UnlockKeyHalf,
     rewrite_seal_file,
 )
-from strongroom.cluster.store.records import CLUSTER_ID, Kind
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View, ViewChange

@@ -19,15 +19,14 @@ from strongroom.cluster.protocol.errors import AuditChainBroken, OpenFailed
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.envelope import open_record
 from strongroom.cluster.seal.keyring import PREFIX_SIZE, Keyring
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.audit import (
     AuditEntry,
     AuditRecord,
     AuditStreamRecord,
     TrimmedHead,
     audit_stream,
-    decode_audit,
-    encode,
 )
+from strongroom.cluster.store.records.codec import decode_audit, encode
 
 AUDIT_KIND: Final = "audit"
 """The kind in the envelope of a link; its generation is the sequence number."""

@@ -29,14 +29,9 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import open_record, seal_record
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.audit_chain import NO_LINK, ChainHead, trimmed_head
-from strongroom.cluster.store.records import (
-    AuditCheckpointRecord,
-    AuditRecord,
-    Kind,
-    decode,
-    decode_audit,
-    encode,
-)
+from strongroom.cluster.store.records.audit import AuditCheckpointRecord, AuditRecord
+from strongroom.cluster.store.records.codec import decode, decode_audit, encode
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.system import Entropy
 
 MAGIC: Final = b"SRAUDT\x00\x01"

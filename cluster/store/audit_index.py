@@ -20,7 +20,7 @@ import msgspec
 from strongroom.cluster.protocol.errors import AuditChainBroken, Unavailable
 from strongroom.cluster.seal.keyring import PREFIX_SIZE
 from strongroom.cluster.store.audit_chain import open_link
-from strongroom.cluster.store.records import AuditRecord
+from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import checkpoint_of
 

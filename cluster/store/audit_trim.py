@@ -35,15 +35,15 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.envelope import peek
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, new_keyring
 from strongroom.cluster.store.audit_export import SUFFIX, AuditExport
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.audit import (
     CHECKPOINT_ID,
     AuditCheckpointRecord,
     AuditEntry,
     AuditSummaryRecord,
-    ManagerState,
     TrimmedHead,
     summary_id,
 )
+from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import ChainSummary, checkpoint_of, summarize_chains
 from strongroom.cluster.store.steps import Create, Remove, Replace, Write

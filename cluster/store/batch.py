@@ -36,8 +36,9 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.seal.envelope import seal_record, sealed_size
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.history import History
-from strongroom.cluster.store.records import AuditEntry, Kind, Record, encode
-from strongroom.cluster.store.records.codec import check_writable
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.codec import check_writable, encode
+from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.rollout_journal import next_step_id
 from strongroom.cluster.store.steps import (
     Create,

@@ -50,7 +50,8 @@ from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead
 from strongroom.cluster.store.barrier import OwnCommits
 from strongroom.cluster.store.batch import MAX_WRITES, Pending, distinct, take
 from strongroom.cluster.store.key_epochs import KeyringCell
-from strongroom.cluster.store.records import AuditRecord, encode
+from strongroom.cluster.store.records.audit import AuditRecord
+from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.system import Clock, Entropy
 
 log = structlog.get_logger(__name__)

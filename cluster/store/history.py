@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records.kinds import Kind
 
 MAX_REMOVED: Final = 100_000
 """Removed keys that are kept; the oldest removals are dropped first."""

@@ -20,18 +20,19 @@ from typing import Final, NamedTuple, cast
 import msgspec
 
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, TaskId, VersionNumber
-from strongroom.cluster.store.records import (
-    ConfigRecord,
+from strongroom.cluster.store.records.deliveries import (
     DeliveryRecord,
     HeldSpec,
-    MountedVersion,
-    ProjectRecord,
     ReceiptRecord,
-    Record,
     RolloutRecord,
     RolloutState,
     RolloutTarget,
-    SecretRecord,
+)
+from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.records.members import ProjectRecord
+from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord
+from strongroom.cluster.store.records.services import (
+    MountedVersion,
     ServiceRecord,
     TaskRecord,
     TaskStatusRecord,

@@ -28,7 +28,8 @@ from strongroom.cluster.seal.keyring import PREFIX_SIZE
 from strongroom.cluster.store.batch import OwnWrites
 from strongroom.cluster.store.history import History
 from strongroom.cluster.store.key_epochs import KEYRING_KEY, KeyringCell
-from strongroom.cluster.store.records import Kind, Record, decode
+from strongroom.cluster.store.records.codec import decode
+from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.tables import SealedRow, Stored
 from strongroom.cluster.store.view import ALL_KINDS, AUDIT, KEYRING, RecordChange, View
 

@@ -36,7 +36,9 @@ from strongroom.cluster.protocol.errors import Locked, StoreRolledBack, Unavaila
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import peek, seal_record
 from strongroom.cluster.seal.keyring import Keyring, unwrap_with_either
-from strongroom.cluster.store.records import AuditEntry, Kind, Record, encode
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.codec import encode
+from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.tables import SealedValue, Stored
 from strongroom.cluster.store.view import View

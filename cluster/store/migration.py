@@ -32,7 +32,8 @@ from strongroom.cluster.seal.envelope import open_record, reseal_record
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, links_in_commit_order
 from strongroom.cluster.store.key_epochs import KEYRING_KEY
-from strongroom.cluster.store.records import Kind, decode
+from strongroom.cluster.store.records.codec import decode
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.system import Entropy
 
 BATCH: Final = 100

@@ -14,12 +14,12 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.store.records import (
-    Record,
+from strongroom.cluster.store.records.deliveries import (
     RolloutRecord,
     RolloutStepRecord,
     RolloutTarget,
 )
+from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.tables import Stored, Table
 

@@ -43,40 +43,23 @@ from strongroom.cluster.store.key_epochs import (
     KeyringCell,
 )
 from strongroom.cluster.store.majority import Majority
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    AuditEntry,
-    ClusterRecord,
-    Kind,
-    SecretValueRecord,
-    decode,
-    value_id,
-)
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
+from strongroom.cluster.store.records.codec import decode
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import SecretValueRecord, value_id
 from strongroom.cluster.store.steps import (
     Create,
     Remove,
     Replace,
     Require,
     RequireAbsent,
-    Share,
     Step,
     Write,
 )
 from strongroom.cluster.store.tables import SealedRow
 from strongroom.cluster.store.view import KEYRING, View
 from strongroom.cluster.system import Clock, Entropy
-
-__all__ = [
-    "Create",
-    "Remove",
-    "Replace",
-    "Require",
-    "RequireAbsent",
-    "SealedStore",
-    "Share",
-    "Step",
-    "Write",
-]
 
 APPLY_S: Final = 10.0
 """How long a commit waits until this manager's view shows it."""

@@ -10,14 +10,11 @@ from typing import Final
 
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import TeamSignatures
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    ImageSignatureRecord,
-    Kind,
-    ServiceRecord,
-    SigningPolicyRecord,
-    name_id,
-)
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import name_id
+from strongroom.cluster.store.records.services import ServiceRecord
+from strongroom.cluster.store.records.signing import ImageSignatureRecord, SigningPolicyRecord
 from strongroom.cluster.store.view import View
 
 MAX_WITHDRAWN_DIGESTS: Final = 256

@@ -24,14 +24,14 @@ from strongroom.cluster.protocol.errors import AuditChainBroken, IntegrityError,
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.audit_chain import ChainHead, read_chain, trimmed_head, writes_of
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.audit import (
     CHECKPOINT_ID,
     AuditCheckpointRecord,
     AuditRecord,
     AuditStreamRecord,
-    Kind,
     summary_id,
 )
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import AUDIT, View
 

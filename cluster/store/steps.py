@@ -10,7 +10,8 @@ from itertools import chain
 import msgspec
 
 from strongroom.cluster.engine.interface import Compare
-from strongroom.cluster.store.records import AuditEntry, Kind, Record
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.tables import Stored
 
 

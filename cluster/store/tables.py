@@ -17,16 +17,10 @@ import msgspec
 
 from strongroom.cluster.protocol.errors import IntegrityError, InvariantViolation
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from strongroom.cluster.store.records import (
-    ConfigRecord,
-    Kind,
-    NameRecord,
-    NodeRecord,
-    Record,
-    SecretRecord,
-    ServiceRecord,
-    value_id,
-)
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import NameRecord, NodeRecord
+from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord, value_id
+from strongroom.cluster.store.records.services import ServiceRecord
 
 
 class NameOrder:

@@ -25,49 +25,60 @@ from strongroom.cluster.store.indexes import (
     mounted_versions,
     with_mounted,
 )
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.audit import (
     AuditCheckpointRecord,
     AuditStreamRecord,
     AuditSummaryRecord,
+    RequestRecord,
+)
+from strongroom.cluster.store.records.cluster import (
     AuthorityRecord,
-    ClaimState,
     ClusterRecord,
-    ConfigRecord,
-    DeliveryRecord,
-    DepartureRecord,
-    ExposedValueRecord,
-    ImageSignatureRecord,
-    JoinTokenRecord,
-    Kind,
     ManagerRecord,
+    RecoveryKeyRecord,
+    RootKeyRecord,
+    SignOnRecord,
+)
+from strongroom.cluster.store.records.deliveries import (
+    DeliveryRecord,
+    ReceiptRecord,
+    RolloutRecord,
+    RolloutStepRecord,
+)
+from strongroom.cluster.store.records.directory import FailedLoginsRecord
+from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import (
+    DepartureRecord,
+    JoinTokenRecord,
     NameRecord,
     NodeRecord,
     NodeStatusRecord,
     OperatorRecord,
     ProjectRecord,
-    ReceiptRecord,
-    Record,
-    RecoveryKeyRecord,
-    RequestRecord,
-    RolloutRecord,
-    RolloutStepRecord,
-    RootKeyRecord,
+    TeamRecord,
+    name_id,
+)
+from strongroom.cluster.store.records.secrets import (
+    ConfigRecord,
     RotationRecord,
     SecretRecord,
+    VersionedRecord,
+    VersionState,
+)
+from strongroom.cluster.store.records.services import (
+    ClaimState,
     ServiceRecord,
-    SigningKeyRecord,
-    SigningPolicyRecord,
-    SignOnRecord,
     TaskHistoryRecord,
     TaskRecord,
     TaskStatusRecord,
-    TeamRecord,
-    VersionedRecord,
-    VersionState,
-    name_id,
     task_id,
 )
-from strongroom.cluster.store.records.directory import FailedLoginsRecord
+from strongroom.cluster.store.records.signing import (
+    ImageSignatureRecord,
+    SigningKeyRecord,
+    SigningPolicyRecord,
+)
 from strongroom.cluster.store.rollout_journal import RolloutJournal
 from strongroom.cluster.store.suspensions import Suspensions
 from strongroom.cluster.store.tables import SealedValues, Stored, Table

@@ -26,7 +26,7 @@ from strongroom.cluster.protocol.ids import format_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import hpke_keypair
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.applications import unconnected_applications
 from tests.support.attacker import (

@@ -26,7 +26,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead, kept_key
 from strongroom.cluster.seal.keyring import new_keyring
-from strongroom.cluster.store.records import AuditEntry
+from strongroom.cluster.store.records.audit import AuditEntry
 from tests.support.clock import ManualClock
 from tests.unit.backup.lab import BackupLab, operator, verified
 from tests.unit.manager.founded import founded_cluster

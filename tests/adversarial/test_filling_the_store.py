@@ -9,8 +9,8 @@ import pytest
 
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol import wire
-from strongroom.cluster.store.records import Kind
 from strongroom.cluster.store.records.deliveries import DeliveryRecord
+from strongroom.cluster.store.records.kinds import Kind
 from tests.support.attacker import (
     Insider,
     RawSession,

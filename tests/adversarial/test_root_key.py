@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import open_record, peek
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.system import Entropy
 from tests.support.clock import ManualClock
 from tests.unit.backup.lab import BackupLab

@@ -15,19 +15,17 @@ import pytest
 from strongroom.cluster.engine.interface import Compare, Delete, Operation, Outcome, Put
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.seal.envelope import seal_record
-from strongroom.cluster.store.records import (
-    RECORD_TYPES,
-    Kind,
+from strongroom.cluster.store.records.codec import RECORD_TYPES, encode
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import (
     NameRecord,
     NodeRecord,
     OperatorRecord,
     OperatorRole,
-    Record,
-    TaskRecord,
-    TaskState,
-    encode,
 )
-from strongroom.cluster.store.sealed_store import Create, Remove, Replace, SealedStore, Write
+from strongroom.cluster.store.records.services import TaskRecord, TaskState
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Remove, Replace, Write
 from tests.support.stores import StoreLab, UnreliableEngine, node, secret, sqlite_lab, value
 
 WAIT_S = 30.0

@@ -21,7 +21,7 @@ from strongroom.cluster.seal.unlock import (
     open_seal_file,
     rewrite_seal_file,
 )
-from strongroom.cluster.store.records import CLUSTER_ID
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.system import Entropy
 from tests.support.clock import ManualClock

@@ -27,7 +27,9 @@ from strongroom.cluster.protocol.api.admin import UnlockRequest
 from strongroom.cluster.protocol.errors import IntegrityError, Unavailable
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.store.key_epochs import KEYRING_KEY
-from strongroom.cluster.store.records import Kind, encode, value_id
+from strongroom.cluster.store.records.codec import encode
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import value_id
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.system import Entropy
 from tests.support.clock import ManualClock

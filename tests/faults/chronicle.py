@@ -25,13 +25,13 @@ from strongroom.cluster.seal.keyring import PREFIX_SIZE, Keyring
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.audit_chain import open_link
 from strongroom.cluster.store.key_epochs import KEYRING_KEY, load_wrapped_keyring
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.codec import decode
+from strongroom.cluster.store.records.deliveries import (
     DeliveryRecord,
-    Kind,
     RolloutRecord,
     RolloutStepRecord,
-    decode,
 )
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.rollout_journal import with_step
 from strongroom.cluster.system import Clock, Entropy
 from tests.faults.duties import DUTY, DUTY_ACTIONS, DUTY_KEY, LINK

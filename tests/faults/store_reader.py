@@ -21,7 +21,9 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
-from strongroom.cluster.store.records import DeliveryRecord, Kind, SecretRecord, VersionState
+from strongroom.cluster.store.records.deliveries import DeliveryRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains
 from strongroom.cluster.system import Clock, Entropy

@@ -12,14 +12,12 @@ from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead
 from strongroom.cluster.store.key_epochs import KEYRING_KEY
-from strongroom.cluster.store.records import (
-    AuditEntry,
-    Kind,
-    NodeRecord,
-    RootKeyRecord,
-    SecretRecord,
-)
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.cluster import RootKeyRecord
 from strongroom.cluster.store.records.codec import encode
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.records.secrets import SecretRecord
 from tests.faults.chronicle import opened, with_destroyed_epochs
 from tests.faults.duties import DUTY, DUTY_KEY, LINK
 from tests.faults.nemesis import ALONE, FAULTS, SORTS, Nemesis

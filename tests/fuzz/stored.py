@@ -40,7 +40,10 @@ from strongroom.cluster.seal.envelope import open_record, seal_record
 from strongroom.cluster.seal.keyring import STREAM_KEY_SIZE, Keyring, new_keyring
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.audit_export import ExportReader
-from strongroom.cluster.store.records import AuditRecord, Kind, NameRecord, codec
+from strongroom.cluster.store.records import codec
+from strongroom.cluster.store.records.audit import AuditRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NameRecord
 from tests.fuzz.messages import filled
 from tests.fuzz.networked import AUTHORITY, KEY, NODE
 from tests.fuzz.target import CANARY, Target

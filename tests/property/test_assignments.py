@@ -8,15 +8,13 @@ from hypothesis import strategies as st
 
 from strongroom.cluster.dispatcher.assignments import assignments_of, difference, versions_of
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
-from strongroom.cluster.store.records import (
-    SecretRecord,
+from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
+from strongroom.cluster.store.records.services import (
     SecretReference,
-    SecretVersion,
     ServiceRecord,
     ServiceSpec,
     TaskRecord,
     TaskState,
-    VersionState,
     task_id,
 )
 from strongroom.cluster.store.view import View

@@ -10,7 +10,9 @@ from strongroom.cluster.control.pages import MAX_LIMIT, WHOLE, Page, Paging, pag
 from strongroom.cluster.control.policy import Principal, Role, in_reach, scopes_of
 from strongroom.cluster.control.rules.versions import first_version
 from strongroom.cluster.protocol.labels import carries
-from strongroom.cluster.store.records import Kind, Level, SecretRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import Level
+from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import Stored, View
 
 NAMES = st.from_regex(r"[abAB0](?:[ab._-]{0,3}[abAB0])?", fullmatch=True)

@@ -11,11 +11,13 @@ from hypothesis import strategies as st
 from strongroom.cluster.control.rules.constraints import parse_constraint
 from strongroom.cluster.control.rules.placement import Changes, place, shortage_reason
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.members import (
     Availability,
     NodeRecord,
     NodeState,
     NodeStatusRecord,
+)
+from strongroom.cluster.store.records.services import (
     ServiceRecord,
     ServiceSpec,
     TaskRecord,

@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
-from strongroom.cluster.store.records import Availability
+from strongroom.cluster.store.records.members import Availability
 from tests.property.mortal_manager import NODES, SECRETS, Fuse, World
 
 Doing = Callable[[World], Coroutine[None, None, object]]

@@ -14,25 +14,25 @@ from strongroom.cluster.control.rules.rollout_steps import begin_rollback, step
 from strongroom.cluster.control.rules.rollouts import Facts
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, TaskId, VersionNumber
 from strongroom.cluster.store.indexes import RolloutHolds
-from strongroom.cluster.store.records import (
-    FailureAction,
-    Health,
-    MountedVersion,
+from strongroom.cluster.store.records.deliveries import (
     RolloutKind,
     RolloutRecord,
     RolloutState,
     RolloutTarget,
-    SecretRecord,
+    TargetState,
+)
+from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
+from strongroom.cluster.store.records.services import (
+    FailureAction,
+    Health,
+    MountedVersion,
     SecretReference,
-    SecretVersion,
     ServiceRecord,
     ServiceSpec,
-    TargetState,
     TaskRecord,
     TaskState,
     TaskStatusRecord,
     UpdatePolicy,
-    VersionState,
     task_id,
 )
 

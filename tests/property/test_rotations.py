@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.hook.contract import HookAction
-from strongroom.cluster.store.records import RotationStep
+from strongroom.cluster.store.records.secrets import RotationStep
 from strongroom.cluster.store.steps import Write
 from tests.support.stores import sqlite_lab
 from tests.unit.control.lab import ControlLab

@@ -11,9 +11,8 @@ from hypothesis import strategies as st
 from strongroom.cluster.control.rules.constraints import best_first, worst_first
 from strongroom.cluster.control.rules.placement import Changes, place
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
-from strongroom.cluster.store.records import (
-    NodeRecord,
-    NodeState,
+from strongroom.cluster.store.records.members import NodeRecord, NodeState
+from strongroom.cluster.store.records.services import (
     ServiceRecord,
     ServiceSpec,
     TaskRecord,

@@ -15,8 +15,9 @@ from hypothesis import strategies as st
 
 from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion
 from strongroom.cluster.store.audit_chain import read_chain
-from strongroom.cluster.store.records import NameRecord
-from strongroom.cluster.store.sealed_store import Create, Remove, Replace, SealedStore, Step, Write
+from strongroom.cluster.store.records.members import NameRecord
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from strongroom.cluster.store.view import Stored
 from tests.support.audit_links import verify_chain
 from tests.support.stores import sqlite_lab

@@ -17,7 +17,7 @@ from strongroom.cluster.control.policy import (
     scopes_of,
 )
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.store.records import Level, OperatorRecord, OperatorRole, TeamRecord
+from strongroom.cluster.store.records.members import Level, OperatorRecord, OperatorRole, TeamRecord
 from strongroom.cluster.store.view import Stored, View
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)

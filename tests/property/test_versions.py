@@ -20,7 +20,7 @@ from strongroom.cluster.control.rules.versions import (
 )
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import VersionNumber
-from strongroom.cluster.store.records import SecretRecord, SecretVersion, VersionState
+from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
 
 KEEPS = st.integers(0, 4)
 OVERLAPS = st.none() | st.sampled_from([0.0, 5.0, 20.0])

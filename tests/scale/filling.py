@@ -26,7 +26,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
-from strongroom.cluster.store.records import AuditEntry, Kind, NameRecord, SecretRecord, name_id
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NameRecord, name_id
+from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Step, Write
 from strongroom.cluster.system import Clock, Entropy

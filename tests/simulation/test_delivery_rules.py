@@ -28,7 +28,10 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, Servic
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.responses import checked
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import CLUSTER_ID, Kind, NodeState, name_id, value_id
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeState, name_id
+from strongroom.cluster.store.records.secrets import value_id
 from strongroom.cluster.store.steps import Replace, Write
 from tests.simulation.cluster import TRUST_DOMAIN, simulate
 from tests.simulation.skipping_loop import PATIENCE_S

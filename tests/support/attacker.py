@@ -35,14 +35,10 @@ from strongroom.cluster.seal.envelope import open_record
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT, Keyring
 from strongroom.cluster.seal.unlock import SealFileContents, UnlockKey, open_seal_file
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
-from strongroom.cluster.store.records import (
-    AuthorityRecord,
-    Kind,
-    NodeRecord,
-    OperatorRecord,
-    Record,
-)
 from strongroom.cluster.store.records import codec as records
+from strongroom.cluster.store.records.cluster import AuthorityRecord
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.api_schema import validate_in_tests
 from tests.support.running import (

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from strongroom.cluster.store.audit_chain import ChainHead
-from strongroom.cluster.store.records import AuditRecord
+from strongroom.cluster.store.records.audit import AuditRecord
 
 
 def verify_chain(records: Iterable[AuditRecord], checkpoint: ChainHead | None = None) -> None:

@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, urlsplit
 from joserfc import jws
 from joserfc.jwk import ECKey, Key
 
-from strongroom.cluster.store.records import SIGN_ON_ID, SignOnRecord
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
 from tests.support.hook_endpoint import Authority
 
 CLIENT_ID: Final = "strongroom"

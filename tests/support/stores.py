@@ -21,12 +21,10 @@ from strongroom.cluster.protocol.ids import ManagerId, SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT, Keyring, new_keyring
 from strongroom.cluster.store.key_epochs import bootstrap_store
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    ClusterRecord,
-    Kind,
-    NodeRecord,
-    Record,
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.records.secrets import (
     SecretRecord,
     SecretValueRecord,
     SecretVersion,

@@ -43,18 +43,15 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
-from strongroom.cluster.store.records import Kind as RecordKind
-from strongroom.cluster.store.records import (
-    NodeState,
-    NodeStatusRecord,
-    ReceiptRecord,
-    Record,
-    RotationRecord,
-    RotationStep,
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
+from strongroom.cluster.store.records.kinds import Kind as RecordKind
+from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.secrets import RotationRecord, RotationStep
+from strongroom.cluster.store.records.services import (
     TaskRecord,
     TaskState,
     TaskStatusRecord,
-    receipt_id,
     task_id,
 )
 from strongroom.cluster.store.sealed_store import SealedStore

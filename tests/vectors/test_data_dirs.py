@@ -14,7 +14,7 @@ import pytest
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.seal.unlock import UnlockKey
-from strongroom.cluster.store.records import VersionState
+from strongroom.cluster.store.records.secrets import VersionState
 from strongroom.cluster.store.start_check import summarize_chains
 from strongroom.cluster.system import Entropy
 from tests.release.releases import RELEASED

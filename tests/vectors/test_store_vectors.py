@@ -15,7 +15,9 @@ from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.protocol.errors import AuditChainBroken, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_export import ExportReader
-from strongroom.cluster.store.records import DeliveryRecord, Kind, decode
+from strongroom.cluster.store.records.codec import decode
+from strongroom.cluster.store.records.deliveries import DeliveryRecord
+from strongroom.cluster.store.records.kinds import Kind
 
 HERE = Path(__file__).parent
 

@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.store.audit_trim import AuditTrim, Growth
 from strongroom.cluster.store.key_epochs import drop_epoch, record_epochs
-from strongroom.cluster.store.records import AuditEntry
+from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.view import AUDIT
 from strongroom.cluster.system import Clock
 

@@ -29,7 +29,7 @@ from strongroom.cluster.control.rules.authorities import (
     tasks_to_renew,
 )
 from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion, Unavailable
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records.kinds import Kind
 
 log = structlog.get_logger(__name__)
 

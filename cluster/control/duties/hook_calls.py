@@ -12,7 +12,7 @@ from strongroom.cluster.hook.contract import OWN_HOOKS, Credential, HookAction, 
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed, IntegrityError, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from strongroom.cluster.store.records import HookCheck, Revoked, SecretRecord
+from strongroom.cluster.store.records.secrets import HookCheck, Revoked, SecretRecord
 
 log = structlog.get_logger(__name__)
 

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from strongroom.cluster.protocol.ids import ManagerId
-from strongroom.cluster.store.records import NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 
 DOWN_AFTER_S: Final = 60.0
 

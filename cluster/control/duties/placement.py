@@ -36,15 +36,10 @@ from strongroom.cluster.control.rules.restored import is_awaited
 from strongroom.cluster.control.rules.rollouts import LiveRecords
 from strongroom.cluster.control.rules.task_history import Ending, history_steps
 from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion, Unavailable
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    ClusterRecord,
-    Kind,
-    NodeState,
-    NodeStatusRecord,
-    Outage,
-    TaskRecord,
-)
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord, Outage
+from strongroom.cluster.store.records.kinds import Kind  # noqa: TC001  # loaded in any case
+from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.services import TaskRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View, ViewChange
 

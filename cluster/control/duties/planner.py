@@ -33,15 +33,10 @@ from strongroom.cluster.control.rules.delivery import (
 from strongroom.cluster.control.rules.placement import Changes, Part, Plan
 from strongroom.cluster.control.rules.task_history import nodes_to_avoid, nodes_with_claims
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
-from strongroom.cluster.store.records import (
-    Kind,
-    NodeRecord,
-    NodeState,
-    Record,
-    SecretRecord,
-    ServiceRecord,
-    TaskRecord,
-)
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import NodeRecord, NodeState
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord
 from strongroom.cluster.store.view import View, ViewChange
 from strongroom.cluster.system import Clock
 

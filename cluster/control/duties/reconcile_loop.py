@@ -19,7 +19,7 @@ import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.protocol.ids import ManagerId
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Step, Write
 from strongroom.cluster.store.suspensions import RETRY_S

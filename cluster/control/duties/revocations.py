@@ -18,7 +18,8 @@ from strongroom.cluster.control.rules.rotation import back_off_s
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.errors import HookFailed, IntegrityError
 from strongroom.cluster.protocol.ids import VersionNumber
-from strongroom.cluster.store.records import Kind, OwedRevocation, RotationStep, SecretRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import OwedRevocation, RotationStep, SecretRecord
 from strongroom.cluster.store.steps import Replace, Step, Write
 from strongroom.cluster.store.view import Stored, View
 

@@ -21,7 +21,8 @@ from strongroom.cluster.control.rules.rollout_window import Changed, RolloutWind
 from strongroom.cluster.control.rules.rollouts import Facts, facts_of
 from strongroom.cluster.protocol.errors import Conflict, InvalidReference, StaleVersion
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import Kind, RolloutRecord, RolloutState
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.rollout_journal import has_journal
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Step

@@ -79,8 +79,8 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
-    Kind,
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import (
     OwedRevocation,
     RotationRecord,
     RotationSchedule,

@@ -30,16 +30,12 @@ from strongroom.cluster.control.rules.rollouts import outdated
 from strongroom.cluster.control.rules.unlisted_revocations import listing_steps
 from strongroom.cluster.control.rules.versions import RetireResult, may_retire, next_due
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from strongroom.cluster.store.records import (
-    DeliveryRecord,
-    Kind,
-    ManagerState,
-    NodeRecord,
-    ReceiptRecord,
-    RequestRecord,
-    SecretRecord,
-    name_id,
-)
+from strongroom.cluster.store.records.audit import RequestRecord
+from strongroom.cluster.store.records.cluster import ManagerState
+from strongroom.cluster.store.records.deliveries import DeliveryRecord, ReceiptRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeRecord, name_id
+from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View

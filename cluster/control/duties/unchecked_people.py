@@ -15,7 +15,8 @@ from strongroom.cluster.control.duties.reconcile_loop import (
     changes_of,
 )
 from strongroom.cluster.control.policy import Action, Resource
-from strongroom.cluster.store.records import SIGN_ON_ID, Kind
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
 

@@ -15,13 +15,9 @@ Source: docs/how-to/services.md#move-unhealthy-tasks.
 from typing import Final
 
 from strongroom.cluster.protocol.ids import ServiceId
-from strongroom.cluster.store.records import (
-    Kind,
-    Record,
-    RolloutRecord,
-    TaskRecord,
-    TaskStatusRecord,
-)
+from strongroom.cluster.store.records.deliveries import RolloutRecord
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.services import TaskRecord, TaskStatusRecord
 from strongroom.cluster.store.view import RecordChange, View, ViewChange
 
 RECHECK_S: Final = 15.0

@@ -35,7 +35,9 @@ from strongroom.cluster.pki.ca import Authority, new_intermediate, trust_anchor
 from strongroom.cluster.protocol.api import authorities as api
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import AuthorityRecord, AuthorityStep, Kind, OperatorRecord
+from strongroom.cluster.store.records.cluster import AuthorityRecord, AuthorityStep
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import OperatorRecord
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Entropy, iso_time
 

@@ -18,7 +18,8 @@ from strongroom.cluster.pki.ca import (
     renew_intermediate,
     trust_anchor,
 )
-from strongroom.cluster.store.records import AuthorityRecord, Kind
+from strongroom.cluster.store.records.cluster import AuthorityRecord
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Step, Write
 from strongroom.cluster.store.view import Stored, View

@@ -34,7 +34,8 @@ from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.templates import Part, names_in, parse, required_capabilities
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
-from strongroom.cluster.store.records import ConfigRecord, Kind
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import ConfigRecord
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time
 

@@ -39,14 +39,9 @@ from strongroom.cluster.protocol.labels import (
     without_labels,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
-    Kind,
-    NameRecord,
-    SecretValueRecord,
-    VersionedRecord,
-    name_id,
-    value_id,
-)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NameRecord, name_id
+from strongroom.cluster.store.records.secrets import SecretValueRecord, VersionedRecord, value_id
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, Table, View
 from strongroom.cluster.system import Entropy

@@ -78,20 +78,17 @@ from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.identity import SpiffeId
 from strongroom.cluster.protocol.ids import NodeId, ServiceId, TaskId, TokenId, check_name
 from strongroom.cluster.protocol.wire import Certificate, ServiceCertificate
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.cluster import PendingJoin
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import (
     Availability,
     JoinTokenRecord,
-    Kind,
     NameRecord,
     NodeRecord,
-    PendingJoin,
-    ServiceRecord,
-    TaskRecord,
-    TaskState,
     TokenRole,
     name_id,
-    task_id,
 )
+from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord, TaskState, task_id
 from strongroom.cluster.store.steps import Create, Replace, Require, Step, Write
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy

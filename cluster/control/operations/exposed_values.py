@@ -28,13 +28,9 @@ from strongroom.cluster.protocol.errors import IntegrityError, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
-    ExposedValueRecord,
-    Level,
-    SecretRecord,
-    SecretVersion,
-    value_id,
-)
+from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
+from strongroom.cluster.store.records.members import Level
+from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, value_id
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Step, Write
 from strongroom.cluster.store.view import Stored, View

@@ -40,11 +40,9 @@ from strongroom.cluster.control.rules.receipts import (
 from strongroom.cluster.control.rules.restored import may_lack_receipts
 from strongroom.cluster.protocol.api import exposure as api
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
-from strongroom.cluster.store.records import (
-    Kind,
-    ReceiptRecord,
-    SecretRecord,
-)
+from strongroom.cluster.store.records.deliveries import ReceiptRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import iso_time
 

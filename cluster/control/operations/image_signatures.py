@@ -42,7 +42,8 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.image_digests import is_digest
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import ImageSignatureRecord, Kind
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.signing import ImageSignatureRecord
 from strongroom.cluster.store.signing import required_teams
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View

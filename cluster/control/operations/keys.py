@@ -42,16 +42,16 @@ from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKeyHalf
 from strongroom.cluster.store.key_epochs import reseal
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     ClusterRecord,
-    Kind,
     ManagerRecord,
     ManagerState,
     RootKeyRotation,
     RootKeyStep,
     UnlockKeyEntry,
 )
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy, iso_time

@@ -17,7 +17,8 @@ from strongroom.cluster.control.rules.leftovers import (
 from strongroom.cluster.protocol.api import rights as api
 from strongroom.cluster.protocol.errors import NotFound
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import DepartureRecord, Kind
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import DepartureRecord
 from strongroom.cluster.store.view import View
 
 MAX_AUDITED: Final = 50

@@ -53,16 +53,9 @@ from strongroom.cluster.protocol.errors import (
     TokenRefused,
 )
 from strongroom.cluster.protocol.ids import ManagerId, TokenId, check_name
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    JoinTokenRecord,
-    Kind,
-    ManagerRecord,
-    ManagerState,
-    NameRecord,
-    TokenRole,
-    name_id,
-)
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerRecord, ManagerState
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import JoinTokenRecord, NameRecord, TokenRole, name_id
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy

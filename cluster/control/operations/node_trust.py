@@ -35,7 +35,8 @@ from strongroom.cluster.protocol.api import tokens as api
 from strongroom.cluster.protocol.api.enrolment import TrustEnrolment, TrustRequest
 from strongroom.cluster.protocol.api.tokens import OneTimeToken
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, TokenRefused
-from strongroom.cluster.store.records import JoinTokenRecord, Kind, NodeRecord, TokenRole
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import JoinTokenRecord, NodeRecord, TokenRole
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy

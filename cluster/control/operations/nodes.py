@@ -63,15 +63,10 @@ from strongroom.cluster.protocol.ids import (
     is_id,
 )
 from strongroom.cluster.protocol.labels import changed_labels, without_labels
-from strongroom.cluster.store.records import (
-    Availability,
-    EndedState,
-    Kind,
-    NodeRecord,
-    NodeState,
-    SecretRecord,
-    name_id,
-)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import Availability, NodeRecord, NodeState, name_id
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import EndedState
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time

@@ -14,7 +14,7 @@ from strongroom.cluster.control.policy import Action
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.audit_index import MAX_RUN, AuditIndex
-from strongroom.cluster.store.records import OperatorRecord
+from strongroom.cluster.store.records.members import OperatorRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View

@@ -51,10 +51,10 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import (
     DepartureRecord,
     JoinTokenRecord,
-    Kind,
     NameRecord,
     OperatorRecord,
     OperatorRole,

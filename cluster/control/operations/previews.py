@@ -24,7 +24,9 @@ from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import NodeRecord, SecretRecord, ServiceRecord
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import View
 

@@ -21,15 +21,10 @@ from strongroom.cluster.protocol.api import restrictions as api
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
-    Kind,
-    LostVersion,
-    NodeRecord,
-    NodeState,
-    SecretRecord,
-    ServiceRecord,
-    task_id,
-)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import LostVersion, NodeRecord, NodeState
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import ServiceRecord, task_id
 from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import View
 

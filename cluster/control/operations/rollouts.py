@@ -40,16 +40,16 @@ from strongroom.cluster.control.rules.rotation import hook_knows_version
 from strongroom.cluster.protocol.api import rollouts as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound
 from strongroom.cluster.protocol.ids import ServiceId
-from strongroom.cluster.store.records import (
-    Kind,
-    Level,
+from strongroom.cluster.store.records.deliveries import (
     RolloutKind,
     RolloutRecord,
     RolloutState,
     RolloutTarget,
-    ServiceRecord,
     TargetState,
 )
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import Level
+from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time

@@ -49,11 +49,8 @@ from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.indexes import Use
-from strongroom.cluster.store.records import (
-    FailureAction,
-    RotationSchedule,
-    SecretRecord,
-)
+from strongroom.cluster.store.records.secrets import RotationSchedule, SecretRecord
+from strongroom.cluster.store.records.services import FailureAction
 from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy, iso_time

@@ -79,14 +79,14 @@ from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
-    Kind,
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import (
     RotationRecord,
     RotationStep,
     SecretRecord,
+    ValueMark,
     VersionState,
 )
-from strongroom.cluster.store.records.secrets import ValueMark
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy

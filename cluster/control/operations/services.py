@@ -68,18 +68,12 @@ from strongroom.cluster.protocol.ids import ServiceId, check_service_name
 from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    KeptName,
-    Kind,
-    Level,
-    NameRecord,
-    RolloutRecord,
-    ServiceRecord,
-    ServiceSpec,
-    VersionedRecord,
-    name_id,
-)
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.deliveries import RolloutRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import KeptName, Level, NameRecord, name_id
+from strongroom.cluster.store.records.secrets import VersionedRecord
+from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy, iso_time

@@ -17,7 +17,8 @@ from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, NotFound
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import ImageSignatureRecord, Kind, SigningKeyRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.signing import ImageSignatureRecord, SigningKeyRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time

@@ -15,7 +15,10 @@ from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name, check_service_name
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import CLUSTER_ID, Kind, SigningPolicyRecord, name_id
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import name_id
+from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import View
 

@@ -30,7 +30,8 @@ from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.indexes import label_of
-from strongroom.cluster.store.records import Kind, Level, ProjectRecord, TeamRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import Level, ProjectRecord, TeamRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time

@@ -30,7 +30,8 @@ from strongroom.cluster.protocol.api.tokens import OneTimeToken
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, NotFound, TokenRefused
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
-from strongroom.cluster.store.records import JoinTokenRecord, Kind, TokenRole
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import JoinTokenRecord, TokenRole
 from strongroom.cluster.store.steps import Create, Remove
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy, iso_time

@@ -16,7 +16,7 @@ from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
-from strongroom.cluster.store.records import ManagerState
+from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.view import View
 
 ALIVE_PREFIX: Final = "manager/"

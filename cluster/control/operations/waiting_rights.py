@@ -31,7 +31,8 @@ from strongroom.cluster.control.rules.waiting_rights import (
 )
 from strongroom.cluster.protocol.api import rights as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound
-from strongroom.cluster.store.records import CLUSTER_ID, SIGN_ON_ID, WAITING_SIGN_ON_ID, Level
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, SIGN_ON_ID, WAITING_SIGN_ON_ID
+from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import View
 

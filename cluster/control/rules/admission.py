@@ -12,7 +12,8 @@ import msgspec
 
 from strongroom.cluster.pki.renewal import may_return
 from strongroom.cluster.protocol.errors import SessionExpired
-from strongroom.cluster.store.records import ClusterRecord, NodeRecord, Outage
+from strongroom.cluster.store.records.cluster import ClusterRecord, Outage
+from strongroom.cluster.store.records.members import NodeRecord
 
 
 class NodeCertificate(NamedTuple):

@@ -25,17 +25,15 @@ import msgspec
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.identity import SpiffeId
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     AuthorityRecord,
     AuthorityStep,
     ManagerRecord,
     ManagerState,
-    NodeRecord,
-    OperatorRecord,
-    TaskRecord,
-    TaskState,
 )
+from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord
+from strongroom.cluster.store.records.services import TaskRecord, TaskState
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 

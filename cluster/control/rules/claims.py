@@ -33,12 +33,11 @@ from strongroom.cluster.control.rules.task_history import Ending, in_place_of, w
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import Use
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.deliveries import RolloutRecord
+from strongroom.cluster.store.records.members import Level, NodeState
+from strongroom.cluster.store.records.services import (
     ClaimState,
     EndedTask,
-    Level,
-    NodeState,
-    RolloutRecord,
     ServiceRecord,
     TaskHistoryRecord,
     TaskRecord,

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from strongroom.cluster.control.policy import Principal, Role, in_reach
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.indexes import use_of
-from strongroom.cluster.store.records import Level
+from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.view import View
 

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.store.records import Availability, NodeRecord
+from strongroom.cluster.store.records.members import Availability, NodeRecord
 
 MAX_CONSTRAINTS: Final = 32
 MAX_LENGTH: Final = 256

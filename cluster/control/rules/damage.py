@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from strongroom.cluster.control.rules.placement import Changes
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.view import View
 
 NEEDED_BY_SESSIONS: Final = (

@@ -21,9 +21,9 @@ from strongroom.cluster.control.rules.constraints import NodePool
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from strongroom.cluster.store.records import (
-    NodeRecord,
-    SecretRecord,
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import (
     SecretReference,
     ServiceRecord,
     TaskRecord,

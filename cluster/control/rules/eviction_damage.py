@@ -12,7 +12,8 @@ from strongroom.cluster.control.rules.lost_exposure import exposed_by_receipt
 from strongroom.cluster.control.rules.receipts import held_versions
 from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
-from strongroom.cluster.store.records import Kind, ReceiptRecord
+from strongroom.cluster.store.records.deliveries import ReceiptRecord
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.view import View
 
 _NEEDED_BY_EVICTIONS: Final = (

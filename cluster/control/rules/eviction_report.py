@@ -21,7 +21,8 @@ from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import CLUSTER_ID, RotationStep, SecretRecord, VersionState
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.secrets import RotationStep, SecretRecord, VersionState
 from strongroom.cluster.store.view import View
 
 ROTATING: Final = "rotating"

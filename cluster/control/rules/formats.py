@@ -1,8 +1,8 @@
 """Refuses what needs a newer store format than the cluster has."""
 
 from strongroom.cluster.protocol.errors import Conflict
-from strongroom.cluster.store.records import ServiceRecord
 from strongroom.cluster.store.records.codec import encode, find_newer_field
+from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import View
 
 

@@ -13,7 +13,7 @@ from strongroom.cluster.control.rules.findings import about, unhealthy, weak
 from strongroom.cluster.protocol.api.services import HeldContainer
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.store.records import EngineState, HeldStart, NodeRecord, NodeState
+from strongroom.cluster.store.records.members import EngineState, HeldStart, NodeRecord, NodeState
 from strongroom.cluster.store.view import View
 
 MAX_NAMED: Final = 10

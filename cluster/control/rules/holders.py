@@ -13,14 +13,9 @@ from strongroom.cluster.control.policy import Principal, Role, in_reach
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
 from strongroom.cluster.store.indexes import label_of
-from strongroom.cluster.store.records import (
-    ConfigRecord,
-    Level,
-    ServiceRecord,
-    TeamRecord,
-    VersionedRecord,
-    inserted_reference,
-)
+from strongroom.cluster.store.records.members import Level, TeamRecord
+from strongroom.cluster.store.records.secrets import ConfigRecord, VersionedRecord
+from strongroom.cluster.store.records.services import ServiceRecord, inserted_reference
 from strongroom.cluster.store.view import View
 
 _NAMED: Final = 5

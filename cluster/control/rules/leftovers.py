@@ -14,15 +14,17 @@ from strongroom.cluster.control.rules.trust_tokens import trusted_node_id
 from strongroom.cluster.protocol.api.rights import Leftover
 from strongroom.cluster.seal.kept_key import key_id
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     SIGN_ON_ID,
-    DepartureRecord,
     ManagerState,
+    UnlockKeyEntry,
+)
+from strongroom.cluster.store.records.members import (
+    DepartureRecord,
     OperatorRecord,
     OperatorRole,
     TokenRole,
-    UnlockKeyEntry,
 )
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import View

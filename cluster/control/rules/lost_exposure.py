@@ -12,7 +12,9 @@ from strongroom.cluster.control.rules.restored import REPORTED, is_new_version
 from strongroom.cluster.control.rules.versions import find_version
 from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, VersionNumber
-from strongroom.cluster.store.records import CLUSTER_ID, LostVersion, ReceiptRecord, receipt_id
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
+from strongroom.cluster.store.records.members import LostVersion
 from strongroom.cluster.store.view import View
 
 ListReported: TypeAlias = Callable[[str], Iterable[LostVersion]]

@@ -14,7 +14,9 @@ from strongroom.cluster.control.policy import Principal, Role, level_on
 from strongroom.cluster.control.rules.versions import find_version, previous_primary
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.store.indexes import label_of
-from strongroom.cluster.store.records import Level, OperatorRole, RolloutRecord, SecretRecord
+from strongroom.cluster.store.records.deliveries import RolloutRecord
+from strongroom.cluster.store.records.members import Level, OperatorRole
+from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View
 
 STOPPED_BY_OTHERS: Final = "a service of another team stopped it"

@@ -18,15 +18,13 @@ from msgspec.structs import replace
 
 from strongroom.cluster.protocol.errors import OpenFailed
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    Kind,
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, RecoveryKeyRecord, UnlockKeyEntry
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import (
     Level,
     NameRecord,
     OperatorRecord,
-    RecoveryKeyRecord,
     TeamRecord,
-    UnlockKeyEntry,
     name_id,
 )
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step

@@ -45,12 +45,10 @@ from strongroom.cluster.control.rules.restrictions import MANUAL, explain_exclus
 from strongroom.cluster.control.rules.task_history import MAX_NODES_TRIED, Ending, in_place_of
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.members import NodeRecord, NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.services import (
     ClaimState,
     EndedState,
-    NodeRecord,
-    NodeState,
-    NodeStatusRecord,
     ServiceRecord,
     TaskRecord,
     TaskState,

@@ -22,17 +22,16 @@ from strongroom.cluster.protocol.ids import (
     VersionNumber,
     is_id,
 )
-from strongroom.cluster.store.records import (
-    Kind,
-    NodeState,
-    ReceiptRecord,
+from strongroom.cluster.store.records.deliveries import ReceiptRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeState, name_id
+from strongroom.cluster.store.records.secrets import (
     SecretRecord,
     SecretVersion,
     VersionedRecord,
     VersionState,
-    name_id,
-    task_id,
 )
+from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import iso_time
 

@@ -16,14 +16,9 @@ from strongroom.cluster.control.policy import Principal, Role, level_on, scopes_
 from strongroom.cluster.protocol.api.teams import ReachedObject, RemainingReach
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.indexes import label_of, use_of
-from strongroom.cluster.store.records import (
-    ConfigRecord,
-    Level,
-    SecretRecord,
-    ServiceRecord,
-    TeamRecord,
-    name_id,
-)
+from strongroom.cluster.store.records.members import Level, TeamRecord, name_id
+from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord
+from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import View
 

@@ -12,7 +12,7 @@ from strongroom.cluster.control.rules.restrictions import MANUAL
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.store.indexes import label_of
-from strongroom.cluster.store.records import Level
+from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.view import View
 
 

@@ -22,16 +22,18 @@ from strongroom.cluster.protocol.api.secrets import Secret, Version, VersionUse
 from strongroom.cluster.protocol.api.services import Service, Task, TaskFile, TaskHealth
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.protocol.wire import NOT_ASKED
-from strongroom.cluster.store.records import (
-    Health,
-    NodeState,
-    OnChange,
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.secrets import (
     RotationRecord,
     RotationSchedule,
     RotationStep,
     SecretRecord,
-    SecretReference,
     SecretVersion,
+)
+from strongroom.cluster.store.records.services import (
+    Health,
+    OnChange,
+    SecretReference,
     ServiceRecord,
     ServiceSpec,
     TaskRecord,

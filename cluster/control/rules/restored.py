@@ -14,20 +14,17 @@ from typing import Final
 
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    ClusterRecord,
-    Kind,
-    NodeRecord,
-    NodeState,
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
+from strongroom.cluster.store.records.deliveries import receipt_id
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeRecord, NodeState, name_id
+from strongroom.cluster.store.records.secrets import (
     RotationRecord,
     SecretRecord,
     SecretVersion,
-    TaskRecord,
     VersionedRecord,
-    name_id,
-    receipt_id,
 )
+from strongroom.cluster.store.records.services import TaskRecord
 from strongroom.cluster.store.view import View
 
 PAUSE_ID: Final = name_id(Kind.CLUSTER, "rotations-paused")

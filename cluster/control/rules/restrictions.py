@@ -17,12 +17,9 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.store.indexes import label_of
-from strongroom.cluster.store.records import (
-    NodeRecord,
-    SecretRecord,
-    ServiceRecord,
-    ServiceSpec,
-)
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.view import View
 
 MAX_RESERVED_LABELS: Final = 16

@@ -35,7 +35,7 @@ from strongroom.cluster.control.rules.versions import find_version, in_overlap, 
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.secrets import (
     OwedRevocation,
     Revoked,
     RotationRecord,

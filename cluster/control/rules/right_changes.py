@@ -6,7 +6,8 @@ With these entries, a reader can reconstruct who had which right at any time.
 from collections.abc import Iterable, Iterator, Mapping
 
 from strongroom.cluster.store.indexes import use_of
-from strongroom.cluster.store.records import NodeRecord, ProjectRecord, Record, TeamRecord
+from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.records.members import NodeRecord, ProjectRecord, TeamRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 
 

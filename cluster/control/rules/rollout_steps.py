@@ -39,16 +39,18 @@ from strongroom.cluster.control.rules.versions import made_primary, rollback_tar
 from strongroom.cluster.protocol.errors import Conflict, InvariantViolation, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, TaskId, VersionNumber
 from strongroom.cluster.store.indexes import includes_new_tasks, is_holding
-from strongroom.cluster.store.records import (
-    FailureAction,
+from strongroom.cluster.store.records.deliveries import (
     RolloutKind,
     RolloutRecord,
     RolloutState,
     RolloutTarget,
-    SecretRecord,
+    TargetState,
+)
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import (
+    FailureAction,
     ServiceRecord,
     ServiceSpec,
-    TargetState,
     TaskRecord,
     TaskStatusRecord,
     UpdatePolicy,

@@ -16,13 +16,9 @@ import msgspec
 
 from strongroom.cluster.control.rules.rollout_steps import due_s, newest_s, step
 from strongroom.cluster.control.rules.rollouts import Facts
-from strongroom.cluster.store.records import (
-    Kind,
-    RolloutRecord,
-    RolloutState,
-    TargetState,
-    task_id,
-)
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState, TargetState
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.rollout_journal import changed_places
 from strongroom.cluster.store.view import RecordChange, View
 

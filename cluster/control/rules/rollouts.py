@@ -27,27 +27,26 @@ from strongroom.cluster.control.rules.versions import follows_primary, passed_ov
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.indexes import RolloutHolds, is_holding
-from strongroom.cluster.store.records import (
-    FailureAction,
+from strongroom.cluster.store.records.deliveries import (
     HeldSpec,
-    NodeRecord,
-    NodeState,
-    NodeStatusRecord,
-    Record,
     RolloutKind,
     RolloutRecord,
     RolloutState,
     RolloutTarget,
-    SecretRecord,
+    TargetState,
+)
+from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.records.members import NodeRecord, NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.secrets import SecretRecord, VersionedRecord
+from strongroom.cluster.store.records.services import (
+    FailureAction,
     SecretReference,
     ServiceRecord,
     ServiceSpec,
-    TargetState,
     TaskRecord,
     TaskState,
     TaskStatusRecord,
     UpdatePolicy,
-    VersionedRecord,
 )
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import Stored, View

@@ -4,7 +4,7 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.store.records import CLUSTER_ID, ClusterRecord
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
 from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import View
 

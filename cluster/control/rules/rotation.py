@@ -39,20 +39,16 @@ from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, ServiceId
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
-    NodeState,
-    RolloutRecord,
-    RolloutTarget,
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.secrets import (
     RotationRecord,
     RotationStep,
     SecretRecord,
     SecretVersion,
-    ServiceSpec,
-    TargetState,
-    TaskRecord,
-    TaskState,
     VersionState,
 )
+from strongroom.cluster.store.records.services import ServiceSpec, TaskRecord, TaskState
 from strongroom.cluster.store.steps import Remove
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import Entropy

@@ -22,7 +22,7 @@ from strongroom.cluster.control.rules.versions import with_overlaps_ended
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.secrets import (
     QueuedRotation,
     RotationRecord,
     RotationStep,

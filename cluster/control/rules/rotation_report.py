@@ -22,7 +22,12 @@ from strongroom.cluster.protocol.api import rotations as api
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import SecretId
-from strongroom.cluster.store.records import HookCheck, OwedRevocation, RotationStep, SecretRecord
+from strongroom.cluster.store.records.secrets import (
+    HookCheck,
+    OwedRevocation,
+    RotationStep,
+    SecretRecord,
+)
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import iso_time
 

@@ -27,15 +27,10 @@ from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.service_ids import NOBODY, IdRange, check_id
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import (
-    CLUSTER_ID,
-    KeptName,
-    Kind,
-    Level,
-    ServiceRecord,
-    ServiceSpec,
-    name_id,
-)
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import KeptName, Level, name_id
+from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.view import Stored, View
 
 # Ownership of ids when several teams share the nodes.

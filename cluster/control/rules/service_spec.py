@@ -23,8 +23,8 @@ from strongroom.cluster.protocol.ids import SecretId, VersionNumber, check_name,
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.service_ids import check_id
 from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
-from strongroom.cluster.store.records import (
-    ConfigRecord,
+from strongroom.cluster.store.records.secrets import ConfigRecord, VersionedRecord, VersionState
+from strongroom.cluster.store.records.services import (
     FailureAction,
     Health,
     LeaseLoss,
@@ -32,8 +32,6 @@ from strongroom.cluster.store.records import (
     SecretReference,
     ServiceSpec,
     UpdatePolicy,
-    VersionedRecord,
-    VersionState,
     inserted_reference,
 )
 

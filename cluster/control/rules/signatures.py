@@ -14,14 +14,11 @@ from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.api.labels import SignedBy
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import ID_SIZE, format_id
-from strongroom.cluster.store.records import (
-    ImageSignatureRecord,
-    Kind,
-    SecretRecord,
-    ServiceRecord,
-    SigningPolicyRecord,
-    name_id,
-)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import name_id
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import ServiceRecord
+from strongroom.cluster.store.records.signing import ImageSignatureRecord, SigningPolicyRecord
 from strongroom.cluster.store.signing import required_teams, services_under
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import iso_time

@@ -10,13 +10,10 @@ from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.rules.delivery import Needs, explain_unplaceable
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.ids import ServiceId
-from strongroom.cluster.store.records import (
-    Kind,
-    ServiceRecord,
-    SigningPolicyRecord,
-    TaskRecord,
-    name_id,
-)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import name_id
+from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord
+from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.signing import (
     secrets_held,
     secrets_referred_to,

@@ -14,10 +14,10 @@ import msgspec
 
 from strongroom.cluster.protocol.api.services import Task
 from strongroom.cluster.protocol.ids import ServiceId
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.services import (
     EndedState,
     EndedTask,
-    NodeState,
     TaskHistoryRecord,
     TaskRecord,
 )

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from strongroom.cluster.store.records import JoinTokenRecord
+from strongroom.cluster.store.records.members import JoinTokenRecord
 
 TRUST_PREFIX: Final = "trust/"
 """A trust token (`node_trust`) is stored as a worker token whose name is this and its node's id. No

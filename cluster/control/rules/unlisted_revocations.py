@@ -14,16 +14,15 @@ from strongroom.cluster.control.rules.revocations import owed_revocations, with_
 from strongroom.cluster.control.rules.rotation import latest_rotation
 from strongroom.cluster.protocol.ids import ID_SIZE, SecretId, format_id
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
-    Kind,
-    NameRecord,
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NameRecord, name_id
+from strongroom.cluster.store.records.secrets import (
     OwedRevocation,
     RotationRecord,
     RotationStep,
     SecretRecord,
     SecretVersion,
     VersionState,
-    name_id,
 )
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import View

@@ -15,8 +15,8 @@ from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.rules.versions import with_version
 from strongroom.cluster.protocol.api.imports import MARK_BYTES
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.store.records import Level, SecretRecord
-from strongroom.cluster.store.records.secrets import ValueMark
+from strongroom.cluster.store.records.members import Level
+from strongroom.cluster.store.records.secrets import SecretRecord, ValueMark
 
 MAX_MISMATCHES: Final = 10
 """In the whole life of a version. A match does not reset the count."""

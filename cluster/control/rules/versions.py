@@ -20,14 +20,13 @@ import msgspec
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.secrets import (
     SecretRecord,
     SecretVersion,
-    ServiceRecord,
-    ServiceSpec,
     VersionedRecord,
     VersionState,
 )
+from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.system import iso_time
 
 MAX_OVERLAP_S: Final = 366 * 86_400.0

@@ -38,22 +38,23 @@ from strongroom.cluster.control.rules.parked_rights import (
 from strongroom.cluster.protocol.api.rights import Right
 from strongroom.cluster.seal.kept_key import key_id
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
-    NOT_ADMITTED,
     SIGN_ON_ID,
     WAITING_SIGN_ON_ID,
-    ImageSignatureRecord,
-    Kind,
+    RecoveryKeyRecord,
+    SignOnRecord,
+    UnlockKeyEntry,
+)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import (
+    NOT_ADMITTED,
     Level,
     OperatorRecord,
-    RecoveryKeyRecord,
-    SigningKeyRecord,
-    SignOnRecord,
     TeamRecord,
-    UnlockKeyEntry,
     name_id,
 )
+from strongroom.cluster.store.records.signing import ImageSignatureRecord, SigningKeyRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import View
 

@@ -20,7 +20,8 @@ from strongroom.cluster.protocol.errors import (
     QuotaReached,
 )
 from strongroom.cluster.store.indexes import Use, label_of, use_of
-from strongroom.cluster.store.records import Level, ProjectRecord, Record
+from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.records.members import Level, ProjectRecord
 from strongroom.cluster.store.steps import (
     Create,
     Remove,

@@ -13,7 +13,8 @@ from strongroom.cluster.control.policy import Action
 from strongroom.cluster.protocol.api.audit import AuditDelivery
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId, SecretId
-from strongroom.cluster.store.records import AuditEntry, Kind
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.view import View
 
 

@@ -15,11 +15,8 @@ from strongroom.cluster.protocol.errors import AuditChainBroken, PermissionDenie
 from strongroom.cluster.protocol.ids import Incarnation
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_export import ExportReader
-from strongroom.cluster.store.records import (
-    AuditCheckpointRecord,
-    ClusterRecord,
-    FormerAuthorities,
-)
+from strongroom.cluster.store.records.audit import AuditCheckpointRecord
+from strongroom.cluster.store.records.cluster import ClusterRecord, FormerAuthorities
 
 
 def verify_former_statement(file: bytes, cluster: ClusterRecord) -> AuditStatement | None:

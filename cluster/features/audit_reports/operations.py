@@ -47,12 +47,8 @@ from strongroom.cluster.store.audit_export import (
     verify_archive,
 )
 from strongroom.cluster.store.audit_index import MAX_RUN, AuditIndex, Place, Placed
-from strongroom.cluster.store.records import (
-    AuditCheckpointRecord,
-    AuditEntry,
-    AuditRecord,
-    encode,
-)
+from strongroom.cluster.store.records.audit import AuditCheckpointRecord, AuditEntry, AuditRecord
+from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import (
     ChainSummary,

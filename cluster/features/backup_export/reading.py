@@ -12,7 +12,9 @@ from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.protocol.errors import IntegrityError, NotFound
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Kind, SecretRecord, SecretValueRecord, decode, value_id
+from strongroom.cluster.store.records.codec import decode
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import SecretRecord, SecretValueRecord, value_id
 
 
 class ChosenSecret(NamedTuple):

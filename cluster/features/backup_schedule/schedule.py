@@ -43,7 +43,8 @@ from strongroom.cluster.hook.program import check_directory, check_owned, run_on
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import BackupStatus, Kind
+from strongroom.cluster.store.records.cluster import BackupStatus
+from strongroom.cluster.store.records.kinds import Kind
 
 log = structlog.get_logger(__name__)
 

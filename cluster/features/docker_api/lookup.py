@@ -15,7 +15,8 @@ from strongroom.cluster.protocol.api.services import Service
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.store import tables
-from strongroom.cluster.store.records import ConfigRecord, SecretRecord, ServiceRecord
+from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord
+from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import Table
 
 MIN_ID_PREFIX: Final = 5

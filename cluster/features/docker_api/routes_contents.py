@@ -22,11 +22,8 @@ from strongroom.cluster.protocol.errors import (
     SecretInUse,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
-    ConfigRecord,
-    Level,
-    SecretRecord,
-)
+from strongroom.cluster.store.records.members import Level
+from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord
 from strongroom.cluster.store.view import Stored
 
 _FILTERS: Final = ("id", "name", "names", "label")

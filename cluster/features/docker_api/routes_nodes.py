@@ -28,13 +28,8 @@ from strongroom.cluster.protocol.errors import (
     NodeNotFound,
 )
 from strongroom.cluster.protocol.labels import carries
-from strongroom.cluster.store.records import (
-    Availability,
-    Kind,
-    Level,
-    NodeRecord,
-    NodeState,
-)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import Availability, Level, NodeRecord, NodeState
 
 _FILTERS: Final = ("id", "name", "label", "node.label", "role", "membership")
 

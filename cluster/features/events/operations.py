@@ -23,19 +23,11 @@ from strongroom.cluster.protocol.api.events import Attributes, EventLine
 from strongroom.cluster.protocol.errors import HistoryGone, InvalidRequest
 from strongroom.cluster.protocol.ids import Revision, ServiceId
 from strongroom.cluster.store.majority import Majority
-from strongroom.cluster.store.records import (
-    Kind,
-    ManagerRecord,
-    ManagerState,
-    NodeRecord,
-    NodeStatusRecord,
-    OperatorRecord,
-    Record,
-    SecretRecord,
-    ServiceRecord,
-    TaskStatusRecord,
-    VersionedRecord,
-)
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import NodeRecord, NodeStatusRecord, OperatorRecord
+from strongroom.cluster.store.records.secrets import SecretRecord, VersionedRecord
+from strongroom.cluster.store.records.services import ServiceRecord, TaskStatusRecord
 from strongroom.cluster.system import iso_time
 
 RESOURCE: Final = Resource("event")

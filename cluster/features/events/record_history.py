@@ -22,14 +22,9 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.seal.envelope import open_record, peek
 from strongroom.cluster.store.audit_chain import AUDIT_KIND
 from strongroom.cluster.store.key_epochs import KEYRING_KEY
-from strongroom.cluster.store.records import (
-    AuditEntry,
-    AuditRecord,
-    Kind,
-    Record,
-    decode,
-    decode_audit,
-)
+from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
+from strongroom.cluster.store.records.codec import decode, decode_audit
+from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import RecordChange
 

@@ -28,7 +28,8 @@ from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.api import lost as api
 from strongroom.cluster.protocol.errors import Conflict, HookFailed, NotFound, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, VersionNumber
-from strongroom.cluster.store.records import SecretRecord, TaskRecord
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import TaskRecord
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
 

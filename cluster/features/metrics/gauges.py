@@ -24,7 +24,10 @@ from strongroom.cluster.manager.duties import DUTY, Writability
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
-from strongroom.cluster.store.records import Kind, ManagerState, NodeState, ReceiptRecord
+from strongroom.cluster.store.records.cluster import ManagerState
+from strongroom.cluster.store.records.deliveries import ReceiptRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import checkpoint_of
 from strongroom.cluster.store.view import ViewChange

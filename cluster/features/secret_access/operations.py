@@ -20,16 +20,10 @@ from strongroom.cluster.control.rules.parked_rights import with_parked_membershi
 from strongroom.cluster.protocol.api.access import Access, HoldingService, SecretAccess
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
 from strongroom.cluster.store.indexes import label_of
-from strongroom.cluster.store.records import (
-    SIGN_ON_ID,
-    WAITING_SIGN_ON_ID,
-    Level,
-    OperatorRecord,
-    OperatorRole,
-    SecretRecord,
-    ServiceRecord,
-    TeamRecord,
-)
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID, WAITING_SIGN_ON_ID
+from strongroom.cluster.store.records.members import Level, OperatorRecord, OperatorRole, TeamRecord
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import View
 
 

@@ -23,7 +23,8 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import LOG_LINES, LogChunk
-from strongroom.cluster.store.records import ManagerState, ServiceRecord, TaskState
+from strongroom.cluster.store.records.cluster import ManagerState
+from strongroom.cluster.store.records.services import ServiceRecord, TaskState
 from strongroom.cluster.system import iso_time
 
 MAX_CONCURRENT: Final = 8

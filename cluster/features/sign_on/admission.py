@@ -23,15 +23,17 @@ from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import TokenId
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.cluster import (
     SIGN_ON_ID,
     WAITING_SIGN_ON_ID,
-    Kind,
+    PendingJoin,
+    SignOnRecord,
+)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import (
     NameRecord,
     OperatorRecord,
     OperatorRole,
-    PendingJoin,
-    SignOnRecord,
     TakenIdToken,
     name_id,
 )

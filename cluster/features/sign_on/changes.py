@@ -11,7 +11,8 @@ from strongroom.cluster.features.sign_on.identity import ANY_SUBJECT
 from strongroom.cluster.protocol.api.sign_on import AdmittedOperator
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.store.records import OperatorRecord, OperatorRole, Person, SignOnRecord
+from strongroom.cluster.store.records.cluster import SignOnRecord
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole, Person
 from strongroom.cluster.store.steps import Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View
 

@@ -11,7 +11,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from strongroom.cluster.features.sign_on.identity import SignedOn
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.store.records import NameClaim, Person, SignOnRecord
+from strongroom.cluster.store.records.cluster import SignOnRecord
+from strongroom.cluster.store.records.members import NameClaim, Person
 
 Claims: TypeAlias = Mapping[str, object]
 _GOOGLE: Final = "https://accounts.google.com"

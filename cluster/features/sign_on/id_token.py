@@ -24,7 +24,7 @@ from joserfc.jws import JWSRegistry
 
 from strongroom.cluster.features.sign_on.claims import IdToken
 from strongroom.cluster.protocol.errors import PermissionDenied, Unavailable
-from strongroom.cluster.store.records import SignOnRecord
+from strongroom.cluster.store.records.cluster import SignOnRecord
 
 ALGORITHMS: Final = ("RS256", "PS256", "ES256", "EdDSA", "Ed25519")
 """Signatures only: whoever knows the secret of a MAC can make tokens too."""

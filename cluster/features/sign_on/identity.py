@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.store.records import NameClaim, OperatorRecord, Person
+from strongroom.cluster.store.records.members import NameClaim, OperatorRecord, Person
 from strongroom.cluster.store.view import Stored, View
 
 ANY_SUBJECT: Final = ""

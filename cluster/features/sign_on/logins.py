@@ -47,7 +47,8 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.ids import TokenId
-from strongroom.cluster.store.records import Kind, SignOnRecord
+from strongroom.cluster.store.records.cluster import SignOnRecord
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.view import Stored
 
 CALLS_AT_ONCE: Final = 4

@@ -6,7 +6,8 @@ from typing import Final
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder, changes_of
 from strongroom.cluster.features.sign_on.ldap.findings import directory_findings
 from strongroom.cluster.manager.feature_interfaces import FeatureRoutes, ManagerParts, Routers
-from strongroom.cluster.store.records import SIGN_ON_ID, Kind
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.view import View
 
 

@@ -35,14 +35,10 @@ from strongroom.cluster.protocol.errors import (
     NotFound,
 )
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import (
-    SIGN_ON_ID,
-    WAITING_SIGN_ON_ID,
-    Kind,
-    SignOnRecord,
-)
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID, WAITING_SIGN_ON_ID, SignOnRecord
 from strongroom.cluster.store.records.codec import encode, find_newer_field
 from strongroom.cluster.store.records.directory import Directory
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import View
 

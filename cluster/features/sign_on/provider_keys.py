@@ -13,7 +13,7 @@ import msgspec
 from strongroom.cluster.features.sign_on.claims import IdToken
 from strongroom.cluster.features.sign_on.provider import Provider, Web
 from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied, Unavailable
-from strongroom.cluster.store.records import SignOnRecord
+from strongroom.cluster.store.records.cluster import SignOnRecord
 from strongroom.cluster.system import Clock
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from strongroom.cluster.manager.feature_interfaces import ManagerParts, Routers
 from strongroom.cluster.protocol.api import directory as directory_api
 from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import SIGN_ON_ID, SignOnRecord
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
 
 
 def create_routers(parts: ManagerParts) -> Routers:

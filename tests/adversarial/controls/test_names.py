@@ -7,7 +7,9 @@ from strongroom.cluster.control.operations.rollouts import RolloutStatus
 from strongroom.cluster.control.operations.services import service_resource
 from strongroom.cluster.control.rules import placement
 from strongroom.cluster.protocol.errors import AlreadyExists
-from strongroom.cluster.store.records import NodeState, RolloutRecord, ServiceRecord
+from strongroom.cluster.store.records.deliveries import RolloutRecord
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import View
 from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines
 from tests.unit.control.lab import AUDITOR, DEPLOYER, drafted

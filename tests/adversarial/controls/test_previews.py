@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.control import policy
-from strongroom.cluster.store.records import Level, OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.members import Level, OperatorRecord, OperatorRole
 from tests.unit.api.lab import ApiLab
 
 RED = {"team": "red"}

@@ -22,7 +22,8 @@ from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.indexes import RolloutHolds
-from strongroom.cluster.store.records import AuditEntry, VersionState
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.secrets import VersionState
 from strongroom.cluster.store.view import View
 from tests.unit.control.lab import DEPLOYER, TRUST_DOMAIN
 from tests.unit.control.rollout_lab import Fleet

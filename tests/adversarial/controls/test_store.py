@@ -16,8 +16,12 @@ from strongroom.cluster.seal import aead, envelope
 from strongroom.cluster.seal.keyring import Keyring, RecordKeys
 from strongroom.cluster.store.history import History
 from strongroom.cluster.store.migration import StoreCopy, engine_source, keyring_for_copy
-from strongroom.cluster.store.records import AuditEntry, Kind, NodeRecord, encode
-from strongroom.cluster.store.sealed_store import Create, Replace, SealedStore, Write
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.codec import encode
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import Stored
 from strongroom.cluster.system import Entropy
 from tests.support.clock import ManualClock

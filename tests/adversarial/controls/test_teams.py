@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.projects import ProjectDraft
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, QuotaReached
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Level
+from strongroom.cluster.store.records.members import Level
 from tests.unit.control.lab import drafted
 from tests.unit.control.operations.test_teams import BLUE, SHARED, TeamLab
 from tests.unit.dispatcher.lab import DispatchLab

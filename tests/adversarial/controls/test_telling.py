@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.protocol.ids import TokenId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
-from strongroom.cluster.store.records import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from tests.unit.control.lab import DEPLOYER, TRUST_DOMAIN
 from tests.unit.dispatcher.lab import DispatchLab
 from tests.unit.features.events.test_operations import brief, now, told

@@ -15,7 +15,7 @@ from strongroom.cluster.api.router import operation_of
 from strongroom.cluster.features.metrics.counters import Metrics
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
-from strongroom.cluster.store.records import NodeRecord, OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord, OperatorRole
 from strongroom.cluster.store.sealed_store import SealedStore
 from tests.support.api_schema import validate_response
 from tests.support.applications import applications_of

@@ -16,7 +16,7 @@ from strongroom.cluster.api.application import application
 from strongroom.cluster.api.error_map import json_response
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.store.records import FailureAction
+from strongroom.cluster.store.records.services import FailureAction
 from tests.support.applications import unconnected_applications
 from tests.unit.api.lab import ApiLab, ask
 

@@ -6,7 +6,7 @@ import pytest
 
 from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
-from strongroom.cluster.store.records import OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from tests.unit.api.lab import ApiLab
 
 

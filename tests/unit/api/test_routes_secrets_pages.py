@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from strongroom.cluster.protocol.errors import InvalidName
-from strongroom.cluster.store.records import OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from tests.unit.api.lab import Answer, ApiLab
 
 RED, BLUE = ("r1", "r3", "r5"), ("b1", "r2", "r4", "z9")

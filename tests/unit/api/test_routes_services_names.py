@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.store.records import OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from tests.unit.api.lab import ApiLab
 
 

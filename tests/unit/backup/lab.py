@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_trim import AuditTrim
-from strongroom.cluster.store.records import AuditEntry
+from strongroom.cluster.store.records.audit import AuditEntry
 from tests.unit.manager.founded import TRUST_DOMAIN, Founded
 
 

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from strongroom.cluster.pki.node_envelope import NodeKeys
-from strongroom.cluster.store.records import NodeState
+from strongroom.cluster.store.records.members import NodeState
 from tests.support.stores import sqlite_lab
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.restored_lab import admit, begin_incarnation

@@ -20,8 +20,10 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.seal.envelope import open_record
 from strongroom.cluster.store.audit_trim import AuditTrim
-from strongroom.cluster.store.records import AuditEntry, SecretValueRecord, decode
-from strongroom.cluster.store.records import Kind as RecordKind
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.codec import decode
+from strongroom.cluster.store.records.kinds import Kind as RecordKind
+from strongroom.cluster.store.records.secrets import SecretValueRecord
 from tests.unit.backup.lab import ADA, BackupLab, operator, verified
 
 

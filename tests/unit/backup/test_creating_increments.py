@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.errors import Conflict, IntegrityError, Invalid
 from strongroom.cluster.protocol.ids import Incarnation, Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_trim import AuditTrim
-from strongroom.cluster.store.records import AuditEntry
+from strongroom.cluster.store.records.audit import AuditEntry
 from tests.unit.backup.lab import ADA, BackupLab, verified
 
 Content = list[tuple[str, bytes, int, bytes]]

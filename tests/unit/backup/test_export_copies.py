@@ -14,7 +14,7 @@ from strongroom.cluster.backup.reading import read_cover
 from strongroom.cluster.manager import new_cluster
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.seal.keyring import FORMAT_2, new_keyring
-from strongroom.cluster.store.records import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Write
 from tests.unit.backup.lab import ADA, BackupLab, verified
 from tests.unit.cli.canned import Canned, admin_manager

@@ -29,19 +29,19 @@ from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
-    AuthorityRecord,
-    ManagerRecord,
-    ManagerState,
-    MountedVersion,
+from strongroom.cluster.store.records.cluster import AuthorityRecord, ManagerRecord, ManagerState
+from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.records.members import (
     NodeState,
     NodeStatusRecord,
     OperatorRecord,
     OperatorRole,
-    Record,
+    TokenRole,
+)
+from strongroom.cluster.store.records.services import (
+    MountedVersion,
     ServiceRecord,
     TaskStatusRecord,
-    TokenRole,
     task_id,
 )
 from strongroom.cluster.store.sealed_store import SealedStore

@@ -6,7 +6,7 @@ import msgspec
 
 from strongroom.cluster.manager.migration import NewIncarnation
 from strongroom.cluster.protocol.ids import NodeId
-from strongroom.cluster.store.records import CLUSTER_ID, FormerAuthorities
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, FormerAuthorities
 from strongroom.cluster.store.steps import Write
 from tests.unit.control.lab import MANAGER, ControlLab
 

@@ -9,13 +9,9 @@ from strongroom.cluster.control.rules.rollouts import PolicyChange
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft, UpdateDraft
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
-    FailureAction,
-    RolloutRecord,
-    TaskRecord,
-    VersionState,
-    task_id,
-)
+from strongroom.cluster.store.records.deliveries import RolloutRecord
+from strongroom.cluster.store.records.secrets import VersionState
+from strongroom.cluster.store.records.services import FailureAction, TaskRecord, task_id
 from tests.unit.control.lab import ControlLab, drafted
 
 CANARY = UpdateDraft(canary=1, parallelism=1, on_failure=FailureAction.ROLLBACK)

@@ -9,7 +9,7 @@ from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.rules import rotation_report
 from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
-from strongroom.cluster.store.records import RotationRecord, SecretRecord, VersionState
+from strongroom.cluster.store.records.secrets import RotationRecord, SecretRecord, VersionState
 from strongroom.cluster.store.steps import Write
 from tests.support.hooks import CredentialIssuer
 from tests.unit.control.lab import ADMIN, ControlLab

@@ -13,13 +13,8 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
-    ManagerRecord,
-    ManagerState,
-    NodeRecord,
-    OperatorRecord,
-    OperatorRole,
-)
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord, OperatorRole
 from tests.unit.control.lab import ADMIN, DEPLOYER, TRUST_DOMAIN, ControlLab
 
 SERIAL = (1 << 144) + 0xABC

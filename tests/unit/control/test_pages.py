@@ -16,7 +16,8 @@ from strongroom.cluster.control.pages import (
 from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
 from strongroom.cluster.protocol.https_client import RESPONSE_LIMIT
 from strongroom.cluster.protocol.ids import VersionNumber
-from strongroom.cluster.store.records import NodeRecord, SecretRecord, SecretVersion, VersionState
+from strongroom.cluster.store.records.members import NodeRecord
+from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
 from strongroom.cluster.store.view import Stored, View
 from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab
 

@@ -11,15 +11,15 @@ from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import padded_size
-from strongroom.cluster.store.records import (
-    Record,
+from strongroom.cluster.store.records.codec import decode, encode
+from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.records.secrets import (
     RotationRecord,
     SecretRecord,
-    ServiceRecord,
     VersionedRecord,
     VersionState,
 )
-from strongroom.cluster.store.records.codec import decode, encode
+from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.steps import Write
 from tests.unit.control.lab import ControlLab, drafted
 from tests.unit.control.rollout_lab import Fleet

@@ -13,7 +13,7 @@ from strongroom.cluster.control.requests import (
 )
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.audit_chain import read_chain
-from strongroom.cluster.store.records import AuditEntry, audit_stream
+from strongroom.cluster.store.records.audit import AuditEntry, audit_stream
 from tests.support.audit_links import verify_chain
 from tests.support.clock import ManualClock
 from tests.unit.control.lab import AUDITOR, ControlLab

@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.errors import SessionExpired
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.barrier import FRESH_S
-from strongroom.cluster.store.records import ReceiptRecord, receipt_id
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.sealed_store import SealedStore
 from tests.support.clock import ManualClock
 from tests.support.stores import StoreLab

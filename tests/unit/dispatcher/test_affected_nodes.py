@@ -9,7 +9,7 @@ from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records.kinds import Kind
 from tests.unit.control.rollout_lab import Fleet
 
 

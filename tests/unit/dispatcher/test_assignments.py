@@ -12,11 +12,10 @@ from strongroom.cluster.control.rules.versions import (
 from strongroom.cluster.dispatcher import assignments
 from strongroom.cluster.dispatcher.assignments import Assigned, assignments_of
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
-from strongroom.cluster.store.records import (
-    Record,
-    RolloutKind,
-    RolloutRecord,
-    SecretRecord,
+from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutRecord
+from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import (
     SecretReference,
     ServiceRecord,
     ServiceSpec,

@@ -8,7 +8,7 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.store.records import UpdatePolicy
+from strongroom.cluster.store.records.services import UpdatePolicy
 from tests.unit.control.lab import ADMIN, drafted
 from tests.unit.control.operations.test_restrictions import PROD, confine, reserve
 from tests.unit.dispatcher.test_issue import issue

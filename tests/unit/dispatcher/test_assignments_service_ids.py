@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.wire import (
     ServiceResult,
     Snapshot,
 )
-from strongroom.cluster.store.records import ServiceRecord
+from strongroom.cluster.store.records.services import ServiceRecord
 from tests.unit.dispatcher.lab import DispatchLab, hello_of
 from tests.unit.dispatcher.test_health_notes import in_place, status, until
 

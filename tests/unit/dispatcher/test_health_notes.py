@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import HealthCheck, HealthReport, OnChangeResult
 from strongroom.cluster.seal.keyring import FIRST_FORMAT
-from strongroom.cluster.store.records import TaskStatusRecord
+from strongroom.cluster.store.records.services import TaskStatusRecord
 from tests.unit.control.lab import ADMIN
 from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab, Talk, WatchedEngine
 from tests.unit.dispatcher.test_receipts import PAIR, ack, issued, status

@@ -15,8 +15,9 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.wire import Use
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
-from strongroom.cluster.store.records import CLUSTER_ID, NodeState
-from strongroom.cluster.store.sealed_store import Replace, Write
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.steps import Replace, Write
 from tests.support.running_agent import until
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
 from tests.unit.dispatcher.lab import hello_of

@@ -17,7 +17,7 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.lost import Discard
 from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId, NodeId
-from strongroom.cluster.store.records import CLUSTER_ID
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from tests.unit.control.duties.test_rotations_urgent import in_overlap
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER
 from tests.unit.control.operations.test_nodes_evict_rotate import FakeRotations, schedule

@@ -9,7 +9,8 @@ from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.ids import NodeId, is_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import ServiceRecord, VersionedRecord
+from strongroom.cluster.store.records.secrets import VersionedRecord
+from strongroom.cluster.store.records.services import ServiceRecord
 from tests.unit.control.lab import drafted
 from tests.unit.control.rollout_lab import Fleet
 from tests.unit.dispatcher.lab import DispatchLab

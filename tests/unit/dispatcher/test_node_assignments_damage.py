@@ -17,7 +17,10 @@ from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
-from strongroom.cluster.store.records import Kind, NodeState, task_id, value_id
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.secrets import value_id
+from strongroom.cluster.store.records.services import task_id
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab
 from tests.unit.dispatcher.test_issue import issue

@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.dispatcher.presence import DOWN_AFTER_S, Presence, mark_down
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
-from strongroom.cluster.store.records import NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 from tests.unit.dispatcher.lab import DispatchLab
 
 

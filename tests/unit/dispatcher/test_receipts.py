@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
-from strongroom.cluster.store.records import TaskStatusRecord
+from strongroom.cluster.store.records.services import TaskStatusRecord
 from tests.support.stores import StoreLab
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 

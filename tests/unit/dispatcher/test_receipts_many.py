@@ -15,9 +15,10 @@ from strongroom.cluster.protocol.errors import StaleVersion, TransactionTooLarge
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain, writes_of
-from strongroom.cluster.store.records import Kind
-from strongroom.cluster.store.sealed_store import Replace, SealedStore, Write
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains
+from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import drafted

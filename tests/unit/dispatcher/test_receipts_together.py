@@ -17,7 +17,8 @@ from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
 from strongroom.cluster.store.indexes import Steps
-from strongroom.cluster.store.records import ReceiptRecord, TaskStatusRecord
+from strongroom.cluster.store.records.deliveries import ReceiptRecord
+from strongroom.cluster.store.records.services import TaskStatusRecord
 from strongroom.cluster.store.start_check import check_against_chains
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View

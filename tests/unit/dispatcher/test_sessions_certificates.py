@@ -13,7 +13,7 @@ from strongroom.cluster.control.rules.authorities import (
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
-from strongroom.cluster.store.records import ServiceRecord
+from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.steps import Write
 from tests.unit.dispatcher.lab import DispatchLab, Talk, hello_of
 

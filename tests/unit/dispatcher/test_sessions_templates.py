@@ -9,7 +9,7 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import LeaseLoss
+from strongroom.cluster.store.records.services import LeaseLoss
 from tests.unit.control.lab import drafted
 from tests.unit.dispatcher.lab import DispatchLab, hello_of
 from tests.unit.dispatcher.test_health_notes import status

@@ -10,7 +10,8 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.api.signing import SignatureSelection, SigningPolicyUpdate
 from strongroom.cluster.protocol.errors import IntegrityError, PermissionDenied
 from strongroom.cluster.protocol.wire import ContainerImage, SigningPolicy, TeamSignatures
-from strongroom.cluster.store.records import Kind, NodeState, name_id
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeState, name_id
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
 from tests.unit.dispatcher.signing_lab import NEW, OLD, RED, SigningLab
 from tests.unit.dispatcher.test_issue import issue

@@ -14,7 +14,7 @@ from strongroom.cluster.control.requests import Refusals, Requests
 from strongroom.cluster.manager.admission import MemberRemoval
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
-from strongroom.cluster.store.records import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.support.clock import ManualClock

@@ -18,7 +18,7 @@ from strongroom.cluster.manager.duties import ORPHAN_AFTER_S, Duties, Writabilit
 from strongroom.cluster.protocol.errors import Conflict, NoQuorum, StorageFull
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
-from strongroom.cluster.store.records import NodeState
+from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from tests.support.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import TRUST_DOMAIN, ControlLab

@@ -27,8 +27,9 @@ from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import InitRequest, MigrateRequest, UnlockRequest
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError, Unavailable, WrongEngine
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import Kind, SecretRecord
-from strongroom.cluster.store.sealed_store import Create, Write
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.steps import Create, Write
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.etcd_cluster import need_etcd
 from tests.support.ports import free_ports

@@ -49,9 +49,9 @@ from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.migration import engine_source
-from strongroom.cluster.store.records import (
-    AuditEntry,
-    Kind,
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import (
     RotationRecord,
     RotationStep,
     SecretRecord,

@@ -11,12 +11,8 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
-from strongroom.cluster.store.records import (
-    AuthorityRecord,
-    ClusterRecord,
-    ManagerRecord,
-    OperatorRecord,
-)
+from strongroom.cluster.store.records.cluster import AuthorityRecord, ClusterRecord, ManagerRecord
+from strongroom.cluster.store.records.members import OperatorRecord
 from tests.support.clock import ManualClock
 from tests.support.entropy import SeededEntropy
 from tests.unit.manager.founded import TRUST_DOMAIN, config_in

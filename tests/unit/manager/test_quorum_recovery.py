@@ -36,21 +36,22 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import Incarnation
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import SealFileContents, UnlockKey
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.cluster import (
     SIGN_ON_ID,
-    JoinTokenRecord,
-    Kind,
-    Level,
     ManagerRecord,
     ManagerState,
-    NameRecord,
-    Record,
     RecoveryKeyRecord,
+)
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import (
+    JoinTokenRecord,
+    Level,
+    NameRecord,
     TeamRecord,
     TokenRole,
     name_id,
 )
-from strongroom.cluster.store.sealed_store import Create, Write
+from strongroom.cluster.store.steps import Create, Write
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.etcd_cluster import need_etcd
 from tests.support.id_tokens import sign_on_record

@@ -37,7 +37,8 @@ from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
-from strongroom.cluster.store.records import ManagerState, NodeRecord
+from strongroom.cluster.store.records.cluster import ManagerState
+from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.system import Clock, Entropy
 from tests.support.etcd_cluster import need_etcd
 from tests.support.killed import killed_before

@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.api.enrolment import ReturnRequest
 from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, Unauthenticated
 from strongroom.cluster.protocol.identity import Caller
-from strongroom.cluster.store.records import NodeRecord
+from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.steps import Replace, Write
 from tests.unit.backup.lab import BackupLab
 

@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest, OpenFailed, Permi
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.system import Entropy
 from tests.unit.manager.test_restoring import (
     KNOWN,

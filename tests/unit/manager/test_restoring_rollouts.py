@@ -6,12 +6,8 @@ from msgspec.structs import replace
 
 from strongroom.cluster.control.rules.rollout_steps import released
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import (
-    RolloutKind,
-    RolloutRecord,
-    RolloutTarget,
-    UpdatePolicy,
-)
+from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutRecord, RolloutTarget
+from strongroom.cluster.store.records.services import UpdatePolicy
 from strongroom.cluster.store.rollout_journal import FEW_TARGETS
 from strongroom.cluster.store.steps import Create, Write
 from tests.unit.manager.test_restoring import config, lifecycle, request, restore, send

@@ -20,18 +20,16 @@ from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import Incarnation, ManagerId, NodeId, ServiceId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     BackupStatus,
-    Kind,
     ManagerRecord,
     ManagerState,
-    NodeState,
-    NodeStatusRecord,
-    Record,
-    RolloutKind,
-    RolloutRecord,
-    RolloutState,
+)
+from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutRecord, RolloutState
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.services import (
     ServiceRecord,
     ServiceSpec,
     TaskRecord,
@@ -40,8 +38,7 @@ from strongroom.cluster.store.records import (
     TaskVolume,
     task_id,
 )
-from strongroom.cluster.store.sealed_store import Create, Write
-from strongroom.cluster.store.steps import Replace
+from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import Stored
 from tests.support.clock import ManualClock
 from tests.support.stores import node, secret

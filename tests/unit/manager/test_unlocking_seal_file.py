@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
-from strongroom.cluster.store.records import CLUSTER_ID, UnlockKeyEntry
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, UnlockKeyEntry
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from tests.support.clock import ManualClock

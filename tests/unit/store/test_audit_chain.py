@@ -10,8 +10,10 @@ from strongroom.cluster.engine.interface import Delete
 from strongroom.cluster.protocol.errors import AuditChainBroken
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.audit_chain import ChainHead, read_chain, writes_of
-from strongroom.cluster.store.records import AuditEntry, AuditRecord, encode
-from strongroom.cluster.store.sealed_store import Create, SealedStore, Write
+from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
+from strongroom.cluster.store.records.codec import encode
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Write
 from tests.support.audit_links import verify_chain
 from tests.support.stores import StoreLab, node
 

@@ -14,18 +14,18 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.audit_export import ExportReader
 from strongroom.cluster.store.audit_trim import AuditTrim
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.audit import (
     CHECKPOINT_ID,
     AuditCheckpointRecord,
     AuditEntry,
     AuditRecord,
-    Kind,
-    ManagerRecord,
-    ManagerState,
-    NameRecord,
 )
-from strongroom.cluster.store.sealed_store import Create, Remove, Replace, SealedStore, Write
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NameRecord
+from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains, checkpoint_of
+from strongroom.cluster.store.steps import Create, Remove, Replace, Write
 from tests.support.etcd_cluster import etcd_cluster
 from tests.support.stores import StoreLab, initialised, node
 

@@ -17,7 +17,8 @@ from strongroom.cluster.engine.interface import (
 from strongroom.cluster.protocol.errors import IntegrityError, StoreRolledBack
 from strongroom.cluster.store import barrier
 from strongroom.cluster.store.barrier import FRESH_S
-from strongroom.cluster.store.sealed_store import Create, SealedStore, Write
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Write
 from tests.support.stores import StoreLab, node
 
 

@@ -14,8 +14,9 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.store import batcher
 from strongroom.cluster.store.audit_chain import read_chain
-from strongroom.cluster.store.records import AuditEntry, AuditRecord
-from strongroom.cluster.store.sealed_store import Create, Replace, SealedStore, Write
+from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.support.audit_links import verify_chain
 from tests.support.stores import StoreLab, UnreliableEngine, node
 

@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.store import history
 from strongroom.cluster.store.history import History
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records.kinds import Kind
 
 KEY = b"k"
 RETURNING = {kind for kind in Kind if kind.reuses_ids}

@@ -6,12 +6,14 @@ import msgspec
 
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.store.indexes import RolloutHolds, nodes_moved
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.deliveries import (
     HeldSpec,
     RolloutKind,
     RolloutRecord,
     RolloutState,
     RolloutTarget,
+)
+from strongroom.cluster.store.records.services import (
     SecretReference,
     ServiceSpec,
     TaskRecord,

@@ -16,8 +16,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store import ingest
 from strongroom.cluster.store.key_epochs import bootstrap_store
-from strongroom.cluster.store.records import CLUSTER_ID, Kind
-from strongroom.cluster.store.sealed_store import Create, Remove, SealedStore, Write
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Remove, Write
 from tests.support.clock import ManualClock
 from tests.support.entropy import SeededEntropy
 from tests.support.stores import StoreLab, UnreliableEngine, cluster_record, node

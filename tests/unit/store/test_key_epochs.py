@@ -15,8 +15,9 @@ from strongroom.cluster.store.key_epochs import (
     load_wrapped_keyring,
     reseal,
 )
-from strongroom.cluster.store.records import Kind
-from strongroom.cluster.store.sealed_store import Create, Replace, SealedStore, Write
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.support.stores import StoreLab, cluster_record, node, secret, value
 
 

@@ -13,9 +13,10 @@ from strongroom.cluster.seal.envelope import open_record, peek
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.migration import StoreCopy, engine_source, keyring_for_copy
-from strongroom.cluster.store.records import AuditEntry, Kind
-from strongroom.cluster.store.sealed_store import Create, Replace, Write
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.start_check import summarize_chains
+from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.support.clock import ManualClock
 from tests.support.stores import StoreLab, node, secret, sqlite_lab, value
 

@@ -6,8 +6,8 @@ import pytest
 
 from strongroom.cluster.protocol.errors import InvariantViolation
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3, NEWEST_FORMAT
-from strongroom.cluster.store.records import RECORD_TYPES, Kind, encode
-from strongroom.cluster.store.records.codec import INTRODUCED, check_writable
+from strongroom.cluster.store.records.codec import INTRODUCED, RECORD_TYPES, check_writable, encode
+from strongroom.cluster.store.records.kinds import Kind
 from tests.support.stores import node
 
 NEW = {FORMAT_2: {"node.labels.zone", "name.rows.since", "config"}, FORMAT_3: {"node.later"}}

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
-from strongroom.cluster.store.records import RECORD_TYPES, AuditRecord
-from strongroom.cluster.store.records.codec import INTRODUCED
+from strongroom.cluster.store.records.audit import AuditRecord
+from strongroom.cluster.store.records.codec import INTRODUCED, RECORD_TYPES
 from tests.support.declared_fields import list_fields
 
 RELEASED = {

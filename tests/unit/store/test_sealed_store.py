@@ -18,32 +18,22 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
     VersionNotFound,
 )
-from strongroom.cluster.store.records import (
-    SIGN_ON_ID,
-    AuditEntry,
-    Kind,
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID, RecoveryKeyRecord, SignOnRecord
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import (
     NameRecord,
     NodeRecord,
     OperatorRecord,
     OperatorRole,
     ProjectRecord,
-    Record,
-    RecoveryKeyRecord,
-    SigningPolicyRecord,
-    SignOnRecord,
     TeamRecord,
     name_id,
 )
-from strongroom.cluster.store.sealed_store import (
-    Create,
-    Remove,
-    Replace,
-    Require,
-    RequireAbsent,
-    SealedStore,
-    Write,
-)
+from strongroom.cluster.store.records.signing import SigningPolicyRecord
+from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains
+from strongroom.cluster.store.steps import Create, Remove, Replace, Require, RequireAbsent, Write
 from strongroom.cluster.store.view import RecordChange, Stored, View
 from tests.support.clock import ManualClock
 from tests.support.stores import StoreLab, node, secret, value

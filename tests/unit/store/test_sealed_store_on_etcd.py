@@ -4,8 +4,9 @@ import asyncio
 from pathlib import Path
 
 from strongroom.cluster.store.audit_chain import read_chain
-from strongroom.cluster.store.records import AuditEntry
-from strongroom.cluster.store.sealed_store import Create, Replace, SealedStore, Write
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import View
 from tests.support.audit_links import verify_chain
 from tests.support.etcd_cluster import etcd_cluster, leader_of

@@ -8,7 +8,8 @@ from strongroom.cluster.protocol.errors import AlreadyExists
 from strongroom.cluster.seal import aead
 from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store.batch import OwnWrites, Pending, PlainPut
-from strongroom.cluster.store.sealed_store import Create, SealedStore, Write
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Write
 from tests.support.entropy import SeededEntropy
 from tests.support.stores import StoreLab, node, secret
 

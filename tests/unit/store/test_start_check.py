@@ -5,9 +5,11 @@ import pytest
 from strongroom.cluster.engine.interface import Delete
 from strongroom.cluster.protocol.errors import IntegrityError, StoreRolledBack
 from strongroom.cluster.store.audit_chain import read_chain
-from strongroom.cluster.store.records import Kind, NameRecord, NodeRecord
-from strongroom.cluster.store.sealed_store import Create, Remove, Replace, SealedStore, Write
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NameRecord, NodeRecord
+from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains
+from strongroom.cluster.store.steps import Create, Remove, Replace, Write
 from tests.support.stores import StoreLab, node
 
 

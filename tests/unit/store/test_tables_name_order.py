@@ -5,7 +5,8 @@ import random
 import pytest
 
 from strongroom.cluster.protocol.errors import IntegrityError, InvariantViolation
-from strongroom.cluster.store.records import Kind, NodeRecord, OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord, OperatorRole
 from strongroom.cluster.store.tables import NameOrder
 from strongroom.cluster.store.view import Stored, View
 

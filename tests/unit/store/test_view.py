@@ -7,17 +7,15 @@ import pytest
 
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
-from strongroom.cluster.store.records import (
-    Kind,
-    NameRecord,
-    ReceiptRecord,
-    Record,
+from strongroom.cluster.store.records.deliveries import ReceiptRecord
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.records.members import NameRecord, name_id
+from strongroom.cluster.store.records.services import (
     SecretReference,
     ServiceRecord,
     ServiceSpec,
     TaskRecord,
     TaskState,
-    name_id,
     task_id,
 )
 from strongroom.cluster.store.view import ALL_KINDS, Stored, View, ViewChange

@@ -21,7 +21,8 @@ from strongroom.cluster.protocol.checks import Check, Strength
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import Deadline, connect_any, request
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.store.records import ManagerRecord, ManagerState, OperatorRole
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.members import OperatorRole
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import Clock
 

@@ -22,7 +22,8 @@ from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import Kind, RolloutRecord
+from strongroom.cluster.store.records.deliveries import RolloutRecord
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import ValueMark
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import View

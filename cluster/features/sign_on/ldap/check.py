@@ -38,13 +38,9 @@ from strongroom.cluster.features.sign_on.ldap.reader import Reader, Servers
 from strongroom.cluster.features.sign_on.ldap.searches import SearchFailed
 from strongroom.cluster.features.sign_on.ldap.settings import ISSUER
 from strongroom.cluster.protocol.errors import Unavailable
-from strongroom.cluster.store.records import (
-    SIGN_ON_ID,
-    Kind,
-    OperatorRecord,
-    OperatorRole,
-    SignOnRecord,
-)
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from strongroom.cluster.store.steps import Replace, Require, Write
 from strongroom.cluster.store.view import View
 

@@ -10,7 +10,7 @@ from strongroom.cluster.control.policy import Principal, Role, sees_all
 from strongroom.cluster.features.sign_on.ldap.groups import collect_spellings
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.store.records import SIGN_ON_ID
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.view import View
 
 _MAX_NAMED: Final = 10

@@ -44,7 +44,9 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_3
-from strongroom.cluster.store.records import Kind, NameClaim, OperatorRecord, Person, SignOnRecord
+from strongroom.cluster.store.records.cluster import SignOnRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NameClaim, OperatorRecord, Person
 from strongroom.cluster.store.view import Stored
 
 log = structlog.get_logger(__name__)

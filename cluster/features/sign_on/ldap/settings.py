@@ -12,7 +12,7 @@ from strongroom.cluster.features.sign_on.ldap.reader import Reader, Servers
 from strongroom.cluster.features.sign_on.operations import check_ttl
 from strongroom.cluster.protocol.api.directory import DirectoryDraft
 from strongroom.cluster.protocol.errors import InvalidRequest, Unavailable
-from strongroom.cluster.store.records import SIGN_ON_ID, SignOnRecord
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
 from strongroom.cluster.store.records.directory import Directory
 
 ISSUER: Final = "ldap"

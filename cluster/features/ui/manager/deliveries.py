@@ -15,10 +15,8 @@ from strongroom.cluster.control.rules.receipts import (
 from strongroom.cluster.protocol.api import exposure as api
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.protocol.labels import carries
-from strongroom.cluster.store.records import (
-    Kind,
-    SecretRecord,
-)
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import SecretRecord
 
 NODES: Final = 12
 """Nodes on a page of the matrix."""

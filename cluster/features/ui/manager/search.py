@@ -29,13 +29,9 @@ from strongroom.cluster.control.rules.retention import expiring
 from strongroom.cluster.protocol.api import search as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import ServiceId
-from strongroom.cluster.store.records import (
-    ConfigRecord,
-    NodeRecord,
-    NodeState,
-    SecretRecord,
-    ServiceRecord,
-)
+from strongroom.cluster.store.records.members import NodeRecord, NodeState
+from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord
+from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import Table, View
 
 R = TypeVar("R", SecretRecord, ConfigRecord, ServiceRecord, NodeRecord)

@@ -26,15 +26,10 @@ from strongroom.cluster.protocol.api.topology import (
     TopologyNode,
 )
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
-from strongroom.cluster.store.records import (
-    Kind,
-    NodeRecord,
-    NodeState,
-    ReceiptRecord,
-    RolloutKind,
-    TaskStatusRecord,
-    task_id,
-)
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, RolloutKind
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeRecord, NodeState
+from strongroom.cluster.store.records.services import TaskStatusRecord, task_id
 from strongroom.cluster.store.view import View
 from strongroom.cluster.system import iso_time
 

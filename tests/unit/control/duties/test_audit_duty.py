@@ -15,9 +15,10 @@ from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.audit_export import ExportReader
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.key_epochs import reseal
-from strongroom.cluster.store.records import Kind
-from strongroom.cluster.store.sealed_store import Create, Replace, SealedStore, Write
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains, checkpoint_of
+from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.support.stores import StoreLab, node
 from tests.unit.control.lab import MANAGER, TRUST_DOMAIN
 

@@ -30,7 +30,7 @@ from strongroom.cluster.protocol.api.operators import SigningRequest
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
-from strongroom.cluster.store.records import NodeState
+from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Remove
 from tests.unit.control.lab import ADMIN, MANAGER, TRUST_DOMAIN, ControlLab
 

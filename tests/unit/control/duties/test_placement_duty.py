@@ -17,7 +17,8 @@ from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import CLUSTER_ID, NodeState
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
+from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Write
 from tests.support.clock import ManualClock
 from tests.support.stores import StoreLab

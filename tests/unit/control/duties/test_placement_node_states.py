@@ -2,7 +2,7 @@
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S, NodeStates
 from strongroom.cluster.protocol.ids import ManagerId
-from strongroom.cluster.store.records import NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 
 HERE, THERE = ManagerId("m1"), ManagerId("m2")
 

@@ -16,13 +16,9 @@ from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.service_specs import HealthDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
-from strongroom.cluster.store.records import (
-    Availability,
-    RolloutState,
-    TaskStatusRecord,
-    UpdatePolicy,
-    task_id,
-)
+from strongroom.cluster.store.records.deliveries import RolloutState
+from strongroom.cluster.store.records.members import Availability
+from strongroom.cluster.store.records.services import TaskStatusRecord, UpdatePolicy, task_id
 from tests.unit.control.lab import AUDITOR, ControlLab, drafted
 
 AFTER_S = 30.0

@@ -10,15 +10,14 @@ from msgspec.structs import replace
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S, NodeStates
 from strongroom.cluster.control.duties.planner import FULL_PERIOD_S, Planner
 from strongroom.cluster.control.rules.placement import place
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import (
     Availability,
-    Kind,
     NodeRecord,
     NodeState,
     NodeStatusRecord,
-    ServiceRecord,
-    ServiceSpec,
 )
+from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.view import Stored, View
 from tests.support.clock import ManualClock
 from tests.unit.control.duties.test_reconcile_loop_at_scale import Lines

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from strongroom.cluster.control.duties.reconcile_loop import Pause, ReconcileLoop, changes_of
-from strongroom.cluster.store.records import Kind
+from strongroom.cluster.store.records.kinds import Kind
 from tests.unit.control.lab import ControlLab
 
 PATIENCE_S = 30.0

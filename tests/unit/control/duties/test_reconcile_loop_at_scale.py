@@ -15,17 +15,18 @@ from strongroom.cluster.control.rules.placement import place
 from strongroom.cluster.control.rules.retention import expiring, next_warning
 from strongroom.cluster.control.rules.versions import may_retire
 from strongroom.cluster.protocol.ids import NodeId, ServiceId, VersionNumber
-from strongroom.cluster.store.records import (
-    NodeRecord,
-    NodeState,
+from strongroom.cluster.store.records.members import NodeRecord, NodeState
+from strongroom.cluster.store.records.secrets import (
     RotationSchedule,
     SecretRecord,
     SecretVersion,
+    VersionState,
+)
+from strongroom.cluster.store.records.services import (
     ServiceRecord,
     ServiceSpec,
     TaskRecord,
     TaskState,
-    VersionState,
     task_id,
 )
 from strongroom.cluster.store.view import Stored, View

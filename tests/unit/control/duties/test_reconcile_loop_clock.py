@@ -9,7 +9,8 @@ from strongroom.cluster.control.duties.reconcile_loop import RecordClocks
 from strongroom.cluster.control.rules.rotation import attempted_at_s, with_attempt
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.api.service_specs import UpdateDraft
-from strongroom.cluster.store.records import RolloutState, RotationStep, TargetState
+from strongroom.cluster.store.records.deliveries import RolloutState, TargetState
+from strongroom.cluster.store.records.secrets import RotationStep
 from tests.support.clock import ManualClock
 from tests.unit.control.rollout_lab import CANARY, Fleet
 from tests.unit.control.rotation_lab import RotationLab

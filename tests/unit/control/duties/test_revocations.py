@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain
-from strongroom.cluster.store.records import RotationStep
+from strongroom.cluster.store.records.secrets import RotationStep
 from tests.unit.control.duties.test_rotations_urgent import HOUR_S, in_overlap
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.control.rotation_lab import RotationLab

@@ -10,16 +10,16 @@ from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDra
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
-    FailureAction,
-    NodeState,
+from strongroom.cluster.store.records.deliveries import (
     RolloutKind,
     RolloutRecord,
     RolloutState,
     RolloutTarget,
     TargetState,
-    VersionState,
 )
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.secrets import VersionState
+from strongroom.cluster.store.records.services import FailureAction
 from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, operator
 from tests.unit.control.rollout_lab import CANARY, Fleet
 

@@ -13,15 +13,10 @@ from strongroom.cluster.protocol.errors import IntegrityError, StaleVersion
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store import batch, rollout_journal
 from strongroom.cluster.store.indexes import nodes_moved
-from strongroom.cluster.store.records import (
-    Kind,
-    MountedVersion,
-    NodeState,
-    NodeStatusRecord,
-    RolloutState,
-    TargetState,
-    TaskStatusRecord,
-)
+from strongroom.cluster.store.records.deliveries import RolloutState, TargetState
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.services import MountedVersion, TaskStatusRecord
 from strongroom.cluster.store.rollout_journal import FEW_TARGETS, step_id
 from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.support.stores import node, sqlite_lab

@@ -16,13 +16,9 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, Update
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import ManagerId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
-    FailureAction,
-    ReceiptRecord,
-    RotationStep,
-    VersionState,
-    receipt_id,
-)
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
+from strongroom.cluster.store.records.secrets import RotationStep, VersionState
+from strongroom.cluster.store.records.services import FailureAction
 from strongroom.cluster.store.steps import Write
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import MANAGER, drafted

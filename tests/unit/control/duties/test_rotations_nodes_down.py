@@ -5,7 +5,8 @@ import pytest
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.ids import NodeId
-from strongroom.cluster.store.records import NodeState, RotationStep
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.secrets import RotationStep
 from tests.unit.control.lab import drafted
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 

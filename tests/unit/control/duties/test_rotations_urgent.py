@@ -11,7 +11,9 @@ from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.store.records import FailureAction, NodeState, RotationStep
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.secrets import RotationStep
+from strongroom.cluster.store.records.services import FailureAction
 from tests.unit.control.lab import drafted
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 

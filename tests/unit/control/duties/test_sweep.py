@@ -25,14 +25,10 @@ from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
-    Kind,
-    NodeState,
-    RequestRecord,
-    RolloutKind,
-    RolloutRecord,
-    TokenRole,
-)
+from strongroom.cluster.store.records.audit import RequestRecord
+from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutRecord
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import NodeState, TokenRole
 from strongroom.cluster.store.steps import Create, Remove, Step, Write
 from strongroom.cluster.store.view import Stored, View
 from tests.unit.control.lab import ControlLab

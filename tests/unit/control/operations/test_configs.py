@@ -29,7 +29,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import ConfigRecord
+from strongroom.cluster.store.records.secrets import ConfigRecord
 from strongroom.cluster.store.view import Stored
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted
 

@@ -26,7 +26,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import NodeId, is_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import TokenRole
+from strongroom.cluster.store.records.members import TokenRole
 from tests.unit.control.lab import ADMIN, AUDITOR, ControlLab, operator
 
 HERE = "127.0.0.1"

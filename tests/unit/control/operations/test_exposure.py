@@ -15,7 +15,8 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import NodeNotFound, PermissionDenied, SecretNotFound
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import NodeState, ReceiptRecord, receipt_id
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
+from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.view import Stored, View
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, operator

@@ -26,7 +26,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
 )
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import ImageSignatureRecord
+from strongroom.cluster.store.records.signing import ImageSignatureRecord
 from strongroom.cluster.store.steps import Create, Write
 from tests.support.signing import SshSigner, digest
 from tests.support.stores import sqlite_lab

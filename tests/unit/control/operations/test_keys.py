@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKey, UnlockKeyHalf
-from strongroom.cluster.store.records import CLUSTER_ID, ManagerRecord, ManagerState
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.support.clock import ManualClock
 from tests.unit.backup.lab import ADA, operator

@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.api.rights import LeftoverChoice
 from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied
 from strongroom.cluster.seal.keyring import FORMAT_2
-from strongroom.cluster.store.records import OperatorRecord, OperatorRole, TokenRole
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole, TokenRole
 from tests.support.stores import node, sqlite_lab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
 

@@ -19,7 +19,8 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
-from strongroom.cluster.store.records import ManagerState, TokenRole
+from strongroom.cluster.store.records.cluster import ManagerState
+from strongroom.cluster.store.records.members import TokenRole
 from tests.unit.control.lab import MANAGER, TRUST_DOMAIN, ControlLab
 
 ADDRESSES = ManagerAddresses("127.0.0.2:7443", "m2.example:7444", "127.0.0.2:2380")

@@ -9,8 +9,9 @@ from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
-from strongroom.cluster.store.records import Kind as RecordKind
-from strongroom.cluster.store.records import ManagerRecord, ManagerState, NameRecord, name_id
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.kinds import Kind as RecordKind
+from strongroom.cluster.store.records.members import NameRecord, name_id
 from tests.unit.control.lab import ADMIN, AUDITOR, MANAGER, TRUST_DOMAIN, ControlLab
 
 ALL = frozenset(map(ManagerId, (MANAGER, "m2", "m3")))

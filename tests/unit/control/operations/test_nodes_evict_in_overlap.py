@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
-from strongroom.cluster.store.records import NodeState
+from strongroom.cluster.store.records.members import NodeState
 from tests.support.stores import sqlite_lab
 from tests.unit.control.duties.test_rotations_nodes_down import add_task, rotate_without_node
 from tests.unit.control.duties.test_rotations_urgent import HOUR_S, in_overlap

@@ -11,13 +11,8 @@ from strongroom.cluster.protocol.errors import NodeNotFound, PermissionDenied, U
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain
-from strongroom.cluster.store.records import (
-    OperatorRecord,
-    OperatorRole,
-    RotationSchedule,
-    SecretRecord,
-    VersionState,
-)
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.secrets import RotationSchedule, SecretRecord, VersionState
 from strongroom.cluster.store.steps import Replace, Write
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, DEPLOYER, drafted, operator

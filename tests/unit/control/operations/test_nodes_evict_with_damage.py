@@ -8,7 +8,9 @@ from strongroom.cluster.control.operations.nodes import Evictions
 from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import ServiceId
-from strongroom.cluster.store.records import Kind, task_id, value_id
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.secrets import value_id
+from strongroom.cluster.store.records.services import task_id
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.operations.test_exposure import deliver

@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.restrictions import RestrictionChange
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.members import (
     Level,
     NodeState,
     OperatorRecord,

@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import Conflict, SecretInUse
-from strongroom.cluster.store.records import RolloutState
+from strongroom.cluster.store.records.deliveries import RolloutState
 from tests.unit.control.lab import drafted
 from tests.unit.control.rollout_lab import CANARY, Fleet
 

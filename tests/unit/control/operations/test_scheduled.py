@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     SecretInUse,
 )
-from strongroom.cluster.store.records import RotationStep
+from strongroom.cluster.store.records.secrets import RotationStep
 from tests.unit.control.lab import DEPLOYER, ControlLab
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 

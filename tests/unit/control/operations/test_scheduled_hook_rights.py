@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDra
 from strongroom.cluster.protocol.api.secrets import Rollback, VersionTerms
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import RotationSchedule, RotationStep
+from strongroom.cluster.store.records.secrets import RotationSchedule, RotationStep
 from tests.unit.control.lab import DEPLOYER, ControlLab
 from tests.unit.control.rotation_lab import RotationLab
 

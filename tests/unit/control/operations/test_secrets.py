@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import ReceiptRecord, TargetState, receipt_id
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, TargetState, receipt_id
 from strongroom.cluster.store.steps import Create, Remove, Write
 from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
 

@@ -16,7 +16,8 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, Update
 from strongroom.cluster.protocol.errors import ConfigInUse, Conflict, PermissionDenied, SecretInUse
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import OperatorRecord, OperatorRole, RotationRecord
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.secrets import RotationRecord
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted
 
 RED, BLUE = {"team": "red"}, {"team": "blue"}

@@ -21,7 +21,8 @@ from strongroom.cluster.protocol.errors import (
     StaleVersion,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import LeaseLoss, TargetState
+from strongroom.cluster.store.records.deliveries import TargetState
+from strongroom.cluster.store.records.services import LeaseLoss
 from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
 
 

@@ -12,8 +12,8 @@ from strongroom.cluster.protocol.api.services import ServiceIdsChange
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, NEWEST_FORMAT
-from strongroom.cluster.store.records import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.records.codec import INTRODUCED
+from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.steps import Replace
 from tests.support.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab

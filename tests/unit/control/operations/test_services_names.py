@@ -21,7 +21,13 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.seal.keyring import FIRST_FORMAT
-from strongroom.cluster.store.records import Kind, NodeState, OperatorRecord, OperatorRole, name_id
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import (
+    NodeState,
+    OperatorRecord,
+    OperatorRole,
+    name_id,
+)
 from tests.support.stores import sqlite_lab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, MANAGER, ControlLab, drafted, operator
 

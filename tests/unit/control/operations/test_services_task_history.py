@@ -8,7 +8,7 @@ from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.rules.task_history import KEPT_TASKS
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.store.records import Availability, NodeState
+from strongroom.cluster.store.records.members import Availability, NodeState
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted
 
 

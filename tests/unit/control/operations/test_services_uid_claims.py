@@ -5,7 +5,7 @@ import pytest
 
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import NodeId
-from strongroom.cluster.store.records import NodeState
+from strongroom.cluster.store.records.members import NodeState
 from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
 
 

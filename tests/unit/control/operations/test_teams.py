@@ -25,7 +25,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, drafted
 
 BLUE, RED, SHARED = {"team": "blue"}, {"team": "red"}, {"env": "shared"}

@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from strongroom.cluster.system import Entropy
 from tests.unit.control.lab import ControlLab, drafted
 

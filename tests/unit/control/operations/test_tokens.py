@@ -7,7 +7,7 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound, TokenRefused
 from strongroom.cluster.protocol.ids import NodeId
-from strongroom.cluster.store.records import JoinTokenRecord, NodeState, TokenRole
+from strongroom.cluster.store.records.members import JoinTokenRecord, NodeState, TokenRole
 from tests.unit.control.lab import AUDITOR, ControlLab
 
 

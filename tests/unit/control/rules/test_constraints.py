@@ -11,7 +11,7 @@ from strongroom.cluster.control.rules.constraints import (
 )
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.store.records import NodeRecord
+from strongroom.cluster.store.records.members import NodeRecord
 from tests.unit.control.lab import AUDITOR, ControlLab, drafted
 
 NODE = NodeRecord(id="n" * 26, name="n1", labels={"zone": "a", "gpu": ""}, created_at=0.0)

@@ -27,15 +27,10 @@ from strongroom.cluster.protocol.api.teams import TeamDraft
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
-    FailureAction,
-    Level,
-    OperatorRecord,
-    OperatorRole,
-    RolloutState,
-    RotationStep,
-    task_id,
-)
+from strongroom.cluster.store.records.deliveries import RolloutState
+from strongroom.cluster.store.records.members import Level, OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.secrets import RotationStep
+from strongroom.cluster.store.records.services import FailureAction, task_id
 from tests.unit.control.rotation_lab import RotationLab
 
 BLUE, RED = {"team": "blue"}, {"team": "red"}

@@ -27,7 +27,8 @@ from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import UnlockKey
-from strongroom.cluster.store.records import Level, OperatorRecord, OperatorRole, RecoveryKeyRecord
+from strongroom.cluster.store.records.cluster import RecoveryKeyRecord
+from strongroom.cluster.store.records.members import Level, OperatorRecord, OperatorRole
 from tests.support.stores import sqlite_lab
 from tests.unit.control.lab import ADMIN
 

@@ -4,7 +4,9 @@ import pytest
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.rules import restored, rotation_report
-from strongroom.cluster.store.records import NodeState, RolloutState, VersionState
+from strongroom.cluster.store.records.deliveries import RolloutState
+from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.secrets import VersionState
 from strongroom.cluster.store.steps import Remove, Write
 from tests.unit.control.duties.test_rotations_urgent import in_overlap
 from tests.unit.control.lab import ADMIN, ControlLab

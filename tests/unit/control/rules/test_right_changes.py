@@ -6,7 +6,7 @@ from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.projects import ProjectDraft, ProjectLimits
 from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.store.audit_chain import read_chain
-from strongroom.cluster.store.records import audit_stream
+from strongroom.cluster.store.records.audit import audit_stream
 from tests.unit.control.lab import ControlLab
 
 

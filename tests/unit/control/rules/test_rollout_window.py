@@ -8,23 +8,19 @@ from msgspec.structs import replace
 from strongroom.cluster.control.rules.rollout_steps import begin_rollback, due_s, released, step
 from strongroom.cluster.control.rules.rollout_window import Changed, RolloutWindow
 from strongroom.cluster.control.rules.rollouts import facts_of, rotation_rollout, update_rollout
-from strongroom.cluster.store.records import (
+from strongroom.cluster.store.records.deliveries import RolloutState, TargetState
+from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import Level, NodeState, NodeStatusRecord, TeamRecord
+from strongroom.cluster.store.records.services import (
     FailureAction,
     Health,
-    Kind,
-    Level,
     MountedVersion,
-    NodeState,
-    NodeStatusRecord,
-    RolloutState,
     SecretReference,
     ServiceRecord,
     ServiceSpec,
-    TargetState,
     TaskRecord,
     TaskState,
     TaskStatusRecord,
-    TeamRecord,
     UpdatePolicy,
     task_id,
 )

@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.control.rules.rollouts import PolicyChange, policy_for
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.store.records import FailureAction, ServiceSpec, UpdatePolicy
+from strongroom.cluster.store.records.services import FailureAction, ServiceSpec, UpdatePolicy
 
 
 def test_the_strictest_policy_of_the_services_holds() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from strongroom.cluster.control.rules.service_spec import MAX_LEASE_S, MIN_LEASE_S, checked_lease
 from strongroom.cluster.protocol.errors import InvalidReference
-from strongroom.cluster.store.records import LeaseLoss
+from strongroom.cluster.store.records.services import LeaseLoss
 
 
 @pytest.mark.parametrize("lease_s", [None, MIN_LEASE_S, 300.0, MAX_LEASE_S])

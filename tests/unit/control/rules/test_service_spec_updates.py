@@ -9,7 +9,7 @@ from strongroom.cluster.api.bodies import convert_body
 from strongroom.cluster.control.rules.service_spec import checked_health, checked_update
 from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.store.records import FailureAction, Health, UpdatePolicy
+from strongroom.cluster.store.records.services import FailureAction, Health, UpdatePolicy
 
 COMMAND = ("/bin/check", "--deep")
 

@@ -11,7 +11,7 @@ from strongroom.cluster.manager.suspending import commit_in_batches
 from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind
-from strongroom.cluster.store.records import OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from tests.support.stores import sqlite_lab
 
 

@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.audit_export import verify_archive
 from strongroom.cluster.store.audit_trim import AuditTrim
-from strongroom.cluster.store.records import AuditEntry
+from strongroom.cluster.store.records.audit import AuditEntry
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, MANAGER, TRUST_DOMAIN, ControlLab
 

@@ -14,7 +14,8 @@ from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead, open_link
-from strongroom.cluster.store.records import AuditEntry, AuditRecord, encode
+from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
+from strongroom.cluster.store.records.codec import encode
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, ControlLab
 from tests.unit.features.audit_reports.test_operations_statements import (

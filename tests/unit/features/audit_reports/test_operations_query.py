@@ -14,7 +14,8 @@ from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, TooManyRequests
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.audit_trim import AuditTrim
-from strongroom.cluster.store.records import AuditEntry, Kind
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Write
 from tests.support.stores import StoreLab
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator

@@ -23,7 +23,8 @@ from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.identity import SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.audit_trim import AuditTrim
-from strongroom.cluster.store.records import CLUSTER_ID, AuditEntry, AuthorityRecord
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, AuthorityRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from tests.support.stores import StoreLab

@@ -17,7 +17,7 @@ from strongroom.cluster.manager.feature_interfaces import Features
 from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.manager.status import ClusterStatus
 from strongroom.cluster.protocol.errors import HookFailed, InvalidRequest
-from strongroom.cluster.store.records import BackupStatus
+from strongroom.cluster.store.records.cluster import BackupStatus
 from tests.support.mounts import mount_filesystem, mounts_taken_away
 from tests.unit.backup.lab import ADA, BackupLab, verified
 

@@ -11,9 +11,10 @@ from strongroom.cluster.features.events.record_history import RecordHistory
 from strongroom.cluster.protocol.errors import HistoryGone, InvariantViolation
 from strongroom.cluster.seal.envelope import peek
 from strongroom.cluster.store.key_epochs import drop_epoch, reseal
-from strongroom.cluster.store.records import AuditEntry, Kind, Record
-from strongroom.cluster.store.sealed_store import Create, Remove, Replace, SealedStore, Write
-from strongroom.cluster.store.steps import Step
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.kinds import Kind, Record
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from tests.support.etcd_cluster import etcd_cluster
 from tests.support.stores import StoreLab, initialised, node, secret, sqlite_lab, value
 

@@ -18,7 +18,7 @@ from strongroom.cluster.features.events.routes import (
     event_places,
 )
 from strongroom.cluster.protocol.identity import Kind
-from strongroom.cluster.store.records import OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from tests.unit.api.conftest import lab, stores
 from tests.unit.api.lab import Answer, ApiLab, ask, caller_of
 

@@ -25,14 +25,8 @@ from strongroom.cluster.pki.ca import INTERMEDIATE_LIFE, ROOT_LIFE
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.ids import ManagerId, SecretId, ServiceId, VersionNumber, is_id
-from strongroom.cluster.store.records import (
-    NodeState,
-    OperatorRecord,
-    OperatorRole,
-    Person,
-    ReceiptRecord,
-    receipt_id,
-)
+from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
+from strongroom.cluster.store.records.members import NodeState, OperatorRecord, OperatorRole, Person
 from strongroom.cluster.system import Clock
 from tests.support.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import MANAGER, ControlLab

@@ -9,12 +9,8 @@ from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.protocol.errors import InvalidReference, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import (
-    SIGN_ON_ID,
-    OperatorRecord,
-    OperatorRole,
-    SignOnRecord,
-)
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from strongroom.cluster.store.steps import Write
 from tests.unit.control.conftest import lab, stores
 from tests.unit.control.lab import ADMIN, ControlLab, drafted

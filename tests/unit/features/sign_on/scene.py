@@ -14,7 +14,7 @@ from strongroom.cluster.control.requests import Decision, RequestContext
 from strongroom.cluster.features.sign_on.operations import SignOn
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.sign_on import Login
-from strongroom.cluster.store.records import OperatorRecord
+from strongroom.cluster.store.records.members import OperatorRecord
 from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import View
 from tests.support.clock import ManualClock

@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.features.sign_on import admission
 from strongroom.cluster.features.sign_on.operations import DEMOTIONS_PER_WRITE
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.store.records import OperatorRole
+from strongroom.cluster.store.records.members import OperatorRole
 from tests.unit.features.sign_on.scene import scene
 
 __all__ = ["scene"]

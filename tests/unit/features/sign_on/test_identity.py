@@ -5,8 +5,7 @@ from msgspec.structs import replace
 
 from strongroom.cluster.features.sign_on import identity
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
-from strongroom.cluster.store.records import Person
-from strongroom.cluster.store.records.members import NOT_ADMITTED
+from strongroom.cluster.store.records.members import NOT_ADMITTED, Person
 from tests.unit.features.sign_on.scene import scene
 
 __all__ = ["scene"]

@@ -25,7 +25,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from strongroom.cluster.store.records import OperatorRole
+from strongroom.cluster.store.records.members import OperatorRole
 from strongroom.cluster.store.view import View
 from tests.support.id_tokens import (
     new_signer,

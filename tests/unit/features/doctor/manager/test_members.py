@@ -15,7 +15,7 @@ from strongroom.cluster.features.doctor.manager.members import (
     expiry_check,
 )
 from strongroom.cluster.protocol.checks import Check, Strength
-from strongroom.cluster.store.sealed_store import Create, Write
+from strongroom.cluster.store.steps import Create, Write
 from tests.support.clock import ManualClock
 from tests.support.stores import node
 from tests.unit.manager.founded import TRUST_DOMAIN, Founded, founded_cluster

@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import encode
+from strongroom.cluster.store.records.codec import encode
 from tests.support.directory import GROUPS, PEOPLE, READER_PASSWORD, SUFFIX, password_of
 from tests.support.ports import free_ports
 from tests.unit.features.sign_on.ldap.scene import ADDRESS, ADMIN, Scene

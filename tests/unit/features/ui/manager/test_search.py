@@ -7,7 +7,7 @@ from strongroom.cluster.features.ui.manager.search import Query, Search
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records import NodeState
+from strongroom.cluster.store.records.members import NodeState
 from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab
 
 

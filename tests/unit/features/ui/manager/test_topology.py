@@ -6,7 +6,7 @@ import pytest
 
 from strongroom.cluster.features.ui.manager import topology
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.store.records import NodeState
+from strongroom.cluster.store.records.members import NodeState
 from tests.unit.control.lab import AUDITOR, DEPLOYER
 from tests.unit.control.operations.test_exposure import deliver, lab
 from tests.unit.dispatcher.lab import DispatchLab
