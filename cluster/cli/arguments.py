@@ -7,7 +7,7 @@ of a file name.
 import argparse
 import re
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, NoReturn, cast
 
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
@@ -333,6 +333,20 @@ def add_connection_or_admin_socket(parser: Parser) -> None:
         help="use the admin socket of this machine's manager instead of a context; needs root, "
         f"and works when no operator can connect (default PATH: {DEFAULT_ADMIN_SOCKET})",
     )
+
+
+def set_api_handler(
+    parser: Parser, run: Callable[[argparse.Namespace], int | None], *, admin_socket: bool = False
+) -> None:
+    """Complete a verb that talks to the API with its function and the flags that `connect` reads.
+
+    `admin_socket`: root may use the local admin socket instead.
+    """
+    if admin_socket:
+        add_connection_or_admin_socket(parser)
+    else:
+        add_connection(parser)
+    parser.set_defaults(run=run)
 
 
 def add_waiting(parser: Parser) -> None:

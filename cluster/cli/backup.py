@@ -15,10 +15,9 @@ from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
     add_admin_socket,
-    add_connection,
-    add_connection_or_admin_socket,
     add_engine,
     add_format,
+    set_api_handler,
 )
 from strongroom.cluster.cli.backup_advice import ask_for_backup
 from strongroom.cluster.cli.backup_rights import add_rights_verbs
@@ -90,8 +89,7 @@ def add_commands(parser: Parser) -> None:
         help="write an incremental backup: only what changed since this backup or increment; a "
         "restore needs both files",
     )
-    add_connection_or_admin_socket(create)
-    create.set_defaults(run=_create)
+    set_api_handler(create, _create, admin_socket=True)
 
     verify = verbs.add_parser(
         "verify",
@@ -196,12 +194,10 @@ def _add_key_verbs(verbs: Verbs) -> None:
         "from the backups.",
     )
     create.add_argument("--output", metavar="FILE", help="write the key to a new file (0600)")
-    add_connection(create)
-    create.set_defaults(run=_create_key)
+    set_api_handler(create, _create_key)
 
     ls = verbs.add_parser("ls", help="list the recovery keys")
-    add_connection(ls)
-    ls.set_defaults(run=_list_keys)
+    set_api_handler(ls, _list_keys)
 
     rm = verbs.add_parser(
         "rm",
@@ -210,8 +206,7 @@ def _add_key_verbs(verbs: Verbs) -> None:
         "the key was stolen, delete those backups.",
     )
     rm.add_argument("id", metavar="ID", help="the recovery key's id, from `backup key ls`")
-    add_connection(rm)
-    rm.set_defaults(run=_remove_key)
+    set_api_handler(rm, _remove_key)
 
 
 def add_files(parser: Parser) -> None:

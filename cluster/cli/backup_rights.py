@@ -3,7 +3,7 @@
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from strongroom.cluster.cli.arguments import Verbs, add_connection_or_admin_socket
+from strongroom.cluster.cli.arguments import Verbs, set_api_handler
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import print_json, print_result, say, warn
@@ -45,8 +45,7 @@ def add_rights_verbs(verbs: Verbs) -> None:
             "and group of team red",
         )
     for verb, run in ((ls, _list), (admit, _decide), (discard, _decide)):
-        add_connection_or_admin_socket(verb)
-        verb.set_defaults(run=run)
+        set_api_handler(verb, run, admin_socket=True)
 
 
 def print_rights(

@@ -4,7 +4,7 @@ import time
 from argparse import Namespace
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection
+from strongroom.cluster.cli.arguments import Parser, Verbs, set_api_handler
 from strongroom.cluster.cli.backup_advice import ask_for_backup
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
@@ -44,8 +44,7 @@ def add_commands(parser: Parser) -> None:
     """Add the verbs of `strongroom ca`."""
     verbs = Verbs(parser)
     ls = verbs.add_parser("ls", help="list the certificate authorities")
-    add_connection(ls)
-    ls.set_defaults(run=_list)
+    set_api_handler(ls, _list)
     rotate = verbs.add_parser(
         "rotate",
         help="replace a certificate authority, for example after its key may have leaked",
@@ -66,8 +65,7 @@ def add_commands(parser: Parser) -> None:
         "certificates of services",
     )
     rotate.add_switch("--detach", help="do not wait until the rotation has finished")
-    add_connection(rotate)
-    rotate.set_defaults(run=_rotate)
+    set_api_handler(rotate, _rotate)
 
 
 def _list(args: Namespace) -> None:

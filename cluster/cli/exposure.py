@@ -11,10 +11,9 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import (
     Verbs,
-    add_connection,
-    add_connection_or_admin_socket,
     add_waiting,
     positive,
+    set_api_handler,
 )
 from strongroom.cluster.client import cautions
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
@@ -100,8 +99,7 @@ def add_where(verbs: Verbs) -> None:
     )
     where.add_argument("name", metavar="NAME", help="the secret's name")
     where.add_argument("--version", type=positive, metavar="N", help="show only this version")
-    add_connection(where)
-    where.set_defaults(run=_where)
+    set_api_handler(where, _where)
 
 
 def add_node_verbs(verbs: Verbs) -> None:
@@ -113,8 +111,7 @@ def add_node_verbs(verbs: Verbs) -> None:
         "too.",
     )
     exposure.add_argument("name", metavar="NAME", help="the node's name or id")
-    add_connection_or_admin_socket(exposure)
-    exposure.set_defaults(run=_exposure)
+    set_api_handler(exposure, _exposure, admin_socket=True)
 
     evict = verbs.add_parser(
         "evict",
@@ -132,8 +129,7 @@ def add_node_verbs(verbs: Verbs) -> None:
         help="rotate the node's secrets that have a schedule, and flag the others for rotation",
     )
     add_waiting(evict)
-    add_connection_or_admin_socket(evict)
-    evict.set_defaults(run=_evict)
+    set_api_handler(evict, _evict, admin_socket=True)
 
 
 def print_files(

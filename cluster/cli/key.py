@@ -12,7 +12,7 @@ from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
     add_connection,
-    add_connection_or_admin_socket,
+    set_api_handler,
 )
 from strongroom.cluster.cli.backup_advice import ask_for_backup, fetch_ready_managers
 from strongroom.cluster.client.connection import Connection, connect
@@ -65,8 +65,7 @@ def add_commands(parser: Parser) -> None:
         "and no key, operator or manager was removed since",
     )
     rotate.add_switch("--detach", help="with --root: do not wait until the rotation has finished")
-    add_connection_or_admin_socket(rotate)
-    rotate.set_defaults(run=_rotate)
+    set_api_handler(rotate, _rotate, admin_socket=True)
     _add_unlock_verbs(verbs.add_parser("unlock", help="manage the keys that unlock managers"))
 
 
@@ -213,8 +212,7 @@ def _add_unlock_verbs(parser: Parser) -> None:
         description="A manager that was down when the keys changed still accepts the previous "
         "keys, until it is next unlocked.",
     )
-    add_connection(ls)
-    ls.set_defaults(run=_list)
+    set_api_handler(ls, _list)
 
     rotate = verbs.add_parser(
         "rotate",
@@ -234,8 +232,7 @@ def _add_unlock_verbs(parser: Parser) -> None:
         "backups and disk copies; the command prints how to limit that risk.",
     )
     rm.add_argument("name", metavar="NAME", help="the key's name, from `key unlock ls`")
-    add_connection(rm)
-    rm.set_defaults(run=_remove)
+    set_api_handler(rm, _remove)
 
     verify = verbs.add_parser(
         "verify",
@@ -248,8 +245,7 @@ def _add_unlock_verbs(parser: Parser) -> None:
         metavar="FILE",
         help="file with the unlock key (default: standard input or a prompt)",
     )
-    add_connection(verify)
-    verify.set_defaults(run=_verify)
+    set_api_handler(verify, _verify)
 
 
 def _add_new_key(parser: Parser) -> None:

@@ -3,7 +3,10 @@
 from argparse import Namespace
 from typing import TYPE_CHECKING, Final
 
-from strongroom.cluster.cli.arguments import Verbs, add_connection, add_connection_or_admin_socket
+from strongroom.cluster.cli.arguments import (
+    Verbs,
+    set_api_handler,
+)
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import print_result, say, warn
 
@@ -25,8 +28,7 @@ def add_leftover_verbs(verbs: Verbs) -> None:
         "by operators whom a removed operator added.",
     )
     leftovers.add_argument("name", metavar="NAME", nargs="?", help="only those of this operator")
-    add_connection_or_admin_socket(leftovers)
-    leftovers.set_defaults(run=_list)
+    set_api_handler(leftovers, _list, admin_socket=True)
 
     accept = verbs.add_parser(
         "accept",
@@ -37,8 +39,7 @@ def add_leftover_verbs(verbs: Verbs) -> None:
     accept.add_argument(
         "ids", metavar="ID", nargs="*", help="ids from `operator leftovers` (default: all)"
     )
-    add_connection(accept)
-    accept.set_defaults(run=_accept)
+    set_api_handler(accept, _accept)
 
 
 def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]", more: int) -> None:

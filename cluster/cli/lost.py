@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, add_connection_or_admin_socket
+from strongroom.cluster.cli.arguments import Parser, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
     Columns,
@@ -93,8 +93,7 @@ def add_arguments(parser: Parser) -> None:
         "never in a drill, as hooks would change the running cluster's passwords",
     )
     parser.add_argument("--node", metavar="NAME", default="", help="discard only on this node")
-    add_connection_or_admin_socket(parser)
-    parser.set_defaults(run=_run)
+    set_api_handler(parser, _run, admin_socket=True)
 
 
 def _run(args: Namespace) -> None:

@@ -8,8 +8,8 @@ from typing import Final
 from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
-    add_connection_or_admin_socket,
     duration,
+    set_api_handler,
 )
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
@@ -133,8 +133,7 @@ def add_commands(parser: Parser) -> None:
     run.set_defaults(run=_run)
 
     ls = verbs.add_parser("ls", help="list managers")
-    add_connection_or_admin_socket(ls)
-    ls.set_defaults(run=_list)
+    set_api_handler(ls, _list, admin_socket=True)
 
     rm = verbs.add_parser(
         "rm",
@@ -154,8 +153,7 @@ def add_commands(parser: Parser) -> None:
         "the removal continues (default: 60s)",
     )
     rm.add_switch("--detach", help="do not wait for the removal")
-    add_connection_or_admin_socket(rm)
-    rm.set_defaults(run=remove)
+    set_api_handler(rm, remove, admin_socket=True)
 
     for name in ("promote", "demote"):
         verb = verbs.add_parser(name, help="not supported: managers and nodes cannot change roles")

@@ -6,12 +6,11 @@ from argparse import Namespace
 from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
-    add_connection,
-    add_connection_or_admin_socket,
     add_consent,
     add_labels,
     add_reservation,
     on_terminal,
+    set_api_handler,
     warn_of_absent,
 )
 from strongroom.cluster.cli.bulk import (
@@ -46,8 +45,7 @@ def add_commands(parser: Parser) -> None:
     verbs = Verbs(parser)
     ls = verbs.add_parser("ls", help="list nodes")
     add_filter(ls, "nodes")
-    add_connection_or_admin_socket(ls)
-    ls.set_defaults(run=_list)
+    set_api_handler(ls, _list, admin_socket=True)
 
     for name, run, help_text in (
         ("inspect", _inspect, "show a node"),
@@ -56,8 +54,7 @@ def add_commands(parser: Parser) -> None:
     ):
         verb = verbs.add_parser(name, help=help_text)
         verb.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
-        add_connection(verb)
-        verb.set_defaults(run=run)
+        set_api_handler(verb, run)
 
     add_admission_verbs(verbs)
 
@@ -71,8 +68,7 @@ def add_commands(parser: Parser) -> None:
     )
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
     rm.add_switch("-f", "--force", help="do not ask for confirmation")
-    add_connection_or_admin_socket(rm)
-    rm.set_defaults(run=_remove)
+    set_api_handler(rm, _remove, admin_socket=True)
 
     add_node_verbs(verbs)
 
@@ -96,8 +92,7 @@ def add_commands(parser: Parser) -> None:
             help="remove this label from the reservation; without any, the node takes all services",
         )
         add_consent(verb, "the change")
-        add_connection(verb)
-        verb.set_defaults(run=_update)
+        set_api_handler(verb, _update)
 
 
 def _list(args: Namespace) -> None:

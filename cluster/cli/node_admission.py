@@ -6,9 +6,8 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import (
     Verbs,
-    add_connection,
-    add_connection_or_admin_socket,
     duration,
+    set_api_handler,
 )
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import Connection, connect
@@ -34,8 +33,7 @@ def add_admission_verbs(verbs: Verbs) -> None:
         "trust` instead.",
     )
     admit.add_argument("names", metavar="NAME", nargs="+", help="one or more node names")
-    add_connection_or_admin_socket(admit)
-    admit.set_defaults(run=_admit)
+    set_api_handler(admit, _admit, admin_socket=True)
 
     trust = verbs.add_parser(
         "trust",
@@ -61,8 +59,7 @@ def add_admission_verbs(verbs: Verbs) -> None:
         metavar="FILE",
         help="write the token to a new file (0600) instead of standard output",
     )
-    add_connection(trust)
-    trust.set_defaults(run=_create_trust_token)
+    set_api_handler(trust, _create_trust_token)
 
 
 def _create_trust_token(args: Namespace) -> int:

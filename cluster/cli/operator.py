@@ -6,9 +6,9 @@ from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
     add_admin_socket,
-    add_connection_or_admin_socket,
     add_join_addresses,
     add_labels,
+    set_api_handler,
 )
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.cli.features import add_feature_verbs
@@ -57,12 +57,10 @@ def add_commands(parser: Parser) -> None:
         "them; repeatable",
     )
     add.add_argument("--output", metavar="FILE", help="write the token to a new file (0600)")
-    add_connection_or_admin_socket(add)
-    add.set_defaults(run=_add)
+    set_api_handler(add, _add, admin_socket=True)
 
     ls = verbs.add_parser("ls", help="list operators")
-    add_connection_or_admin_socket(ls)
-    ls.set_defaults(run=_list)
+    set_api_handler(ls, _list, admin_socket=True)
 
     rm = verbs.add_parser(
         "rm",
@@ -73,8 +71,7 @@ def add_commands(parser: Parser) -> None:
         "you remove or accept it.",
     )
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more operator names")
-    add_connection_or_admin_socket(rm)
-    rm.set_defaults(run=_remove)
+    set_api_handler(rm, _remove, admin_socket=True)
 
     add_leftover_verbs(verbs)
 

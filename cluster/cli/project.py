@@ -3,7 +3,13 @@
 from argparse import ArgumentTypeError, Namespace
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection, count, label
+from strongroom.cluster.cli.arguments import (
+    Parser,
+    Verbs,
+    count,
+    label,
+    set_api_handler,
+)
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, print_result, print_rows
@@ -70,8 +76,7 @@ def add_commands(parser: Parser) -> None:
     )
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more project names")
     for verb, run in ((create, _create), (ls, _list), (update, _update), (rm, _remove)):
-        add_connection(verb)
-        verb.set_defaults(run=run)
+        set_api_handler(verb, run)
 
 
 def _limit(text: str) -> int | None:

@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
-    add_connection,
     add_waiting,
     on_terminal,
+    set_api_handler,
 )
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import (
@@ -69,8 +69,7 @@ def add_commands(parser: Parser) -> None:
     verbs = Verbs(parser)
 
     ls = verbs.add_parser("ls", help="list rollouts, the newest first")
-    add_connection(ls)
-    ls.set_defaults(run=_list)
+    set_api_handler(ls, _list)
 
     for name, run, help_text, waits in (
         ("inspect", _inspect, "show a rollout and its tasks", False),
@@ -88,8 +87,7 @@ def add_commands(parser: Parser) -> None:
         verb.add_argument("rollout", metavar="ROLLOUT", help="the rollout's id, from `rollout ls`")
         if waits:
             add_waiting(verb)
-        add_connection(verb)
-        verb.set_defaults(run=run)
+        set_api_handler(verb, run)
 
 
 def _list(args: Namespace) -> None:

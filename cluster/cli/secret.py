@@ -6,8 +6,8 @@ from argparse import Namespace
 from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
-    add_connection,
     add_label_change,
+    set_api_handler,
 )
 from strongroom.cluster.cli.bulk import (
     add_filter,
@@ -64,8 +64,7 @@ def add_commands(parser: Parser) -> None:
 def _add_list(verbs: Verbs) -> None:
     ls = verbs.add_parser("ls", help="list secrets")
     add_filter(ls, "secrets")
-    add_connection(ls)
-    ls.set_defaults(run=_list)
+    set_api_handler(ls, _list)
 
 
 def _add_all(verbs: Verbs) -> None:
@@ -82,8 +81,7 @@ def _add_all(verbs: Verbs) -> None:
     inspect.add_switch(
         "--public-key", help="print only the public half of the current version of a generated key"
     )
-    add_connection(inspect)
-    inspect.set_defaults(run=_inspect)
+    set_api_handler(inspect, _inspect)
 
     add_where(verbs)
     add_feature_verbs("secret: reports", verbs)
@@ -93,13 +91,11 @@ def _add_all(verbs: Verbs) -> None:
     label = verbs.add_parser("label", help="set and remove labels")
     label.add_argument("name", metavar="NAME", help="the secret's name")
     add_label_change(label, "secret")
-    add_connection(label)
-    label.set_defaults(run=_label)
+    set_api_handler(label, _label)
 
     rm = verbs.add_parser("rm", help="remove secrets that no service refers to")
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more secret names")
-    add_connection(rm)
-    rm.set_defaults(run=_remove)
+    set_api_handler(rm, _remove)
 
 
 def _list(args: Namespace) -> None:

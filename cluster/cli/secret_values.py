@@ -6,11 +6,11 @@ from strongroom.cluster.cli import secret_rotation, secret_versions
 from strongroom.cluster.cli.arguments import (
     Verbs,
     add_confinement,
-    add_connection,
     add_labels,
     add_signing_policy,
     add_waiting,
     refuse_flag,
+    set_api_handler,
 )
 from strongroom.cluster.cli.secret_versions import (
     SCHEDULE,
@@ -49,8 +49,7 @@ def add_create(verbs: Verbs) -> None:
         "into a file",
     )
     add_waiting(create)
-    add_connection(create)
-    create.set_defaults(run=_create)
+    set_api_handler(create, _create)
 
 
 def add_rotation_verbs(verbs: Verbs) -> None:
@@ -70,16 +69,14 @@ def add_rotation_verbs(verbs: Verbs) -> None:
     add_give_up(rotate)
     add_policy_flags(rotate, suffix=" (default: the services' update policy)")
     add_waiting(rotate)
-    add_connection(rotate)
-    rotate.set_defaults(run=_rotate)
+    set_api_handler(rotate, _rotate)
 
     rotation = verbs.add_parser(
         "rotation",
         help="show a secret's rotation schedule, last rotation and pending revocations",
     )
     rotation.add_argument("name", metavar="NAME", help="the secret's name")
-    add_connection(rotation)
-    rotation.set_defaults(run=secret_rotation.show)
+    set_api_handler(rotation, secret_rotation.show)
 
 
 def _create(args: Namespace) -> int:

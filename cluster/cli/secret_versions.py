@@ -20,6 +20,7 @@ from strongroom.cluster.cli.arguments import (
     count,
     duration,
     positive,
+    set_api_handler,
 )
 from strongroom.cluster.cli.bulk import names_cell
 from strongroom.cluster.cli.update_flags import has_step_flags
@@ -406,8 +407,7 @@ def add_version_verbs(verbs: Verbs) -> None:
         metavar="N",
         help="number of retired versions to retain (default: each secret's own --keep setting)",
     )
-    add_connection(prune)
-    prune.set_defaults(run=_prune)
+    set_api_handler(prune, _prune)
 
 
 def _versions(args: Namespace) -> None:

@@ -8,6 +8,7 @@ from strongroom.cluster.cli.arguments import (
     add_connection,
     add_signing_policy,
     add_waiting,
+    set_api_handler,
 )
 from strongroom.cluster.cli.bulk import (
     add_filter,
@@ -121,8 +122,7 @@ def add_commands(parser: Parser) -> None:
     ):
         verb = verbs.add_parser(name, help=help_text)
         verb.add_argument("names", metavar="NAME", nargs="+", help="one or more service names")
-        add_connection(verb)
-        verb.set_defaults(run=run)
+        set_api_handler(verb, run)
 
     ids = verbs.add_parser("ids", help="show or set the range for the uids and gids of services")
     ids.add_argument(
@@ -131,8 +131,7 @@ def add_commands(parser: Parser) -> None:
         metavar="FIRST-LAST",
         help="the new range; existing services keep their ids",
     )
-    add_connection(ids)
-    ids.set_defaults(run=_ids)
+    set_api_handler(ids, _ids)
 
     rm = verbs.add_parser("rm", help="remove a service and its files on every node")
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more service names")
@@ -140,8 +139,7 @@ def add_commands(parser: Parser) -> None:
         "--give-up-name",
         help="release the name for any deployer; by default it stays reserved, see `service names`",
     )
-    add_connection(rm)
-    rm.set_defaults(run=_remove)
+    set_api_handler(rm, _remove)
 
     names = verbs.add_parser(
         "names",
@@ -157,14 +155,12 @@ def add_commands(parser: Parser) -> None:
         default=[],
         help="release these names, so that any deployer can use them",
     )
-    add_connection(names)
-    names.set_defaults(run=_names)
+    set_api_handler(names, _names)
 
     add_feature_verbs("service", verbs)
     ls = verbs.add_parser("ls", help="list services")
     add_filter(ls, "services")
-    add_connection(ls)
-    ls.set_defaults(run=_list)
+    set_api_handler(ls, _list)
 
 
 def _create(args: Namespace) -> int:

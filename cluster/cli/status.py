@@ -4,7 +4,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from strongroom.cluster.cli.arguments import Parser, add_connection
+from strongroom.cluster.cli.arguments import Parser, set_api_handler
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import ExitCode, cell, print_json, print_table, say
 from strongroom.cluster.client.summaries import list_api_addresses
@@ -27,8 +27,7 @@ def add_commands(parser: Parser) -> None:
         help="query this machine's manager through its admin socket; needs root, and works while "
         f"the manager is locked (default PATH: {DEFAULT_ADMIN_SOCKET})",
     )
-    add_connection(parser)
-    parser.set_defaults(run=_status)
+    set_api_handler(parser, _status)
 
 
 def _status(args: Namespace) -> int:

@@ -3,7 +3,7 @@
 from argparse import ArgumentTypeError, Namespace
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection
+from strongroom.cluster.cli.arguments import Parser, Verbs, set_api_handler
 from strongroom.cluster.cli.bulk import for_each, inspect_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, cell, print_result, print_rows, warn
@@ -65,8 +65,7 @@ def add_commands(parser: Parser) -> None:
         )
     runs = ((create, _create), (update, _update), (ls, _list), (looked, _inspect), (rm, _remove))
     for verb, run in runs:
-        add_connection(verb)
-        verb.set_defaults(run=run)
+        set_api_handler(verb, run)
 
 
 def _add_changes(parser: Parser) -> None:

@@ -8,10 +8,10 @@ from argparse import Namespace
 from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
-    add_connection_or_admin_socket,
     add_reservation,
     duration,
     positive,
+    set_api_handler,
 )
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.client.connection import connect
@@ -79,17 +79,14 @@ def add_commands(parser: Parser) -> None:
         metavar="FILE",
         help="write the token to a new file (0600) instead of standard output",
     )
-    add_connection_or_admin_socket(create)
-    create.set_defaults(run=_create)
+    set_api_handler(create, _create, admin_socket=True)
 
     ls = verbs.add_parser("ls", help="list valid tokens, without their secret part")
-    add_connection_or_admin_socket(ls)
-    ls.set_defaults(run=_list)
+    set_api_handler(ls, _list, admin_socket=True)
 
     rm = verbs.add_parser("rm", help="remove a token")
     rm.add_argument("ids", metavar="ID", nargs="+", help="the token's id, from `token ls`")
-    add_connection_or_admin_socket(rm)
-    rm.set_defaults(run=_remove)
+    set_api_handler(rm, _remove, admin_socket=True)
 
 
 def _create(args: Namespace) -> int:

@@ -2,7 +2,7 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection
+from strongroom.cluster.cli.arguments import Parser, Verbs, set_api_handler
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import print_result
 from strongroom.cluster.protocol.api import managers as api
@@ -19,8 +19,7 @@ def add_commands(parser: Parser) -> None:
         "releases refuse to open the store, and you can downgrade only from a copy "
         "made before. It is safe to run the command again.",
     )
-    add_connection(finish)
-    finish.set_defaults(run=_finish)
+    set_api_handler(finish, _finish)
 
 
 def _finish(args: Namespace) -> None:

@@ -21,10 +21,9 @@ from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
     add_admin_socket,
-    add_connection,
-    add_connection_or_admin_socket,
     add_format,
     positive,
+    set_api_handler,
 )
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
@@ -84,8 +83,7 @@ def add_commands(parser: Parser) -> None:
     )
     tail.add_switch("-f", "--follow", help="keep running and print new entries")
     _add_filters(tail)
-    add_connection_or_admin_socket(tail)
-    tail.set_defaults(run=_tail)
+    set_api_handler(tail, _tail, admin_socket=True)
 
     query = verbs.add_parser(
         "query",
@@ -96,8 +94,7 @@ def add_commands(parser: Parser) -> None:
     )
     query.add_argument("--limit", type=positive, metavar="N", help="show only the first N entries")
     _add_filters(query)
-    add_connection_or_admin_socket(query)
-    query.set_defaults(run=_query)
+    set_api_handler(query, _query, admin_socket=True)
 
     verify = verbs.add_parser(
         "verify",
@@ -107,8 +104,7 @@ def add_commands(parser: Parser) -> None:
         "the chains with a signed checkpoint.",
     )
     _add_checkpoint_flags(verify)
-    add_connection_or_admin_socket(verify)
-    verify.set_defaults(run=_verify)
+    set_api_handler(verify, _verify, admin_socket=True)
 
     _add_checkpoint(verbs)
 
@@ -138,8 +134,7 @@ def add_commands(parser: Parser) -> None:
         help=f"with --archive, the local manager's admin socket (default: {DEFAULT_ADMIN_SOCKET})",
     )
     _add_filters(export)
-    add_connection(export)
-    export.set_defaults(run=_export)
+    set_api_handler(export, _export)
 
     archives = verbs.add_parser(
         "archives",
@@ -418,8 +413,7 @@ def _add_checkpoint(verbs: Verbs) -> None:
         default="-",
         help="write to this new file (default: standard output)",
     )
-    add_connection(verb)
-    verb.set_defaults(run=_checkpoint)
+    set_api_handler(verb, _checkpoint)
 
 
 def _add_checkpoint_flags(verify: Parser) -> None:

@@ -5,7 +5,7 @@ from argparse import Namespace
 from pathlib import Path
 
 from strongroom.cluster import durable
-from strongroom.cluster.cli.arguments import Verbs, add_connection
+from strongroom.cluster.cli.arguments import Verbs, set_api_handler
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
     print_result,
@@ -30,8 +30,7 @@ def add_verbs(verbs: Verbs) -> None:
     export.add_argument(
         "--docker", type=path_flag, required=True, metavar="DIR", help="the directory to write to"
     )
-    add_connection(export)
-    export.set_defaults(run=_export)
+    set_api_handler(export, _export)
 
 
 def _export(args: Namespace) -> None:

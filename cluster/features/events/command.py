@@ -12,7 +12,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, add_connection
+from strongroom.cluster.cli.arguments import Parser, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import cell, say, warn
 from strongroom.cluster.protocol.api.events import EventLine, follow_events
@@ -45,8 +45,7 @@ def add_commands(parser: Parser) -> None:
         "remove.\n--format json prints one object per line; pass its revision field to --since to "
         "continue from there."
     )
-    add_connection(parser)
-    parser.set_defaults(run=_events)
+    set_api_handler(parser, _events)
 
 
 def _filter(text: str) -> tuple[str, str]:

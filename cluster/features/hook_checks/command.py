@@ -4,7 +4,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection
+from strongroom.cluster.cli.arguments import Parser, Verbs, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
     Columns,
@@ -38,8 +38,7 @@ def add_commands(parser: Parser) -> None:
         description="Each manager has its own hook directory; "
         "see docs/how-to/scheduled-rotation.md#write-a-hook.",
     )
-    add_connection(ls)
-    ls.set_defaults(run=_list)
+    set_api_handler(ls, _list)
     test = verbs.add_parser(
         "test",
         help="test a hook on every manager, without changing a credential",
@@ -55,8 +54,7 @@ def add_commands(parser: Parser) -> None:
         metavar="SECRET",
         help="the secret to test a custom hook with (default: any secret that uses the hook)",
     )
-    add_connection(test)
-    test.set_defaults(run=_test)
+    set_api_handler(test, _test)
 
 
 def _list(args: Namespace) -> None:

@@ -4,7 +4,12 @@ from argparse import Namespace
 from collections.abc import Sequence
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection, add_consent
+from strongroom.cluster.cli.arguments import (
+    Parser,
+    Verbs,
+    add_consent,
+    set_api_handler,
+)
 from strongroom.cluster.cli.signing_preview import (
     NO_IMPACT,
     confirm,
@@ -130,8 +135,7 @@ def add_commands(parser: Parser) -> None:
         (withdraw, _withdraw),
         (policies, _list_policies),
     ):
-        add_connection(verb)
-        verb.set_defaults(run=run)
+        set_api_handler(verb, run)
 
 
 def _sign(args: Namespace) -> int:

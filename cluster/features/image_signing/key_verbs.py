@@ -2,7 +2,7 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import Verbs, add_connection
+from strongroom.cluster.cli.arguments import Verbs, set_api_handler
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, print_result, print_rows, warn
 from strongroom.cluster.protocol.api import signing as api
@@ -41,8 +41,7 @@ def add_verbs(operator_verbs: Verbs) -> None:
         "key", metavar="FINGERPRINT", help="the key, as `operator signing-key ls` prints it"
     )
     for verb, run in ((add, _add), (ls, _list), (rm, _remove)):
-        add_connection(verb)
-        verb.set_defaults(run=run)
+        set_api_handler(verb, run)
 
 
 def _add(args: Namespace) -> None:

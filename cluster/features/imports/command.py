@@ -2,7 +2,7 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import Verbs, add_connection, add_labels
+from strongroom.cluster.cli.arguments import Verbs, add_labels, set_api_handler
 
 
 def add_verbs(verbs: Verbs) -> None:
@@ -46,8 +46,7 @@ def add_verbs(verbs: Verbs) -> None:
         help="keep names such as DB_PASSWORD instead of converting them to db-password",
     )
     add_labels(imported, help_text="set a label on new secrets; existing secrets must have it")
-    add_connection(imported)
-    imported.set_defaults(run=_import)
+    set_api_handler(imported, _import)
 
 
 def _import(args: Namespace) -> int:

@@ -2,7 +2,7 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import Verbs, add_connection
+from strongroom.cluster.cli.arguments import Verbs, set_api_handler
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import Columns, cell, print_json, print_rows, say
 from strongroom.cluster.protocol.api import access as api
@@ -18,8 +18,7 @@ def add_verbs(verbs: Verbs) -> None:
         "can get its value. For admins, auditors and those who control the secret.",
     )
     access.add_argument("name", metavar="NAME", help="the secret's name")
-    add_connection(access)
-    access.set_defaults(run=_show)
+    set_api_handler(access, _show)
 
 
 def _show(args: Namespace) -> None:

@@ -14,8 +14,8 @@ from typing import Final
 
 from strongroom.cluster.cli.arguments import (
     Verbs,
-    add_connection,
     count,
+    set_api_handler,
 )
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import (
@@ -61,8 +61,7 @@ def add_verbs(verbs: Verbs) -> None:
     )
     verb.add_switch("-t", "--timestamps", help="show each line's time, by the node's clock")
     verb.add_repeatable("--node", metavar="NAME", help="only lines from this node; repeatable")
-    add_connection(verb)
-    verb.set_defaults(run=_logs)
+    set_api_handler(verb, _logs)
 
 
 def _tail(text: str) -> int:

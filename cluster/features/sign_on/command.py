@@ -8,10 +8,9 @@ from typing import Final
 from strongroom.cluster.cli.arguments import (
     Parser,
     Verbs,
-    add_connection,
-    add_connection_or_admin_socket,
     count,
     duration,
+    set_api_handler,
 )
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import credential_text, read_value
@@ -124,24 +123,21 @@ def add_commands(parser: Parser) -> None:
         help="the port of the redirect URI, if the provider requires a fixed one (default: any)",
     )
     directory.add_directory_flags(connected)
-    add_connection(connected)
-    connected.set_defaults(run=partial(_set, connected))
+    set_api_handler(connected, partial(_set, connected))
 
     directory.add_test(verbs)
 
     show = verbs.add_parser(
         "show", help="show the identity provider and the command for logging in"
     )
-    add_connection_or_admin_socket(show)
-    show.set_defaults(run=_show)
+    set_api_handler(show, _show, admin_socket=True)
 
     rm = verbs.add_parser(
         "rm",
         help="remove the identity provider; current logins stay valid until their certificates "
         "expire",
     )
-    add_connection_or_admin_socket(rm)
-    rm.set_defaults(run=_remove)
+    set_api_handler(rm, _remove, admin_socket=True)
 
 
 def _set(parser: Parser, args: Namespace) -> int:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.arguments import (
     Verbs,
-    add_connection_or_admin_socket,
+    set_api_handler,
 )
 from strongroom.cluster.cli.bulk import for_each
 from strongroom.cluster.cli.operator import add_context_name
@@ -36,8 +36,7 @@ def add_verbs(verbs: Verbs) -> None:
         help="hand the operator over to the person with this subject, which a refused login prints",
     )
     admit.add_argument("names", metavar="NAME", nargs="+", help="one or more operator names")
-    add_connection_or_admin_socket(admit)
-    admit.set_defaults(run=_admit)
+    set_api_handler(admit, _admit, admin_socket=True)
 
     login = verbs.add_parser(
         "login",

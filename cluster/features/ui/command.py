@@ -6,7 +6,7 @@ from argparse import ArgumentTypeError, Namespace
 from collections.abc import Mapping
 from typing import Final
 
-from strongroom.cluster.cli.arguments import Parser, add_connection, count
+from strongroom.cluster.cli.arguments import Parser, count, set_api_handler
 from strongroom.cluster.client.output import print_json, say, warn
 from strongroom.cluster.protocol.errors import InvalidRequest
 
@@ -41,8 +41,7 @@ def add_commands(parser: Parser) -> None:
     parser.add_switch(
         "--picture", help="start with the live picture of the cluster, for example on a projector"
     )
-    add_connection(parser)
-    parser.set_defaults(run=_serve)
+    set_api_handler(parser, _serve)
 
 
 def _port(text: str) -> int:

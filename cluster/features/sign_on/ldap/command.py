@@ -3,7 +3,7 @@
 from argparse import Namespace
 from typing import TYPE_CHECKING, Final
 
-from strongroom.cluster.cli.arguments import Parser, Verbs, add_connection, count
+from strongroom.cluster.cli.arguments import Parser, Verbs, count, set_api_handler
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import read_password
 from strongroom.cluster.client.output import ExitCode, print_object, say
@@ -70,8 +70,7 @@ def add_test(verbs: Verbs) -> None:
         "refused.",
     )
     test.add_argument("user", metavar="NAME", help="the name that the person logs in with")
-    add_connection(test)
-    test.set_defaults(run=_test)
+    set_api_handler(test, _test)
 
 
 def set_directory(args: Namespace, authorities: str) -> SignOnSettings:
