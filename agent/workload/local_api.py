@@ -45,26 +45,20 @@ class ServiceDescription:
     """Each as `KEY=VALUE`."""
 
 
+@dataclass(eq=False, repr=False)
 class LocalApi:
     """Answers from the files that are mounted on this node now."""
 
-    def __init__(
-        self,
-        config: AgentConfig,
-        table: MountTable,
-        may_serve: MayServe,
-        has_policy: Callable[[str], bool] = lambda _name: False,
-    ) -> None:
-        """`has_policy`: whether a service has a signing policy that its mount may not show yet."""
-        self._has_policy = has_policy
-        self._config = config
-        self._table = table
-        self._may_serve = may_serve
+    config: AgentConfig
+    table: MountTable
+    may_serve: MayServe
+    has_policy: Callable[[str], bool] = lambda _name: False
+    """Whether a service has a signing policy that its mount may not show yet."""
 
     def explain_refusal(self, service: str) -> str:
         """Return why a service gets nothing here, or "". `service`: its id."""
-        found = self._table.get_mounted(service)
-        if found is None or (found.signing is None and not self._has_policy(found.name)):
+        found = self.table.get_mounted(service)
+        if found is None or (found.signing is None and not self.has_policy(found.name)):
             return ""
         return (
             f"service {found.name} has a signing policy, so only containers of signed images get"
@@ -76,7 +70,7 @@ class LocalApi:
         return [
             {"name": file.name, "target": file.target, "version": file.version}
             for file in self._mounted_files(service)
-            if self._may_serve(file)
+            if self.may_serve(file)
         ]
 
     def get(self, service: str, name: str) -> SecretBytes:
@@ -86,7 +80,7 @@ class LocalApi:
         the secret exists. `service`: its id.
         """
         try:
-            return self._table.read(service, self.find(service, name))
+            return self.table.read(service, self.find(service, name))
         except OSError:
             raise Unavailable(_UNREADABLE) from None
 
@@ -94,17 +88,17 @@ class LocalApi:
         """Return the file whose value `get` returns. Raises PermissionDenied as `get` does."""
         files = self._mounted_files(service)
         for file in files:
-            if file.target == name and self._may_serve(file):
+            if file.target == name and self.may_serve(file):
                 return file
         for file in sorted((file for file in files if file.name == name), key=lambda f: f.config):
-            if self._may_serve(file):
+            if self.may_serve(file):
                 return file
         raise PermissionDenied
 
     def written_at(self, service: str, file: FileSpec) -> datetime:
         """Return when a file was written on this node. Raises Unavailable."""
         try:
-            modified_s = self._table.mount_of(service).modified_s(file.target)
+            modified_s = self.table.mount_of(service).modified_s(file.target)
         except OSError:
             raise Unavailable(_UNREADABLE) from None
         return datetime.fromtimestamp(modified_s, UTC)
@@ -114,22 +108,22 @@ class LocalApi:
 
         Raises PermissionDenied under a signing policy.
         """
-        for service_id, found in self._table.mounted.items():
+        for service_id, found in self.table.mounted.items():
             if found.name == name:
                 self._require_no_policy(service_id)
                 return ServiceDescription(
                     service=name,
                     uid=found.uid,
                     gid=found.gid,
-                    mount_path=str(self._table.path_of(service_id)),
+                    mount_path=str(self.table.path_of(service_id)),
                     workload_socket=workload_socket,
                     mounted=True,
-                    hidden=(str(self._config.data_dir), str(self._config.mount_root)),
+                    hidden=(str(self.config.data_dir), str(self.config.mount_root)),
                     logs=found.logs,
                     service_id=service_id,
-                    complete=self._table.mount_of(service_id).is_complete
-                    and all(map(self._may_serve, found.files)),
-                    unisolated=self._config.unisolated,
+                    complete=self.table.mount_of(service_id).is_complete
+                    and all(map(self.may_serve, found.files)),
+                    unisolated=self.config.unisolated,
                     labels=found.labels,
                 )
         return None
@@ -140,7 +134,7 @@ class LocalApi:
 
     def _mounted_files(self, service: str) -> Sequence[FileSpec]:
         self._require_no_policy(service)
-        found = self._table.get_mounted(service)
+        found = self.table.get_mounted(service)
         return () if found is None else found.files
 
 

@@ -167,16 +167,14 @@ class _Snapshot:
                 yield key, row.sealed
 
 
+@dataclass(eq=False, repr=False)
 class Backups:
     """Creates backups for operators, and for this manager's schedule."""
 
-    def __init__(
-        self, requests: Requests, seal_key: SealKey, entropy: Entropy, exports: ExportCopies
-    ) -> None:
-        self._requests = requests
-        self._seal_key = seal_key
-        self._entropy = entropy
-        self._exports = exports
+    requests: Requests
+    seal_key: SealKey
+    entropy: Entropy
+    exports: ExportCopies
 
     async def create(
         self,
@@ -190,42 +188,42 @@ class Backups:
         own entry. Raises PermissionDenied, IntegrityError, Conflict if the store cannot continue
         `base`, and the store's errors.
         """
-        self._requests.check(principal, action, _STORE)
+        self.requests.check(principal, action, _STORE)
         if base is not None:
-            await self._requests.store.catch_up(base.revision)
+            await self.requests.store.catch_up(base.revision)
             self._check_base(base)
-        await self._exports.catch_up()
-        now = self._requests.clock.now()
+        await self.exports.catch_up()
+        now = self.requests.clock.now()
         entry = authorize(principal, action, _STORE, now)
         is_confirmed = True
         try:
-            await self._requests.store.commit(Write((), (entry,)))
+            await self.requests.store.commit(Write((), (entry,)))
         except Unavailable as error:
             require_local_caller(principal, error)
             is_confirmed = False
             # That queue is committed as soon as the store accepts writes again.
-            self._requests.refusals.note(msgspec.structs.replace(entry, detail="without a quorum"))
+            self.requests.refusals.note(msgspec.structs.replace(entry, detail="without a quorum"))
             log.warning("backup.without_quorum", caller=principal.name, code=error.code)
         return await self._start(now.timestamp(), base, is_confirmed=is_confirmed)
 
     async def create_from_copy(self) -> AsyncGenerator[bytes, None]:
         """Return a backup of a store that is a temporary copy of this manager's data."""
         log.warning("backup.without_quorum", caller=LOCAL_ROOT.name)
-        return await self._start(self._requests.clock.now_s(), None, is_confirmed=False)
+        return await self._start(self.requests.clock.now_s(), None, is_confirmed=False)
 
     async def record_stored(self, principal: Principal, body: StoredBackup) -> BackupsDue:
         """Record that the caller has stored a backup with this digest of keys.
 
         Returns the types of keys for which a backup is still due. Raises PermissionDenied.
         """
-        entry = self._requests.check(principal, Action.BACKUP_CREATE, _STORE)
-        store = self._requests.store
+        entry = self.requests.check(principal, Action.BACKUP_CREATE, _STORE)
+        store = self.requests.store
         stored = msgspec.structs.replace(entry, detail="stored")
         await due.record_backup(store, body.keys, (stored,))
         return {"changed": due.list_changed_keys(store)}
 
     def _check_base(self, base: Base) -> None:
-        if base.revision.incarnation != self._requests.store.incarnation:
+        if base.revision.incarnation != self.requests.store.incarnation:
             raise Conflict(
                 "the store began a new incarnation after that backup, by a restore, a recovery "
                 "or a migration, or it is of another cluster; create a full backup"
@@ -238,7 +236,7 @@ class Backups:
 
     def _has_former_root_key(self, revision: int) -> bool:
         """Return whether a backup of this revision may have another root key than a new one."""
-        cluster = self._requests.store.cluster
+        cluster = self.requests.store.cluster
         rotation = cluster.root_rotation
         resealing = rotation is not None and rotation.step is RootKeyStep.RESEAL
         return resealing or revision < cluster.root_key_since
@@ -247,7 +245,7 @@ class Backups:
         self, at: float, base: Base | None, *, is_confirmed: bool
     ) -> AsyncGenerator[bytes, None]:
         """Take the state, and with it the keys that open it; return the file's parts."""
-        store = self._requests.store
+        store = self.requests.store
         if base is not None:
             # Again, with no wait before the snapshot: the root key may have been replaced since.
             self._check_base(base)
@@ -276,10 +274,10 @@ class Backups:
                 export_bytes=sum(export.size for export in exports),
             )
         )
-        unlock_keys = [half_of(key) for key in cluster.unlock_keys] or self._seal_key
-        slots = seal_root_key(root_key, unlock_keys, snapshot.recovery_keys(), head, self._entropy)
-        writer = BackupWriter(snapshot.keyring, self._entropy)
-        wrapped = snapshot.keyring.wrap(root_key, self._entropy)
+        unlock_keys = [half_of(key) for key in cluster.unlock_keys] or self.seal_key
+        slots = seal_root_key(root_key, unlock_keys, snapshot.recovery_keys(), head, self.entropy)
+        writer = BackupWriter(snapshot.keyring, self.entropy)
+        wrapped = snapshot.keyring.wrap(root_key, self.entropy)
         beginning = writer.head(head, slots, wrapped, WHOLE if base is None else INCREMENT)
         rest = self._encode(writer, snapshot, base, exports, is_confirmed=is_confirmed)
         return _join_parts(beginning, rest)
@@ -296,8 +294,8 @@ class Backups:
             if base is not None and snapshot.trimmed_in <= base.revision.number:
                 return [], 0
             after = 0
-        is_complete = self._exports.complete_through >= snapshot.trimmed
-        found = await asyncio.to_thread(list_exports, self._exports.directory)
+        is_complete = self.exports.complete_through >= snapshot.trimmed
+        found = await asyncio.to_thread(list_exports, self.exports.directory)
         exports = [export for export in found if after < export.number <= snapshot.trimmed]
         return exports, snapshot.trimmed if is_complete else find_first_gap(exports, after) - 1
 
@@ -311,13 +309,13 @@ class Backups:
         is_confirmed: bool,
     ) -> AsyncGenerator[bytes, None]:
         """Yield the parts after the file's beginning."""
-        store = self._requests.store
+        store = self.requests.store
         since = 0 if base is None else base.revision.number
         if base is not None:
             listed = snapshot.listed()
             while some := tuple(islice(listed, LISTED_AT_ONCE)):
                 yield writer.listed(some)
-        for key, sealed in snapshot.entries(self._entropy, since):
+        for key, sealed in snapshot.entries(self.entropy, since):
             yield writer.record(key, sealed)
         links = links_in_commit_order(
             store.engine,
@@ -334,7 +332,7 @@ class Backups:
             await store.barrier()
         if checkpoint_of(store) != snapshot.checkpoint:
             raise Unavailable("the audit was trimmed while it was read; create the backup again")
-        async for piece in stream_pieces(self._exports.directory, exports):
+        async for piece in stream_pieces(self.exports.directory, exports):
             yield writer.export(piece)
         yield writer.end()
 

@@ -5,6 +5,7 @@ its service is refused, and so is one that an unsigned container names under a s
 Mount and the start of held containers both use `find_refusal`.
 """
 
+from dataclasses import dataclass
 from typing import Final
 
 from strongroom.agent.features.volume_plugin.deliveries import Deliveries
@@ -16,21 +17,19 @@ CONNECT_WAIT_S: Final = 2.0
 """How long a Mount waits for an agent that is opening a session."""
 
 
+@dataclass(eq=False, repr=False)
 class Admission:
     """The conditions for mounting this agent's volumes."""
 
-    def __init__(
-        self, volumes: Volumes, deliveries: Deliveries, engine: Engine | None, gate: ImageGate
-    ) -> None:
-        self._gate = gate
-        self._volumes = volumes
-        self._deliveries = deliveries
-        self._engine = engine
+    volumes: Volumes
+    deliveries: Deliveries
+    engine: Engine | None
+    gate: ImageGate
 
     async def find_refusal(self, volume: Volume) -> str:
         """Return why no container may start with a volume now, with the next step; or ""."""
         has_files = not self._explain_undelivered(volume)
-        if has_files and (refusal := await self._gate.find_refusal(volume)):
+        if has_files and (refusal := await self.gate.find_refusal(volume)):
             return refusal
         missing = self.explain_missing(volume)
         if missing and not self._allows_empty(volume):
@@ -41,14 +40,14 @@ class Admission:
         """Return why a volume lacks files of its service, with the next step; "" if it has all."""
         if reason := self._explain_undelivered(volume):
             return reason
-        if not self._volumes.lacks_copies(volume.name):
+        if not self.volumes.lacks_copies(volume.name):
             return ""
-        fault = self._volumes.faults.get(volume.name) or "they are not copied yet"
+        fault = self.volumes.faults.get(volume.name) or "they are not copied yet"
         return f"it lacks files of service {volume.service}: {fault}; see the agent's log"
 
     def awaits_files(self, volume: Volume) -> bool:
         """Return whether a Mount should wait: for files, not for the check of its images."""
-        if self._gate.is_restricted(volume.name):
+        if self.gate.is_restricted(volume.name):
             return bool(self._explain_undelivered(volume))
         return bool(self.explain_missing(volume))
 
@@ -59,14 +58,14 @@ class Admission:
         unlocks a manager in a container. So by default a Mount does not wait for an absent manager
         if the agent can start the container later.
         """
-        starts_later = self._engine is not None and not self._allows_empty(volume)
-        if self._deliveries.is_in_session or volume.has_own_wait or not starts_later:
+        starts_later = self.engine is not None and not self._allows_empty(volume)
+        if self.deliveries.is_in_session or volume.has_own_wait or not starts_later:
             return volume.wait_s
-        return CONNECT_WAIT_S if self._deliveries.is_connecting else 0.0
+        return CONNECT_WAIT_S if self.deliveries.is_connecting else 0.0
 
     def describe_refusal(self, volume: Volume, reason: str) -> str:
         """Return the message for the engine, which retains it as the container's error."""
-        if self._engine is None:
+        if self.engine is None:
             then = (
                 "afterwards run `docker compose up -d`, since the agent has no --engine-socket to"
                 " start the container"
@@ -79,8 +78,8 @@ class Admission:
         return f"volume {volume.name} is held: {reason}; {then}"
 
     def _explain_undelivered(self, volume: Volume) -> str:
-        foreign = self._volumes.explain_foreign(volume)
-        return foreign or self._deliveries.explain_missing(volume.service)
+        foreign = self.volumes.explain_foreign(volume)
+        return foreign or self.deliveries.explain_missing(volume.service)
 
     def _allows_empty(self, volume: Volume) -> bool:
-        return volume.allow_empty and not self._gate.may_have_policy(volume)
+        return volume.allow_empty and not self.gate.may_have_policy(volume)

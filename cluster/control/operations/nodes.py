@@ -16,6 +16,7 @@ node reported after a restore (`rules.lost_exposure`).
 import hashlib
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -234,21 +235,15 @@ def node_response(view: View, node: NodeRecord) -> api.Node:
     return response
 
 
+@dataclass(eq=False, repr=False)
 class Evictions:
     """Evicts nodes together with what they held."""
 
-    def __init__(
-        self,
-        requests: Requests,
-        nodes: Nodes,
-        scheduled: Scheduled | None = None,
-        reported: ListReported = lambda _node_id: (),
-    ) -> None:
-        """`scheduled`: None: no rotation is started."""
-        self._requests = requests
-        self._nodes = nodes
-        self._scheduled = scheduled
-        self._reported = reported
+    requests: Requests
+    nodes: Nodes
+    scheduled: Scheduled | None = None
+    """None: no rotation is started."""
+    reported: ListReported = lambda _node_id: ()
 
     async def evict(
         self, context: RequestContext, name: str, body: Eviction
@@ -260,7 +255,7 @@ class Evictions:
         """
         node_id = await self._evicted(context, name)
         try:
-            while unstored_receipts(self._requests.store.view, node_id, self._reported):
+            while unstored_receipts(self.requests.store.view, node_id, self.reported):
                 await self._store_reported(node_id)
             report = await self._rotate_held(context, node_id) if body.rotate else []
             response = self._body(node_id, report)
@@ -268,16 +263,16 @@ class Evictions:
             raise IntegrityError(
                 f"node {name[:64]} is evicted, but its secrets are not known: {error.message}"
             ) from error
-        damaged = damaged_kinds(self._requests.store.view) if body.rotate else []
+        damaged = damaged_kinds(self.requests.store.view) if body.rotate else []
         return Result(200, {**response, "damaged": damaged} if damaged else response)
 
     async def _rotate_held(self, context: RequestContext, node_id: NodeId) -> list[SecretOutcome]:
         """Mark and rotate what an evicted node held; return each secret's outcome."""
         # After the barrier the view has every receipt that other managers committed.
-        await self._requests.store.barrier()
+        await self.requests.store.barrier()
         held = await self._mark_values(context.principal, node_id)
         failed = await self._start(context, held)
-        view, now_s = self._requests.store.view, self._requests.clock.now_s()
+        view, now_s = self.requests.store.view, self.requests.clock.now_s()
         outcomes = eviction_outcomes(view, held, now_s, failed)
         outcomes += absent_outcomes(view, (one.record for one in view.receipts_of_node(node_id)))
         return with_damaged_secrets(view, node_id, outcomes)
@@ -286,16 +281,16 @@ class Evictions:
         """Store as many receipts for the node's lost versions as fit into one transaction."""
 
         def decide(view: View) -> Write | None:
-            receipts = unstored_receipts(view, node_id, self._reported)[:RECEIPTS_PER_WRITE]
+            receipts = unstored_receipts(view, node_id, self.reported)[:RECEIPTS_PER_WRITE]
             return Write(tuple(map(Create, receipts))) if receipts else None
 
-        await self._requests.store.update(decide)
+        await self.requests.store.update(decide)
 
     async def _evicted(self, context: RequestContext, name: str) -> NodeId:
         """Evict the node unless it is evicted already, and return its id."""
-        view = self._requests.store.view
+        view = self.requests.store.view
         resource = Resource(Kind.NODE.value, name[:64])
-        self._requests.check(context.principal, Action.NODE_REMOVE, resource)
+        self.requests.check(context.principal, Action.NODE_REMOVE, resource)
         node_id = find_node(view, name)
         stored = view.nodes.get(node_id)
         if stored is None or stored.record.revoked_at is not None:
@@ -305,7 +300,7 @@ class Evictions:
         with suppress(ClusterError):
             await self._store_reported(node_id)
         try:
-            await self._nodes.remove(context, node_id)
+            await self.nodes.remove(context, node_id)
         except NodeNotFound:
             # Another request evicted it in the meantime.
             log.info("node.evicted_meanwhile", node_id=node_id)
@@ -315,7 +310,7 @@ class Evictions:
         self, principal: Principal, node_id: NodeId
     ) -> dict[SecretId, frozenset[VersionNumber]]:
         """Mark and return the versions that the node held, and those with the same values."""
-        view, exposed = self._requests.store.view, ExposedValues(self._requests.store)
+        view, exposed = self.requests.store.view, ExposedValues(self.requests.store)
         issued = intact_held_versions(view, (one.record for one in view.receipts_of_node(node_id)))
         held: dict[SecretId, frozenset[VersionNumber]] = {}
         # The second round finds a value that was stored again while the first one marked it.
@@ -323,7 +318,7 @@ class Evictions:
             found = exposed.with_equal_values(issued)
             if found != held:
                 held = found
-                await exposed.record(held, _name_of(view, node_id), self._requests.clock.now_s())
+                await exposed.record(held, _name_of(view, node_id), self.requests.clock.now_s())
                 await self._mark(principal, node_id, held)
         return held
 
@@ -334,15 +329,15 @@ class Evictions:
         held: dict[SecretId, frozenset[VersionNumber]],
     ) -> None:
         """Mark every version that the node held and that has a value, and end its overlap."""
-        store = self._requests.store
-        now_s = self._requests.clock.now_s()
+        store = self.requests.store
+        now_s = self.requests.clock.now_s()
         name = _name_of(store.view, node_id)
 
         def decide(view: View) -> Write | None:
             unmarked = list(_unmarked(view, held, name, now_s))[:SECRETS_PER_WRITE]
             if not unmarked:
                 return None
-            now = self._requests.clock.now()
+            now = self.requests.clock.now()
             resource = Resource(Kind.NODE.value, name)
             names = " ".join(stored.record.name for stored, _ in unmarked)
             detail = f"operation {operation_id(node_id)}: {names}"
@@ -363,21 +358,21 @@ class Evictions:
         has yet is joined, so a repeated call starts nothing twice.
         """
         failed: dict[SecretId, str] = {}
-        if self._scheduled is None:
+        if self.scheduled is None:
             return failed
-        view = self._requests.store.view
+        view = self.requests.store.view
         for secret_id in sorted(held):
             secret = scheduled_primary(view, secret_id, held[secret_id])
             if secret is None:
                 continue
             try:
-                await self._scheduled.start(rotation_context(context, secret), secret.name)
+                await self.scheduled.start(rotation_context(context, secret), secret.name)
             except ClusterError as error:
                 failed[secret_id] = error.message
         return failed
 
     def _body(self, node_id: NodeId, report: list[SecretOutcome]) -> EvictionReport:
-        view = self._requests.store.view
+        view = self.requests.store.view
         stored = view.nodes.get(node_id)
         receipts = view.receipts_of_node(node_id)
         return {

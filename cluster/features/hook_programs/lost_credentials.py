@@ -8,6 +8,7 @@ drill. So a role is revoked only if an operator names it, and after its replacem
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -37,23 +38,21 @@ TIMEOUT_S: Final = 5.0
 """For one connection to a server; an operator waits for the response."""
 
 
+@dataclass(eq=False, repr=False)
 class LostCredentials:
     """Operators' operations on the credentials of lost versions."""
 
-    def __init__(
-        self, requests: Requests, hooks: HookDirectory, reports: LostReports, lost: LostVersions
-    ) -> None:
-        self._requests = requests
-        self._hooks = hooks
-        self._reports = reports
-        self._lost = lost
+    requests: Requests
+    hooks: HookDirectory
+    reports: LostReports
+    lost: LostVersions
 
     async def list(self, principal: Principal) -> api.LostCredentialList:
         """Return the roles of lost versions, each with what its revocation waits for."""
-        self._requests.check(principal, Action.HOOK_USE, Resource("hook"))
-        if not is_copy(self._requests.store.view):
+        self.requests.check(principal, Action.HOOK_USE, Resource("hook"))
+        if not is_copy(self.requests.store.view):
             return {"credentials": []}
-        servers = self._hooks.find_role_servers()
+        servers = self.hooks.find_role_servers()
         found = await asyncio.gather(*(self._inspect(*one) for one in servers.items()))
         return {"credentials": [*(row for rows in found for row in rows), *self._find_unusable()]}
 
@@ -71,8 +70,8 @@ class LostCredentials:
             return Decision([], row, detail=f"told to revoke role {role} of a lost version")
 
         hook = Resource("hook", row["hook"])
-        await self._requests.run_once(context, Action.HOOK_USE, hook, decide)
-        server = self._hooks.find_role_servers()[row["hook"]]
+        await self.requests.run_once(context, Action.HOOK_USE, hook, decide)
+        server = self.hooks.find_role_servers()[row["hook"]]
         sessions = await server.revoke_role(role, TIMEOUT_S)
         await self._record_revocation(context.principal, row)
         if all(one is row or one["secret"] != row["secret"] for one in rows):
@@ -81,11 +80,11 @@ class LostCredentials:
 
     def _find_unusable(self) -> Iterator[api.LostCredential]:
         """Yield a row for each hook that a secret has and this manager cannot call."""
-        secrets = (stored.record for stored in self._requests.store.view.secrets.intact())
+        secrets = (stored.record for stored in self.requests.store.view.secrets.intact())
         users = {hook_of(secret): secret.name for secret in secrets if hook_of(secret)}
         for hook, secret in sorted(users.items()):
             try:
-                self._hooks.check(hook)
+                self.hooks.check(hook)
             except HookFailed as error:
                 detail = f"not checked: {error.message}"
                 yield {"secret": secret, "hook": hook, "credential": "", "detail": detail}
@@ -99,9 +98,9 @@ class LostCredentials:
         except HookFailed as error:
             return (row("", f"not checked: {error.message}"),)
         # After the server's list, and up to date: a rotation stores its value before its role.
-        await self._requests.store.barrier()
+        await self.requests.store.barrier()
         stored = set(self._find_stored_roles(server))
-        obstacle = self._find_obstacle(self._requests.store.view, server.secret)
+        obstacle = self._find_obstacle(self.requests.store.view, server.secret)
         return tuple(
             row(role, obstacle or f"run `strongroom backup lost --revoke {role}`")
             for role in roles
@@ -110,8 +109,8 @@ class LostCredentials:
 
     def _find_stored_roles(self, server: RoleServer) -> Iterator[str]:
         """Yield the roles of all stored values, also of other secrets for the same account."""
-        store = self._requests.store
-        for other in self._hooks.find_role_servers().values():
+        store = self.requests.store
+        for other in self.hooks.find_role_servers().values():
             stored = store.view.secret_by_name(other.secret)
             if stored is None or other.account != server.account:
                 continue
@@ -135,7 +134,7 @@ class LostCredentials:
         stored = view.secret_by_name(name)
         if stored is None or not is_new_version(view, stored.record.primary):
             return f"secret {name} has no new version yet; rotate it"
-        for report in self._reports.collect():
+        for report in self.reports.collect():
             is_same = report.lost.secret_id == stored.record.id or report.lost.name == name
             if is_same and not report.lost.is_dropped:
                 return f"node {report.node.name} retains version {report.lost.version}"
@@ -156,18 +155,18 @@ class LostCredentials:
                 return None
             others = tuple(one for one in stored.record.other_passwords if one != note)
             after = msgspec.structs.replace(stored.record, other_passwords=others)
-            now = self._requests.clock.now()
+            now = self.requests.clock.now()
             entry = authorize(principal, Action.HOOK_USE, hook, now, f"revoked role {role}")
             return Write((Replace(stored, after),), (entry,))
 
-        await self._requests.store.update(decide)
+        await self.requests.store.update(decide)
 
     async def _settle(self, principal: Principal, name: str) -> None:
         """End the listing of a secret's lost versions, after its last role was revoked."""
-        stored = self._requests.store.view.secret_by_name(name)
+        stored = self.requests.store.view.secret_by_name(name)
         secret_id = stored.record.id if stored is not None else ""
-        reports = [one for one in self._reports.collect() if one.lost.secret_id == secret_id]
-        await self._lost.record_discards(principal, reports)
+        reports = [one for one in self.reports.collect() if one.lost.secret_id == secret_id]
+        await self.lost.record_discards(principal, reports)
 
 
 def _tasks(view: View, secret: SecretRecord) -> Iterator[TaskRecord]:

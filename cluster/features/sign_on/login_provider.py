@@ -6,6 +6,7 @@ manager. If the cluster has a client secret, this machine sends the code instead
 
 import webbrowser
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from threading import Thread
 from typing import Final, TypeVar
 from urllib.parse import urlsplit
@@ -54,46 +55,44 @@ def sign_on_at_provider(
     return reply
 
 
+@dataclass(eq=False, repr=False)
 class _Exchange:
     """Turns the provider's codes into a certificate."""
 
-    def __init__(
-        self, cluster: ProvenCluster, offer: api.LoginOffer, client: Client, csr: bytes
-    ) -> None:
-        self._cluster = cluster
-        self._offer = offer
-        self._client = client
-        self._csr = csr
+    cluster: ProvenCluster
+    offer: api.LoginOffer
+    client: Client
+    csr: bytes
 
     def start_device(self, code_challenge: str) -> api.DeviceCode:
-        if not self._offer.get("has_client_secret"):
-            return self._client.start_device(code_challenge)
-        body = api.DeviceLogin(csr=self._csr, code_challenge=code_challenge)
+        if not self.offer.get("has_client_secret"):
+            return self.client.start_device(code_challenge)
+        body = api.DeviceLogin(csr=self.csr, code_challenge=code_challenge)
         return self._send(api.start_device_login(body=body))
 
     def redeem(self, grant: Mapping[str, str]) -> api.LoginEnrolment | str:
         """Return the manager's reply, or the provider's word for why there is none yet."""
-        if self._offer.get("has_client_secret"):
+        if self.offer.get("has_client_secret"):
             body = api.CodeLogin(
-                csr=self._csr,
+                csr=self.csr,
                 code=grant.get("code") or grant["device_code"],
                 code_verifier=grant["code_verifier"],
                 port=urlsplit(grant.get("redirect_uri", "")).port,
             )
             progress = self._send(api.redeem_login_code(body=body))
             return progress["enrolment"] or progress["state"]
-        tokens = self._client.ask(grant)
+        tokens = self.client.ask(grant)
         if tokens.is_unfinished:
             return tokens.error
         check_tokens(tokens)
-        access_token = tokens.access_token if self._offer.get("reads_userinfo") else ""
-        login = api.Login(id_token=tokens.id_token, csr=self._csr, access_token=access_token)
+        access_token = tokens.access_token if self.offer.get("reads_userinfo") else ""
+        login = api.Login(id_token=tokens.id_token, csr=self.csr, access_token=access_token)
         return self._send(api.log_in(body=login.without_defaults()))
 
     def _send(self, request: ApiRequest[R]) -> R:
         for _ in range(TRIES):
             try:
-                return self._cluster.send(request)
+                return self.cluster.send(request)
             except OutcomeUnknown:
                 continue
             except PayloadTooLarge:
