@@ -23,7 +23,10 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+from cryptography.hazmat.primitives.asymmetric.types import (
+    CertificatePublicKeyTypes,
+    PrivateKeyTypes,
+)
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from strongroom.cluster.protocol.errors import (
@@ -64,13 +67,9 @@ def new_key() -> ec.EllipticCurvePrivateKey:
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def key_to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+def key_to_pem(key: PrivateKeyTypes) -> bytes:
     """Return the key as unencrypted PKCS #8 PEM; the caller must protect it."""
-    return key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption(),
-    )
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
 def key_from_pem(pem: bytes) -> ec.EllipticCurvePrivateKey:
@@ -246,13 +245,11 @@ def _identity(leaf: x509.Certificate) -> SpiffeId:
 
 def rsa_key(bits: int) -> SecretBytes:
     """Return a new RSA private key as PKCS#8 PEM. Takes up to several seconds."""
-    return _pem(rsa.generate_private_key(public_exponent=_EXPONENT, key_size=bits))
+    return SecretBytes(
+        key_to_pem(rsa.generate_private_key(public_exponent=_EXPONENT, key_size=bits))
+    )
 
 
 def ed25519_key() -> SecretBytes:
     """Return a new Ed25519 private key as PKCS#8 PEM."""
-    return _pem(ed25519.Ed25519PrivateKey.generate())
-
-
-def _pem(key: rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey) -> SecretBytes:
-    return SecretBytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    return SecretBytes(key_to_pem(ed25519.Ed25519PrivateKey.generate()))
