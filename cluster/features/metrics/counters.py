@@ -7,6 +7,7 @@ Reference: docs/reference/metrics.md.
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessCollector
@@ -43,58 +44,51 @@ class Metrics(RequestCounters):
     def __init__(self) -> None:
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
-        self._requests = Counter(
+        counter = partial(Counter, registry=self._registry)
+        histogram = partial(Histogram, registry=self._registry)
+        self._requests = counter(
             "strongroom_requests",
             "HTTP requests answered, by the route's template.",
             ("listener", "method", "route", "status"),
-            registry=self._registry,
         )
-        self._request_s = Histogram(
+        self._request_s = histogram(
             "strongroom_request_seconds",
             "Time to answer a request.",
             ("listener", "method", "route"),
             buckets=_REQUEST_S,
-            registry=self._registry,
         )
         # Cached because the lookup by labels costs more than the counting. The cache stays small:
         # there are few templates and statuses.
         self._answered: dict[tuple[str, str, str, int], tuple[Counter, Histogram]] = {}
-        self._refused = Counter(
+        self._refused = counter(
             "strongroom_refused",
             "Connections and requests refused before any work, by reason.",
             ("listener", "reason"),
-            registry=self._registry,
         )
-        self._transaction_s = Histogram(
+        self._transaction_s = histogram(
             "strongroom_engine_transaction_seconds",
             "Time of an engine transaction; refused: a compare failed.",
             ("outcome",),
             buckets=_ENGINE_S,
-            registry=self._registry,
         )
-        self._operations = Histogram(
+        self._operations = histogram(
             "strongroom_engine_transaction_operations",
             "Operations in one transaction.",
             buckets=_OPERATIONS,
-            registry=self._registry,
         )
-        self._barrier_s = Histogram(
+        self._barrier_s = histogram(
             "strongroom_engine_barrier_seconds",
             "Time of a barrier (a read by quorum); outcome: done, failed.",
             ("outcome",),
             buckets=_ENGINE_S,
-            registry=self._registry,
         )
-        self._deliveries = Counter(
-            "strongroom_deliveries",
-            "Versions that this manager issued to a node for a service.",
-            registry=self._registry,
+        self._deliveries = counter(
+            "strongroom_deliveries", "Versions that this manager issued to a node for a service."
         )
-        self._delivery_s = Histogram(
+        self._delivery_s = histogram(
             "strongroom_delivery_seconds",
             "Time from a receipt of this manager to the agent's acknowledgement.",
             buckets=_DELIVERY_S,
-            registry=self._registry,
         )
 
     def request(self, listener: str, method: str, route: str, status: int, took_s: float) -> None:
