@@ -16,6 +16,7 @@ from fastapi import Request
 
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.peer import caller_of
+from strongroom.cluster.api.router import Stream
 from strongroom.cluster.control.callers import principal_of
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.policy import Principal
@@ -25,7 +26,7 @@ from strongroom.cluster.features.docker_api.router import (
     DockerRouter,
 )
 from strongroom.cluster.features.events.operations import EventFilter, Events
-from strongroom.cluster.features.events.routes import HeldStream
+from strongroom.cluster.features.events.routes import stream_end
 from strongroom.cluster.protocol.api import docker as api
 from strongroom.cluster.protocol.api.events import EventLine
 from strongroom.cluster.protocol.errors import (
@@ -44,7 +45,7 @@ def add_events(
     @router.events(api.docker_events)
     async def follow_events(
         request: Request, *, since: str = "", until: str = "", filters: str = ""
-    ) -> HeldStream:
+    ) -> Stream:
         principal = await edge.principal(request)
         caller = caller_of(request.scope)
         wanted = Filters(filters, ("type", "event", "scope", *_OBJECTS))
@@ -64,7 +65,7 @@ def add_events(
         except BaseException:
             release_slot()
             raise
-        return HeldStream(reading.encoded(lines), lines, release_slot, "application/json")
+        return Stream(reading.encoded(lines), "application/json", stream_end(lines, release_slot))
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,14 +3,14 @@
 A stream takes long to send, so a manager sends a limited number at the same time.
 """
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from typing import Final
 
 from fastapi import Request
 
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.peer import caller_of
-from strongroom.cluster.api.router import Lines, Router, Stream
+from strongroom.cluster.api.router import Lines, Router
 from strongroom.cluster.control.callers import principal_of
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.policy import Principal
@@ -25,7 +25,7 @@ RESERVED_STREAMS: Final = 8
 """Of them, reserved for admins."""
 
 
-def _stream_end(
+def stream_end(
     source: AsyncGenerator[object, None], release_slot: Callable[[], None]
 ) -> Callable[[], Awaitable[None]]:
     """Return what a stream calls when it ends: it frees its slot and closes what it reads from."""
@@ -35,20 +35,6 @@ def _stream_end(
         await source.aclose()
 
     return end
-
-
-class HeldStream(Stream):
-    """A streamed response that frees its slot when it ends, even if it never started."""
-
-    def __init__(
-        self,
-        content: AsyncIterator[bytes],
-        source: AsyncGenerator[object, None],
-        release_slot: Callable[[], None],
-        media_type: str,
-    ) -> None:
-        """`source`: what `content` reads from, closed at the end."""
-        super().__init__(content, media_type, _stream_end(source, release_slot))
 
 
 def event_places(_parts: ManagerParts) -> FairSlots:
@@ -83,6 +69,6 @@ def routes(edge: Edge, events: Events, places: FairSlots) -> Router:
         except BaseException:
             release_slot()
             raise
-        return Lines(lines, "events.ended", _stream_end(lines, release_slot))
+        return Lines(lines, "events.ended", stream_end(lines, release_slot))
 
     return router
