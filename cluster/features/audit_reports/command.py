@@ -334,16 +334,13 @@ def _verify(args: Namespace) -> int:
         say(f"checkpoint   {_checkpoint_line(verdict.get('checkpoint'))}")
         if file is not None:
             say(f"compared     {_compared(verdict)}")
-        say(f"verdict      {'whole' if whole else 'NOT WHOLE'}, at revision {_revision(verdict)}")
+        revision = cell(verdict.get("revision"))
+        say(f"verdict      {'whole' if whole else 'NOT WHOLE'}, at revision {revision}")
         for wrong in verdict["wrong"]:
             say(f"wrong        {cell(wrong.get('kind'))}: {cell(wrong.get('what'))}")
     if whole:
         return ExitCode.DONE
     return complain("the store does not match its audit log; see docs/how-to/audit.md#integrity")
-
-
-def _revision(verdict: api.AuditVerdict) -> str:
-    return cell(verdict.get("revision"))
 
 
 def _checkpoint_line(checkpoint: api.AuditCheckpoint | None) -> str:
