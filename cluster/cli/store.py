@@ -14,7 +14,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 _CONSENT: Final = "data may be lost"
 
 
-def recover(args: Namespace) -> int:
+def recover(args: Namespace) -> None:
     """Make the local manager the only one of the cluster, after showing what is lost and asking for
     consent; return the exit code."""
     loss = admin_socket.send(args.admin_socket, api.inspect_lost_quorum())
@@ -44,7 +44,6 @@ def recover(args: Namespace) -> int:
         from strongroom.cluster.cli.restore_report import print_recovery_report
 
         print_recovery_report(review, args.admin_socket)
-    return ExitCode.DONE
 
 
 def _explain(loss: api.LostQuorum) -> None:

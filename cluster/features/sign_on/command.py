@@ -15,7 +15,6 @@ from strongroom.cluster.cli.arguments import (
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import credential_text, read_value
 from strongroom.cluster.client.output import (
-    ExitCode,
     print_object,
     print_result,
     say,
@@ -140,7 +139,7 @@ def add_commands(parser: Parser) -> None:
     set_api_handler(rm, _remove, admin_socket=True)
 
 
-def _set(parser: Parser, args: Namespace) -> int:
+def _set(parser: Parser, args: Namespace) -> None:
     _check_flags(parser, args)
     authorities = "" if args.ca_file is None else _certificates(args)
     response = (directory.set_directory if args.ldap else _set_provider)(args, authorities)
@@ -149,7 +148,6 @@ def _set(parser: Parser, args: Namespace) -> int:
     print_result(args, response, "people sign on with:", name=response.get("issuer"))
     if args.format == "table" and not args.quiet:
         say(_command(response))
-    return ExitCode.DONE
 
 
 def _check_flags(parser: Parser, args: Namespace) -> None:
