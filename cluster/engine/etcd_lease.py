@@ -94,21 +94,17 @@ class EtcdDuty:
     ) -> None:
         self._channel = channel
         self._clock = clock
-        self._guard = guard
+        self.guard = guard
+        """The compare that fails once the duty is lost."""
         self._lease = lease
         self._ttl_s = ttl_s
         self._until_s = sent_s + ttl_s
         self._ended = asyncio.Event()
         self._keeping = asyncio.create_task(self._keep(), name="etcd-duty")
 
-    @property
-    def guard(self) -> Held:
-        """The compare that fails once the duty is lost."""
-        return self._guard
-
     def confirm(self, revision: int) -> None:
         """Record the revision at which the duty's key was written."""
-        self._guard = Held(self._guard.key, revision)
+        self.guard = Held(self.guard.key, revision)
 
     @property
     def is_over(self) -> bool:
@@ -145,7 +141,7 @@ class EtcdDuty:
                 else:
                     pause_s = self._ttl_s / 3
                     self._until_s = sent_s + ttl_s
-            log.warning("engine.duty_lost", name=self._guard.key.decode())
+            log.warning("engine.duty_lost", name=self.guard.key.decode())
         finally:
             self._ended.set()
 

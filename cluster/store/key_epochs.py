@@ -62,16 +62,13 @@ class KeyringCell:
         root_key: SecretBytes | None,
         next_root_key: SecretBytes | None = None,
     ) -> None:
-        self._keyring = keyring
+        self.keyring = keyring
+        """The current keyring."""
         self._root_key = root_key
         self._next_root_key = next_root_key
-        self._mod_revision = 0
+        self.revision = 0
+        """The revision at which the current keyring was stored; 0 if it was not read from there."""
         self._changed = asyncio.Event()
-
-    @property
-    def keyring(self) -> Keyring:
-        """The current keyring."""
-        return self._keyring
 
     @property
     def root_key(self) -> SecretBytes:
@@ -87,19 +84,14 @@ class KeyringCell:
     @property
     def stored(self) -> bool:
         """Whether the current keyring was read from the store."""
-        return self._mod_revision != 0
-
-    @property
-    def revision(self) -> int:
-        """The revision at which the current keyring was stored; 0 if it was not read from there."""
-        return self._mod_revision
+        return self.revision != 0
 
     @property
     def compare(self) -> Compare:
         """The compare that fails once another keyring is stored."""
-        if self._mod_revision == 0:
+        if self.revision == 0:
             return Absent(KEYRING_KEY)
-        return Unchanged(KEYRING_KEY, self._mod_revision)
+        return Unchanged(KEYRING_KEY, self.revision)
 
     def take(self, entry: Entry) -> None:
         """Make a stored keyring the current one.
@@ -107,18 +99,18 @@ class KeyringCell:
         Raises OpenFailed, StoreRolledBack if it is older than the current one, Locked without a
         root key.
         """
-        if entry.mod_revision == self._mod_revision:
+        if entry.mod_revision == self.revision:
             return
         if self._root_key is not None:
             root_key, keyring = unwrap_with_either(self._root_key, self._next_root_key, entry.value)
-            if keyring.current < self._keyring.current:
+            if keyring.current < self.keyring.current:
                 raise StoreRolledBack("the stored keyring is older than the one in use")
             if root_key is self._next_root_key:
                 self._root_key, self._next_root_key = root_key, None
-            self._keyring = keyring
-        elif self._mod_revision != 0:
+            self.keyring = keyring
+        elif self.revision != 0:
             raise Locked("the keyring was replaced; unlock this manager again")
-        self._mod_revision = entry.mod_revision
+        self.revision = entry.mod_revision
         self._changed.set()
         self._changed = asyncio.Event()
 
