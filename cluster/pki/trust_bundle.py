@@ -85,15 +85,9 @@ class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
             raise MalformedMessage("the cluster's root certificate has no trust domain")
         return str(names[0].value)
 
-    def to_dict(self) -> dict[str, object]:
-        """Return the bundle for JSON, certificates in base64."""
-        return {
-            field: msgspec.to_builtins(getattr(self, field)) for field in self.__struct_fields__
-        }
-
     @classmethod
     def from_dict(cls, data: object) -> Self:
-        """Return the bundle from `to_dict`, unverified, or raise MalformedMessage."""
+        """Return the bundle from its JSON form, unverified, or raise MalformedMessage."""
         try:
             bundle = msgspec.convert(data, cls)
         except msgspec.ValidationError:

@@ -98,7 +98,7 @@ def test_agent_sends_its_token_to_no_other_cluster(cluster: RunningCluster, tmp_
 
     async def listen(scope: Scope, receive: Receive, send: Send) -> None:
         seen.append(str(scope["path"]).encode() + (await receive()).get("body", b""))
-        body = json.dumps(impostor.bundle().to_dict()).encode()
+        body = json.dumps(msgspec.to_builtins(impostor.bundle())).encode()
         await send({"type": "http.response.start", "status": 200, "headers": []})
         await send({"type": "http.response.body", "body": body})
 

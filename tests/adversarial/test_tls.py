@@ -10,6 +10,7 @@ import ssl
 from collections.abc import Callable
 from datetime import timedelta
 
+import msgspec
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -327,7 +328,7 @@ def test_impostors_bundle_is_caught_by_the_digest(cluster: ClusterAuthority) -> 
     impostor = ClusterAuthority()
 
     async def give_bundle(scope: Scope, receive: Receive, send: Send) -> None:
-        body = json.dumps(impostor.bundle().to_dict()).encode()
+        body = json.dumps(msgspec.to_builtins(impostor.bundle())).encode()
         await send({"type": "http.response.start", "status": 200, "headers": []})
         await send({"type": "http.response.body", "body": body})
 

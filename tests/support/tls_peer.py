@@ -134,7 +134,7 @@ class TlsPeer(ScriptedPeer):
 
     def _http(self, method: str, path: str, body: bytes) -> bytes:
         if (method, path) == ("GET", "/v1/ca"):
-            return msgspec.json.encode(self.authority.bundle().to_dict())
+            return msgspec.json.encode(msgspec.to_builtins(self.authority.bundle()))
         asked = msgspec.json.decode(body, type=dict[str, str])
         self.joins.append(asked)
         request = b64decode(asked["csr"])
@@ -147,7 +147,7 @@ class TlsPeer(ScriptedPeer):
             "node_id": "node1",
             "trust_domain": self.authority.trust_domain,
             "certificate_chain": [b64encode(der).decode() for der in self.issue(request)],
-            "bundle": self.authority.bundle().to_dict(),
+            "bundle": msgspec.to_builtins(self.authority.bundle()),
             "managers": [self.address],
             "join_addresses": [self.join_address],
         }

@@ -9,6 +9,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -142,7 +143,7 @@ def reply_to(
         "role": "admin",
         "trust_domain": authority.trust_domain,
         "certificate_chain": [base64.b64encode(der).decode() for der in chain],
-        "bundle": authority.bundle().to_dict(),
+        "bundle": msgspec.to_builtins(authority.bundle()),
         "managers": [endpoint],
         "join_addresses": ["127.0.0.1:7444"],
     }

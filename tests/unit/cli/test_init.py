@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from strongroom.cluster.client.context_files import ContextFiles
@@ -288,7 +289,7 @@ def join_listener(authority: ClusterAuthority) -> Iterator[Canned]:
         def enrolled(asked: Asked) -> tuple[int, Any]:
             return 200, reply_to(authority, asked.json["csr"], "127.0.0.1:1", "bob")
 
-        canned.on("GET /v1/ca", (200, authority.bundle().to_dict()))
+        canned.on("GET /v1/ca", (200, msgspec.to_builtins(authority.bundle())))
         canned.on("POST /v1/enrol", enrolled)
         yield canned
 
@@ -368,7 +369,7 @@ def test_a_stolen_bundle_is_not_enough(run: Run, token: str, authority: ClusterA
     """An impostor can show the real bundle, but has no certificate under it."""
     impostor = ClusterAuthority().issue(Kind.MANAGER, "m1")
     with tls_manager(server_context(impostor.chain_pem, impostor.key_pem, None)) as canned:
-        canned.on("GET /v1/ca", (200, authority.bundle().to_dict()))
+        canned.on("GET /v1/ca", (200, msgspec.to_builtins(authority.bundle())))
         done = run("operator", "enrol", "--manager", canned.endpoint, stdin=token.encode())
     assert done.code == 5
     assert [asked.path for asked in canned.asked] == ["/v1/ca"]

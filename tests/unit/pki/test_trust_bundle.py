@@ -27,7 +27,7 @@ def test_bundle_proves_itself(cluster: ClusterAuthority) -> None:
 
 
 def test_bundle_survives_json(cluster: ClusterAuthority) -> None:
-    text = json.dumps(cluster.bundle().to_dict())
+    text = json.dumps(msgspec.to_builtins(cluster.bundle()))
     assert TrustBundle.from_dict(json.loads(text)) == cluster.bundle()
 
 
@@ -80,7 +80,7 @@ def test_bundle_without_control_authority_is_refused(cluster: ClusterAuthority) 
 )
 def test_malformed_bundle_is_refused(cluster: ClusterAuthority, change: dict[str, object]) -> None:
     with pytest.raises(MalformedMessage):
-        TrustBundle.from_dict({**cluster.bundle().to_dict(), **change})
+        TrustBundle.from_dict({**msgspec.to_builtins(cluster.bundle()), **change})
 
 
 def test_bytes_that_are_no_certificate_are_refused(cluster: ClusterAuthority) -> None:

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from strongroom.cluster.client.context_files import ContextFiles
@@ -49,7 +50,7 @@ def cluster(authority: ClusterAuthority, provider: SigningProvider) -> Iterator[
         "port": 0,
     }
     with tls_manager(server_context(served.chain_pem, served.key_pem, None)) as canned:
-        canned.on("GET /v1/ca", (200, authority.bundle().to_dict()))
+        canned.on("GET /v1/ca", (200, msgspec.to_builtins(authority.bundle())))
         canned.on("GET /v1/login", (200, offer))
         canned.on("POST /v1/login", (0, None), signed_on(authority, "bob"))
         yield canned
