@@ -13,7 +13,7 @@ from typing import Final
 
 import structlog
 
-from strongroom.cluster.control.operations.upgrade import live_managers
+from strongroom.cluster.control.operations.upgrade import campaigning_managers, live_managers
 from strongroom.cluster.control.policy import Principal, Role, sees_all
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
@@ -67,11 +67,7 @@ class DamageAnnouncer:
 
 def damaged_managers(holders: Mapping[str, str]) -> frozenset[ManagerId]:
     """Return the managers that report a damaged record, by the holders of the campaigns."""
-    return frozenset(
-        ManagerId(name.removeprefix(DAMAGED_PREFIX))
-        for name in holders
-        if name.startswith(DAMAGED_PREFIX)
-    )
+    return campaigning_managers(holders, DAMAGED_PREFIX)
 
 
 def damage_findings(

@@ -29,13 +29,15 @@ def liveness_value(manager_id: ManagerId) -> str:
     return f"{manager_id} {NEWEST_FORMAT}"
 
 
+def campaigning_managers(holders: Mapping[str, str], prefix: str) -> frozenset[ManagerId]:
+    """Return the managers that hold a campaign whose name is `prefix` and their id."""
+    names = (name for name in holders if name.startswith(prefix))
+    return frozenset(ManagerId(name.removeprefix(prefix)) for name in names)
+
+
 def live_managers(holders: Mapping[str, str]) -> frozenset[ManagerId]:
     """Return the managers that run, by the holders of the engine's campaigns."""
-    return frozenset(
-        ManagerId(name.removeprefix(ALIVE_PREFIX))
-        for name in holders
-        if name.startswith(ALIVE_PREFIX)
-    )
+    return campaigning_managers(holders, ALIVE_PREFIX)
 
 
 def outdated_managers(view: View, holders: Mapping[str, str]) -> list[str]:
