@@ -21,7 +21,7 @@ import re
 import signal
 import stat
 from collections.abc import Iterable, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from strongroom.agent import linux
@@ -30,7 +30,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    pass
 
 SUPERSEDED_AGE_S = 60.0
 """How long a superseded generation stays, for programs that are still reading it."""
@@ -216,10 +216,8 @@ class Generations:
             name for name in _names(self._directory) if not name.startswith("..") and name != SOCKET
         ]
 
-    @contextmanager
-    def _opened(self, name: str) -> "Iterator[int]":
-        with linux.opened(name, _DIRECTORY_FLAGS, dir_fd=self._directory) as generation:
-            yield generation
+    def _opened(self, name: str) -> AbstractContextManager[int]:
+        return linux.opened(name, _DIRECTORY_FLAGS, dir_fd=self._directory)
 
     def _unchanged(self, files: Iterable[PlainFile]) -> frozenset[str]:
         """Return the targets of the files that the current set has with the same content."""
