@@ -22,15 +22,12 @@ import signal
 import stat
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from strongroom.agent import linux
 from strongroom.cluster.protocol.errors import InvalidReference, MountRefused
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.system import Entropy
-
-if TYPE_CHECKING:
-    pass
 
 SUPERSEDED_AGE_S = 60.0
 """How long a superseded generation stays, for programs that are still reading it."""

@@ -155,7 +155,8 @@ _PROBLEM: Final = b'{"code":"not_found","message":"c4n4ry77"}'
 _REPLY: Final = msgspec.json.encode(
     {
         "node_id": CANARY.decode(), "trust_domain": "t", "certificate_chain": [NODE.der],
-        "bundle": msgspec.to_builtins(AUTHORITY.bundle()), "managers": ["m:1"], "join_addresses": ["m:2"],
+        "bundle": msgspec.to_builtins(AUTHORITY.bundle()),
+        "managers": ["m:1"], "join_addresses": ["m:2"],
     }
 )  # fmt: skip
 _LINE: Final = b'{"error":{"code":"conflict","message":"c4n4ry77"}}'
