@@ -18,7 +18,7 @@ together, which saves a TLS record and a system call.
 
 uvicorn's signal handlers are not installed, because the manager has its own. This relies on
 uvicorn's internals, which tests/unit/api/test_listener.py and test_bounded_http.py check. Source:
-docs/development/performance.md.
+docs/design/performance.md.
 """
 
 import asyncio

@@ -169,7 +169,7 @@ def command_line(
         "initial-cluster-state": state,
         "initial-cluster-token": settings.cluster_token,
         **({} if settings.private else _peer_trust(settings, minor)),
-        # docs/adr/0014-election-timing.md
+        # docs/design/adr/0014-election-timing.md
         "heartbeat-interval": 50,
         "election-timeout": 500,
         "pre-vote": "true",

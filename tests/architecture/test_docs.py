@@ -108,7 +108,7 @@ def test_pages_sections_and_decisions_named_in_the_code_exist(root: Path) -> Non
         missing |= {
             f"ADR {number}"
             for number in _DECISION.findall(text)
-            if not list((root / "docs" / "adr").glob(f"{number}-*.md"))
+            if not list((root / "docs" / "design" / "adr").glob(f"{number}-*.md"))
         }
     assert missing == set()
 

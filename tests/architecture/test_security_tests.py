@@ -1,4 +1,4 @@
-"""The tests that docs/development/security-tests.md names are there."""
+"""The tests that docs/design/security-tests.md names are there."""
 
 import re
 from pathlib import Path
@@ -7,7 +7,7 @@ PLACE = re.compile(r"`(tests/[\w/]+\.py)(?:::(\w+))?`")
 
 
 def test_every_test_that_is_named_exists(root: Path) -> None:
-    named = PLACE.findall((root / "docs" / "development" / "security-tests.md").read_text())
+    named = PLACE.findall((root / "docs" / "design" / "security-tests.md").read_text())
     assert len(named) > 30
     missing = [
         f"{path}::{name}"

@@ -51,7 +51,7 @@ APPENDED: Final = {
     "cluster/cli/main.py": "import ssl\n",
     "cluster/manager/pausing.py": "def late():\n    import strongroom.cluster.manager.lifecycle\n",
     "cluster/planted_pb2.py": "# Protobuf Python Version: 99.0\n",
-    "docs/development/security-tests.md": "`tests/test_gone.py`\n",
+    "docs/design/security-tests.md": "`tests/test_gone.py`\n",
     "docs/explanation/architecture.md": "```text\nplanted\n```\n`cluster/unwritten.py`\n",
     "docs/planted.md": "[link](gone.md), [a](../LICENSE) `make planted`, `strongroom planted` \n",
     "docs/reference/api.md": "planted\n",

@@ -15,8 +15,8 @@ from tests.bench.rows import Row, as_report, from_table
 from tests.bench.summary import readme_rows, ten_rows
 
 ROOT: Final = Path(__file__).parents[2]
-PAGE: Final = ROOT / "docs" / "development" / "benchmarks.md"
-FLOORS_PAGE: Final = ROOT / "docs" / "development" / "performance.md"
+PAGE: Final = ROOT / "docs" / "design" / "benchmarks.md"
+FLOORS_PAGE: Final = ROOT / "docs" / "design" / "performance.md"
 CHART: Final = ROOT / "docs" / "images" / "benchmarks.svg"
 README: Final = ROOT / "README.md"
 

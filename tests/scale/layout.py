@@ -3,7 +3,7 @@
     python -m tests.scale.layout [--nodes 10000] [--secrets 10000] [--publish]
 
 Pure but for `--publish`, which writes the table into docs/reference/limits.md. The costs are the
-highest of the runs in docs/development/reliability.md, unless one names another source: `make
+highest of the runs in docs/design/reliability.md, unless one names another source: `make
 scale` measures them, and here they change.
 """
 

@@ -2,7 +2,7 @@
 
 Its servers run as its documentation says for production: TLS, the fastest raft timing, an audit
 file, a token with a policy. Its agent renders a template each `RENDER_S`, not every five minutes as
-by default. docs/development/benchmarks.md compares each setting with the documentation.
+by default. docs/design/benchmarks.md compares each setting with the documentation.
 """
 
 import base64
