@@ -24,8 +24,8 @@ _ROLES = {"blue-deployer": "deployer", "red-deployer": "deployer", "other-node":
 _INTRODUCTION = """\
 # HTTP API
 
-The operations of a manager, who may call them, and the fields of their requests and responses.
-[openapi.json](openapi.json) describes the same in full, with query parameters, as OpenAPI 3.1 for
+The operations of a manager, who may call them, and the fields of their requests.
+[openapi.json](openapi.json) also has the query parameters and the responses, as OpenAPI 3.1 for
 client generators. Each listener also serves its part at `/openapi.json`. `make docs` writes both
 files from `cluster/protocol/api`; do not edit them.
 
@@ -50,7 +50,7 @@ curl --cacert DIR/ca.pem --cert DIR/cert.pem --key DIR/key.pem \\
   `{"error": {"code", "message"}}`.
 - `Strongroom-Revision` in a response is the revision at which the response is true. In a request,
   it makes the manager wait until it has reached that revision. Streams lack the header. The
-  responses of most writes also have a field `revision`, which this page does not list.
+  responses of most writes also have a field `revision`.
 - `Strongroom-Request-Id` makes a write safe to repeat: 26 random characters out of `a-z` and `2-7`,
   new for each write. For 10 minutes the same caller, id and request get the first response again,
   without a token's text. The id is in every response, in the manager's log and in the audit entry
@@ -61,9 +61,8 @@ curl --cacert DIR/ca.pem --cert DIR/cert.pem --key DIR/key.pem \\
 - `wait=SECONDS`, at most 30, delays the response until the change in question is complete.
 - Health checks may send HEAD to `/healthz` and `/readyz`, and to the metrics listener's `/metrics`.
 
-Deployers can see and change only objects that have all of their labels. Each operation is followed
-by the names of its [body](#bodies) and its [response](#responses), as `(Body -> Response)`.
-`...` marks a stream of JSON lines."""
+Deployers can see and change only objects that have all of their labels. An operation that takes a
+[body](#bodies) is followed by its name in parentheses."""
 
 _SESSION_NOTE = """\
 Nodes also open their sessions here, on the WebSocket `/v1/session`."""
@@ -86,10 +85,6 @@ A field with `?` or a default may be left out, and one without a type is a strin
 as a string, such as `"0440"`, and decimal as a number: `288`, not `440`. Only `POST` needs the
 `name` of a service. With `global`, `replicas` may be null."""
 
-_RESPONSES_NOTE = """\
-A field with `?` may be absent, and one without a type is a string. The response to a write also has
-the `revision` of its transaction."""
-
 
 def openapi_file() -> str:
     """Return the OpenAPI description of all listeners."""
@@ -108,11 +103,7 @@ def api_page() -> str:
         ("The admin socket: root only", _served_by("admin", own), _ADMIN_NOTE),
     ):
         lines += ["", f"## {heading}", "", *_list_operations(operations), "", note]
-    for heading, schemas, note in (
-        ("Bodies", map(_body_schema, own), _FIELDS_NOTE),
-        ("Responses", map(_response_schema, own), _RESPONSES_NOTE),
-    ):
-        lines += ["", f"## {heading}", "", note, "", *_list_objects(schemas)]
+    lines += ["", "## Bodies", "", _FIELDS_NOTE, "", *_list_objects(map(_body_schema, own))]
     return "\n".join([*lines, "", *_rights(), "", *_errors(), ""])
 
 
@@ -128,12 +119,10 @@ def _list_operations(operations: Sequence[Operation[..., object]]) -> Iterator[s
     for operation in operations:
         summary = _SUMMARY.match(_described(operation)["description"])
         text = summary[0] if summary else ""
-        if not operation.name.startswith("docker_"):
-            types = _type(_body_schema(operation)), _type(_response_schema(operation))
-            text += f" ({' -> '.join(types).strip()})".replace("-> ", "->\0")
+        if not operation.name.startswith("docker_") and (body := _type(_body_schema(operation))):
+            text += f" ({body})"
         who = _callers(operation) if operation.listener == "api" else ""
-        lines = _wrapped(f"{f'{operation.method:<6} {operation.path}':<45}", text)
-        groups[who] += [line.replace("\0", " ") for line in lines]
+        groups[who] += _wrapped(f"{f'{operation.method:<6} {operation.path}':<45}", text)
     yield "```text"
     for number, (who, lines) in enumerate(groups.items()):
         yield from [""] * (number > 0)
@@ -157,15 +146,8 @@ def _described(operation: Operation[..., object]) -> Schema:
 
 
 def _body_schema(operation: Operation[..., object]) -> Schema:
-    return _content_schema(_described(operation).get("requestBody", {}))
-
-
-def _response_schema(operation: Operation[..., object]) -> Schema:
-    return _content_schema(_described(operation)["responses"][str(operation.status)])
-
-
-def _content_schema(part: Schema) -> Schema:
-    """Return the schema of a body; that of a plain string if there is no body."""
+    """Return the schema of the request's body; that of a plain string if there is none."""
+    part = _described(operation).get("requestBody", {})
     schemas = (media["schema"] for media in part.get("content", {}).values())
     return next(schemas, {"type": "string"})
 
@@ -179,7 +161,7 @@ def _list_objects(schemas: Iterable[Schema]) -> Iterator[str]:
         names |= new
         found = [components[name] for name in new]
     yield "```text"
-    for name in sorted(names - {"ErrorLine", "StreamError"}):
+    for name in sorted(names):
         yield from _wrapped(f"{name:<20}", ", ".join(_fields(components[name])))
     yield "```"
 
@@ -196,7 +178,7 @@ def _fields(schema: Schema) -> Iterator[str]:
         default = "" if default in {"0", "False"} else default.replace("True", "true")
         if default and kind in {"", "integer", "number"}:
             yield f"{name}={default}"
-        elif name != "revision" or is_required:
+        else:
             mark = "" if is_required or default else "?"
             yield f"{name}{mark}{':' * bool(kind)}{kind}{'=' * bool(default)}{default}"
 
@@ -206,8 +188,7 @@ def _type(schema: Schema) -> str:
     if "$ref" in schema:
         return str(schema["$ref"]).rpartition("/")[2]
     if "anyOf" in schema:
-        kinds = [kind or "string" for kind in map(_type, schema["anyOf"]) if kind != "ErrorLine"]
-        return "|".join(kinds) + "..." * ("description" in schema)
+        return "|".join(kind or "string" for kind in map(_type, schema["anyOf"]))
     if "enum" in schema:
         return "|".join(map(str, schema["enum"]))
     if "prefixItems" in schema:

@@ -1,7 +1,7 @@
 """The generated parts of the docs: written from the code, compared with it by `--check`.
 
 They are pages of docs/reference, the list of tasks in docs/tutorial/lab.md, the column of tests in
-docs/threat-model.md, and in packaging/ the manual pages and the completion of shells.
+docs/design/threats.md, and in packaging/ the manual pages and the completion of shells.
 """
 
 import argparse
@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 def threat_model_page() -> str:
     """Return the threat model, its column of tests filled in from the tests' marks."""
-    text = (ROOT / "docs" / "threat-model.md").read_text()
+    text = (ROOT / "docs/design/threats.md").read_text()
     tests = _tests_of_threats()
     lines = []
     for line in text.splitlines():
@@ -56,7 +56,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "docs/reference/cli.md": commands_page,
     "docs/reference/config.md": settings_page,
     "docs/reference/openapi.json": openapi_file,
-    "docs/threat-model.md": threat_model_page,
+    "docs/design/threats.md": threat_model_page,
     "docs/tutorial/lab.md": lab_page,
     docs_completion.BASH: docs_completion.bash,
     docs_completion.ZSH: docs_completion.zsh,

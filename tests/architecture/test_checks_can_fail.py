@@ -23,7 +23,7 @@ GENERATED = (
     "docs/reference/cli.md",
     "docs/reference/config.md",
     "docs/reference/openapi.json",
-    "docs/threat-model.md",
+    "docs/design/threats.md",
     "docs/tutorial/lab.md",
     "packaging/completion/strongroom.bash",
     "packaging/man/strongroom-secret.1",

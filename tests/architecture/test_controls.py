@@ -11,7 +11,7 @@ from tests.architecture.threat_rows import Place, Row, rows
 
 @pytest.fixture(scope="module")
 def threats(root: Path) -> dict[str, Row]:
-    return {row.threat_id: row for row in rows((root / "docs" / "threat-model.md").read_text())}
+    return {row.threat_id: row for row in rows((root / "docs/design/threats.md").read_text())}
 
 
 @pytest.fixture(scope="module")

@@ -11,12 +11,12 @@ from tests.architecture.threat_rows import Place, Row, marks, marks_in, rows
 @pytest.fixture(scope="module")
 def threats(root: Path) -> list[Row]:
     """Return the rows of the threat model."""
-    return rows((root / "docs" / "threat-model.md").read_text())
+    return rows((root / "docs/design/threats.md").read_text())
 
 
 def test_rows_are_numbered_once_and_in_order(threats: list[Row]) -> None:
     ids = [row.threat_id for row in threats]
-    assert ids, "docs/threat-model.md has no rows"
+    assert ids, "docs/design/threats.md has no rows"
     assert ids == sorted(set(ids), key=lambda threat_id: int(threat_id[2:]))
 
 

@@ -1,4 +1,4 @@
-"""Reads docs/threat-model.md and the tests' `threat` marks.
+"""Reads docs/design/threats.md and the tests' `threat` marks.
 
 A row is a table line whose first cell is an id, `| T-07 | claim | mechanism | tests |`. The
 mechanism names files in backquotes, `cluster/pki/tls.py` or `cluster/pki/tls.py::server_context`.

@@ -59,7 +59,7 @@ APPENDED: Final = {
     "docs/reference/config.md": "planted\n",
     "docs/reference/openapi.json": "planted\n",
     "docs/reference/metrics.md": "strongroom_planted\n",
-    "docs/threat-model.md": "| T-998 | a | `cluster/gone.py` | b |\n" * 2,
+    "docs/design/threats.md": "| T-998 | a | `cluster/gone.py` | b |\n" * 2,
     "packaging/completion/_strongroom": "print -u2 planted\n",
     "packaging/completion/strongroom.bash": "echo planted >&2\n",
     "packaging/completion/strongroom.fish": "echo planted >&2\n",

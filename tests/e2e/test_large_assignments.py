@@ -1,6 +1,6 @@
 """No valid services cut a node off or end its agent, which runs under `ulimit -d 200000`.
 
-`SCALE=10` takes ten times as many services; docs/reference/limits.md has those results.
+`SCALE=10` takes ten times as many services; docs/design/sizing.md has those results.
 """
 
 import os

@@ -2,7 +2,7 @@
 
     python -m tests.scale.layout [--nodes 10000] [--secrets 10000] [--publish]
 
-Pure but for `--publish`, which writes the table into docs/reference/limits.md. The costs are the
+Pure but for `--publish`, which writes the table into docs/design/sizing.md. The costs are the
 highest of the runs in docs/design/reliability.md, unless one names another source: `make
 scale` measures them, and here they change.
 """
@@ -16,7 +16,7 @@ from typing import Final
 
 from tests.bench.published import replaced
 
-PAGE: Final = Path(__file__).parents[2] / "docs" / "reference" / "limits.md"
+PAGE: Final = Path(__file__).parents[2] / "docs" / "design" / "sizing.md"
 SECTION: Final = "layout"
 MANAGERS: Final = (3, 5)
 RENEWED_AT: Final = 0.65
@@ -116,14 +116,14 @@ def as_table(layouts: Sequence[Layout]) -> str:
     rows = [
         ("agents of each manager", [f"{one.sessions():,}" for one in layouts]),
         (
-            "with as many down as may be",
+            "agents of each, with the largest minority down",
             [f"{one.sessions(one.lost):,} ({one.lost} down)" for one in layouts],
         ),
         ("memory of a manager then", [f"{one.memory_mb:,.0f} MB" for one in layouts]),
         ("its share of a core for sessions and churn", [f"{one.cores:.2f}" for one in layouts]),
-        ("a rotation to every node, of a core", [f"{one.everywhere_s:.0f} s" for one in layouts]),
-        ("when one manager dies, of a core", [f"{one.return_s:.0f} s" for one in layouts]),
-        ("joining all, of a core", [f"{_joining_s(one):.0f} s" for one in layouts]),
+        ("CPU time of a rotation to every node", [f"{one.everywhere_s:.0f} s" for one in layouts]),
+        ("CPU time to take over from a dead manager", [f"{one.return_s:.0f} s" for one in layouts]),
+        ("CPU time to join all nodes", [f"{_joining_s(one):.0f} s" for one in layouts]),
         ("renewals of certificates, in all", [f"{one.renewals_each_s:.2f} a second"
                                               for one in layouts]),
         ("one more version on every node: engine, memory", [_version(one) for one in layouts]),
@@ -155,7 +155,7 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.scale.layout")
     parser.add_argument("--nodes", type=int, default=NODES)
     parser.add_argument("--secrets", type=int, default=SECRETS)
-    parser.add_argument("--publish", action="store_true", help="write docs/reference/limits.md")
+    parser.add_argument("--publish", action="store_true", help="write docs/design/sizing.md")
     asked = parser.parse_args(arguments)
     if asked.publish:
         PAGE.write_text(replaced(PAGE.read_text(), SECTION, table_of(NODES, SECRETS)))
