@@ -7,14 +7,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.page_references import named_places, place_exists, shipped_files
 from tests.support.pages import headings
 from tools.docs_commands import commands
 
-_LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
+_LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 _FENCE = re.compile(r"^(```|~~~).*?^\1", re.MULTILINE | re.DOTALL)
 _MAKE = re.compile(r"(?:^|`)\s*(?:\$ |sudo )*make ([a-z][a-z-]*)", re.MULTILINE)
 _COMMAND = re.compile(r"(?:`|^[#$] )(strongroom(?:-agent)?)((?: [a-z][a-z-]+){1,3})", re.MULTILINE)
-_PAGE = re.compile(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?")
+_VERSION = re.compile(r"\d+(?:\.\d+)+")
 _DECISION = re.compile(r"ADR (\d{4})")
 
 ANNOUNCED: set[str] = set()
@@ -96,21 +97,47 @@ def test_unknown_command_is_seen() -> None:
 
 
 def test_pages_sections_and_decisions_named_in_the_code_exist(root: Path) -> None:
-    missing = set()
-    for source in sources(root):
-        text = source.read_text()
-        missing |= {
-            f"{name}#{anchor}"
-            for name, anchor in _PAGE.findall(text)
-            if not (root / name).exists()
-            or (anchor and anchor not in anchors((root / name).read_text()))
-        }
-        missing |= {
-            f"ADR {number}"
-            for number in _DECISION.findall(text)
-            if not list((root / "docs" / "design" / "adr").glob(f"{number}-*.md"))
-        }
+    places = {place for file in shipped_files(root) for place in named_places(file)}
+    decisions = {number for file in sources(root) for number in _DECISION.findall(file.read_text())}
+    missing = {place for place in places if not place_exists(root, place)}
+    missing |= decisions - {page.name[:4] for page in (root / "docs/design/adr").iterdir()}
     assert missing == set()
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("packaging/man/strongroom.1", r"see docs/how\-to/a.md#b\-c."),
+        ("docs/how-to/alerts/rules.yml", "runbook: docs/how-to/a.md#b-c"),
+        ("cluster/page.html", "<code>docs/how-to/a.md#b-c</code>"),
+    ],
+)
+def test_missing_section_is_seen_in_any_shipped_file(tmp_path: Path, name: str, text: str) -> None:
+    for path, content in ((name, text), ("docs/how-to/a.md", "# A\n")):
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path).write_text(content)
+    (place,) = (place for file in shipped_files(tmp_path) for place in named_places(file))
+    assert not place_exists(tmp_path, place)
+    (tmp_path / "docs/how-to/a.md").write_text("# A\n## B c\n")
+    assert place_exists(tmp_path, place)
+
+
+def manual(root: Path) -> dict[str, str]:
+    """Return the text of each page for users, by its path below docs/."""
+    found = {str(page.relative_to(root / "docs")): page for page in (root / "docs").rglob("*.md")}
+    return {name: page.read_text() for name, page in found.items() if "design/" not in name}
+
+
+def test_index_lists_every_page(root: Path) -> None:
+    texts = manual(root)
+    assert set(texts) - {"README.md", *_LINK.findall(texts["README.md"])} == set()
+
+
+def test_only_the_pages_on_upgrades_and_formats_name_releases(root: Path) -> None:
+    changelog = (root / "CHANGELOG.md").read_text()
+    releases = set(re.findall(r"^## \[([\d.]+)\](?! - Unreleased)", changelog, re.MULTILINE))
+    naming = {name for name, text in manual(root).items() if releases & set(_VERSION.findall(text))}
+    assert naming == {"how-to/upgrade.md", "reference/formats.md"}
 
 
 @pytest.mark.parametrize("link", ["gone.md", "page.md#gone", "#gone"])

@@ -54,7 +54,8 @@ def plant_tree(replacements: Iterable[Replacement], place: Path, source: Path = 
     place.chmod(0o755)  # hooks and services run as other users
     for name in COPIED:
         if (source / name).is_dir():
-            shutil.copytree(source / name, place / name, symlinks=True)
+            unfinished = shutil.ignore_patterns("*.pyc.*")  # another process may rename them
+            shutil.copytree(source / name, place / name, symlinks=True, ignore=unfinished)
         else:
             shutil.copy2(source / name, place / name)
     (place / ".tools").symlink_to(ROOT / ".tools")

@@ -1,0 +1,32 @@
+"""Whoever follows a message, alert, unit or man page of a release finds its page today."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.release.releases import RELEASED
+from tests.support.page_references import place_exists, printed_places, shipped_files
+from tests.support.pages import section
+
+pytestmark = pytest.mark.release
+
+ROOT = Path(__file__).parents[2]
+
+
+def find_printed(source):
+    files = (file for file in shipped_files(source) if file.suffix != ".md")
+    places = {place for file in files for place in printed_places(file)}
+    # The lab composes the paths of its scenarios' pages.
+    scenarios = re.findall(r'page="([\w-]+)(#[\w-]+)?', (source / "lab/scenarios.py").read_text())
+    return places | {f"docs/tutorial/{name}.md{anchor}" for name, anchor in scenarios}
+
+
+@pytest.mark.parametrize("release", RELEASED, ids=str)
+def test_printed_paths_exist_or_are_listed_with_their_new_homes(release):
+    table = section(ROOT / "docs" / "how-to", "upgrade#moved-pages")
+    listed = {f"docs/{place}" for place in re.findall(r"`(\S+\.md\S*?)`", table)}
+    printed = find_printed(release.source)
+    assert printed
+    gone = {place for place in printed if not place_exists(ROOT, place)}
+    assert {place for place in gone if not {place, place.partition("#")[0]} & listed} == set()
