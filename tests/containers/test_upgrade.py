@@ -1,4 +1,4 @@
-"""docs/how-to/containers.md#upgrade: the lab of each release keeps its data in today's checkout."""
+"""docs/how-to/upgrade.md: the lab of each release keeps its data in today's checkout."""
 
 import json
 import os
@@ -122,7 +122,7 @@ def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
     strongroom("service", "create", "red", "--secret", "rotating", *on_node1)
     audit = strongroom("audit", "query", "--action", "secret.create", "--format", "json")
 
-    ok("\n".join(commands_of("containers#upgrade")), as_root=True, directory=LAB)
+    ok("\n".join(commands_of("upgrade#upgrade-the-lab-in-containers")), as_root=True, directory=LAB)
     for manager in MANAGERS:
         assert replace_manager(manager, key).startswith("3.5.")
         strongroom("secret", "rotate", "rotating", stdin=f"after {manager}")

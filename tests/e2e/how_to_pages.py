@@ -43,7 +43,6 @@ ELSEWHERE: Final = {
     ("install#systemd", "strongroom-agent join"): "tests/e2e/test_systemd.py",
     ("dev", ""): "tests/e2e/test_dev.py",
     ("compose", ""): "tests/containers/test_your_own_compose.py",
-    ("containers#upgrade", ""): "tests/containers/test_upgrade.py",
     ("lab-image", ""): "tests/containers/test_lab_image.py",
     ("teach-a-class", ""): "tests/containers/test_lab_image.py",
     ("small-cluster", ""): "tests/containers/test_your_own_compose.py",
@@ -66,7 +65,9 @@ ELSEWHERE: Final = {
     ("ui", "ssh"): "tests/e2e/test_ui.py",
     ("ui-edit", "strongroom ui"): "tests/e2e/test_ui_edit.py",
     ("ui", "docker-compose up page"): "tests/containers/test_page.py",
-    ("install#upgrade", "strongroom upgrade finish"): "tests/release",
+    ("upgrade#upgrade-a-cluster", "strongroom upgrade finish"): "tests/release",
+    ("upgrade#upgrade-the-small-cluster", ""): "tests/containers/test_your_own_compose.py",
+    ("upgrade#upgrade-the-lab-in-containers", ""): "tests/containers/test_upgrade.py",
 }
 """Commands (page or section, how they begin) that need a state of their own, and the test that
 types them."""
