@@ -8,7 +8,7 @@ from tests.support.pages import section
 
 ROOT: Final = Path(__file__).parents[2]
 PAGES: Final = ROOT / "docs" / "how-to"
-FIRST: Final = "install#first-cluster"
+FIRST: Final = "install"
 
 MACHINE_ONLY: Final = {
     "python3 -m venv": "tools/test_wheel.sh",
@@ -40,8 +40,6 @@ ELSEWHERE: Final = {
     ("teams#teams", ""): "tests/e2e/test_command_line.py",
     ("teams#projects", ""): "tests/e2e/test_command_line.py",
     ("services#logs", "strongroom"): "tests/e2e/test_service_logs.py",
-    ("install#systemd", "strongroom-agent join"): "tests/e2e/test_systemd.py",
-    ("dev", ""): "tests/e2e/test_dev.py",
     ("compose", ""): "tests/containers/test_your_own_compose.py",
     ("lab-image", ""): "tests/containers/test_lab_image.py",
     ("teach-a-class", ""): "tests/containers/test_lab_image.py",
@@ -50,7 +48,7 @@ ELSEWHERE: Final = {
     ("signed-images", ""): "tests/containers/test_signed_images_page.py",
     ("adopt", ""): "tests/containers/test_adopt.py",
     ("backup", "strongroom"): "tests/e2e/test_command_line.py",
-    ("export", ""): "tests/e2e/test_command_line.py",
+    ("secrets#get-your-values-out", ""): "tests/e2e/test_command_line.py",
     ("restore-running-nodes", ""): "tests/e2e/test_restore_running_nodes.py",
     ("clients#docker", ""): "tests/containers/test_docker_command.py",
     ("clients#vault-and-openbao", ""): "tests/e2e/test_vault_clients.py",

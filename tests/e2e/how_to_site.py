@@ -18,6 +18,14 @@ RUN_ON: Final = (
 )
 FINDINGS: Final = ("strongroom doctor", "strongroom-agent doctor")
 """They end with 1 where this machine is weak, which is not their page's fault."""
+SETTINGS: Final = "/run/manager.toml"
+"""The machines share /etc, but each has its own /run."""
+WITHOUT_SYSTEMD: Final = {
+    "install -D -m 644 manager.toml /etc/strongroom/manager.toml": f"mv manager.toml {SETTINGS}",
+    "systemctl enable --now strongroom-manager": f"strongroom manager run --config {SETTINGS}",
+    "systemctl enable --now strongroom-agent": "strongroom-agent run",
+}
+"""What stands in for the units, which test_systemd.py runs under a real systemd."""
 
 
 def type_on(
@@ -44,25 +52,60 @@ def _serves(machine: Machine, command: str) -> bool:
     return said in machine.started[command].text()
 
 
-def first_cluster(site: Site) -> list[str]:
-    """Follow the first page, and do as it says for the third manager and the second node; return
-    what was typed."""
-    for number in (1, 2, 3):
-        site.add(f"m{number}", f"10.0.0.{number}")
-    for number in (1, 2):
-        site.add(f"n{number}", f"10.0.0.1{number}")
-    typed = [one for one in commands_of(FIRST) if not typed_elsewhere(FIRST, one)]
-    for command in typed:
-        if command.startswith("strongroom-agent"):
-            type_on(site["n1"], command)
-            if not command.startswith("strongroom-agent exec"):
-                type_on(site["n2"], command.replace("--name n1", "--name n2"))
-        elif "--name m2 --advertise" in command or "m2.token --unlock" in command:
-            type_on(site["m2"], command)
-            type_on(site["m3"], command.replace("m2", "m3").replace("10.0.0.2", "10.0.0.3"))
+def first_cluster(site: Site) -> None:
+    """Follow the page on installing: one machine, its reboot, two nodes and two more managers."""
+    first, *managers = (site.add(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3))
+    nodes = [site.add(f"n{number}", f"10.0.0.1{number}") for number in (1, 2)]
+    for command in _installing("one-machine"):
+        if command == "strongroom unlock":
+            _reboot_and_unlock(first, command)
         else:
-            type_on(site["m1"], command)
-    return typed
+            printed = type_on(first, command)
+            assert printed == "s3cret" or not command.startswith("strongroom-agent exec")
+    for command in _installing("more-nodes"):
+        for machine in nodes if command.startswith("strongroom-agent") else [first]:
+            type_on(machine, command.replace("--name n1", f"--name {machine.name}"))
+    for command in _installing("two-more-managers"):
+        if command.startswith("strongroom join"):
+            for machine in managers:
+                _join_manager(machine, command)
+        else:
+            type_on(first, command)
+    for command in _installing("more-operators"):
+        type_on(first, command)
+    for node in nodes:
+        read = "strongroom-agent exec --service red -- cat /run/secrets/db-password"
+        assert node.ok(read) == "s3cret"
+    # The other pages have no node on a manager's machine.
+    first.ok("strongroom service rm web")
+    first.end("strongroom-agent run")
+    first.ok("strongroom node rm m1-node")
+
+
+def _installing(section: str) -> list[str]:
+    commands = (WITHOUT_SYSTEMD.get(one, one) for one in commands_of(f"{FIRST}#{section}"))
+    return [command for command in commands if not typed_elsewhere(FIRST, command)]
+
+
+def _reboot_and_unlock(machine: Machine, unlock: str) -> None:
+    """Start both daemons again, without the files that were in memory."""
+    manager, agent = machine.started
+    machine.end("")
+    machine.ok("umount /run/strongroom-agent/secrets/web")
+    machine.ok("mount -t tmpfs -o mode=755 tmpfs /run/strongroom-agent")
+    type_on(machine, manager)
+    machine.start(agent)
+    type_on(machine, unlock, stdin=(machine.home / "unlock.key").read_bytes())
+    wait_until(lambda: _serves(machine, agent), agent)
+
+
+def _join_manager(machine: Machine, join: str) -> None:
+    for command in _installing("the-first-manager"):
+        if not command.startswith("strongroom init"):
+            type_on(
+                machine, command.replace("m1", machine.name).replace("10.0.0.1", machine.address)
+            )
+    type_on(machine, join.replace("m2", machine.name))
 
 
 def sealed_site(home: Path) -> Site:

@@ -55,6 +55,11 @@ def _rotated(site: Site) -> None:
     files(site, "new-password.txt")
 
 
+def _in_use(site: Site) -> None:
+    secrets(site, "db-password")
+    site["m1"].ok("strongroom service create web --secret db-password")
+
+
 def _accounts(site: Site) -> None:
     secrets(site, "db-password")
     site["m1"].ok("strongroom service create db --secret db-password")
@@ -129,6 +134,7 @@ STORIES: Final = {
     ),
     "secrets#create-a-secret": Story(lambda site: files(site, "password.txt")),
     "secrets#rotate-a-secret": Story(_rotated),
+    "secrets#remove-a-secret": Story(_in_use),
     "services#uids-and-accounts": Story(_accounts, instead={"postgres": lambda _: "daemon"}),
     "certificates#spiffe-workload-api": Story(_spiffe),
     "services#start-a-service": Story(lambda site: secrets(site, "db")),

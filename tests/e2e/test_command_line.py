@@ -115,7 +115,7 @@ def test_the_page_on_exports_gives_the_values(typed: Typed) -> None:
     """A generated password is read through a service, exported, and imported under a new name."""
     admin, printed = typed.admin, {}
     memory = f"/dev/shm/{typed.cluster.base.name}"
-    for command in commands_of("export"):
+    for command in commands_of("secrets#get-your-values-out"):
         line = command.replace("/dev/shm/exported", memory)
         line = line.replace(" exec ", f" exec --run-dir {typed.agent.run_dir} ")
         done = admin.run_program("bash", "-o", "pipefail", "-c", f"PATH={SCRIPTS}:$PATH; {line}")

@@ -1,4 +1,4 @@
-"""`strongroom dev`, as installed: the README's transcript, its how-to, and every way to end it."""
+"""`strongroom dev`, as installed: the README's transcript, scripts, and every way to end it."""
 
 import os
 import re
@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.e2e.how_to_pages import ROOT, commands_of
-from tests.support.dev import ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
+from tests.support.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
 from tests.support.processes import children_of
 from tests.support.running import wait_until
 
@@ -22,12 +22,6 @@ CREATE = """
 printf c4nary-value | strongroom secret create db -q >&2
 strongroom service create web --secret db >&2
 """
-NO_NAMESPACES = (
-    *("unshare", "--user", "--map-root-user", "sh", "-c"),
-    'echo 0 >/proc/sys/user/max_user_namespaces && exec setpriv --bounding-set=-all "$@"',
-    "sh",
-)
-"""Runs a command as root of a container: without capabilities and without user namespaces."""
 
 pytestmark = pytest.mark.slow
 
@@ -115,11 +109,16 @@ def is_running(user, command):
     return any(line.startswith(command) for line in lines)
 
 
-def test_how_to_works_for_an_ordinary_account(user):
-    (start, *typed, end) = commands_of("dev#try-it")
-    assert (start, end) == ("strongroom dev", "exit")
-    script = "\n".join(typed)
-    script += """
+def test_ordinary_account_reads_a_secret_in_every_way_and_is_notified(user):
+    script = """
+printf first | strongroom secret create db-password
+strongroom service create web --secret db-password
+cat "$STRONGROOM_DEV/secrets/web/db-password"; echo
+strongroom-agent exec --service web -- cat /run/secrets/db-password; echo
+strongroom-agent exec --service web -- strongroom-agent get -n db-password
+printf second | strongroom secret rotate db-password
+cat "$STRONGROOM_DEV/secrets/web/db-password"; echo
+strongroom secret where db-password
 strongroom service update web \
     --on-change-command '["/bin/cp", "/run/secrets/db-password", "'"$HOME"'/seen"]'
 printf third | strongroom secret rotate db-password
@@ -137,7 +136,7 @@ while [ -e "$STRONGROOM_DEV/secrets/web" ]; do sleep 0.1; done
 @pytest.mark.needs_root
 @pytest.mark.threat("T-128")
 def test_script_of_root_has_its_streams_isolated_services_and_only_loopback(user):
-    (example,) = commands_of("dev#scripts-and-ci")
+    (example,) = commands_of("../tutorial/first-application#scripts-and-ci")
     assert example.startswith("strongroom dev -- ")
     script = f"""{CREATE}
 cat

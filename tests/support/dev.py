@@ -21,6 +21,12 @@ from tests.support.running import wait_until
 STRONGROOM = str(Path(sys.executable).parent / "strongroom")
 ORDINARY = ("unshare", "--user", "--map-user=1000", "--map-group=1000") if os.geteuid() == 0 else ()
 """Runs a command without root's rights. It can still read a checkout in root's home."""
+NO_NAMESPACES = (
+    *("unshare", "--user", "--map-root-user", "sh", "-c"),
+    'echo 0 >/proc/sys/user/max_user_namespaces && exec setpriv --bounding-set=-all "$@"',
+    "sh",
+)
+"""Runs a command as root of a container: without capabilities and without user namespaces."""
 TIMEOUT_S = 30
 _CONTROL = re.compile(r"\x1b(\[[0-9;?>=]*[A-Za-z]|\][^\x07\x1b]*(\x07|\x1b\\)|[(=>]B?)|\r")
 

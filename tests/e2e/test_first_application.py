@@ -1,0 +1,76 @@
+"""The first tutorial, typed into a terminal with and without root."""
+
+import re
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.how_to_pages import ROOT, commands_of
+from tests.support.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
+from tests.support.running import wait_until
+
+PAGE = ROOT / "docs" / "tutorial" / "first-application.md"
+PROMPT = "(strongroom dev) $ "
+
+
+def steps_of(page):
+    """Yield each command of the page's transcripts, and the output that it quotes."""
+    for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
+        for step in re.split(r"^\$ ", re.sub(r"\\\n\s*", "", block), flags=re.MULTILINE)[1:]:
+            command, _, quoted = step.partition("\n")
+            yield command, quoted
+
+
+def type_command(terminal, command):
+    """Return the output of a command, and whether it succeeded."""
+    terminal.type(f"{command}\n")
+    output = terminal.read_until(PROMPT).partition("\n")[2]
+    terminal.type("echo $?\n")
+    return output, terminal.read_until(PROMPT).endswith("\n0\n")
+
+
+def without_times(text):
+    return re.sub(r"in [\d.]+ m?s", "in TIME", text)
+
+
+def follow_step(terminal, command, quoted):
+    if command.startswith("tail "):
+        wait_until(lambda: type_command(terminal, command)[0] == quoted, quoted, TIMEOUT_S)
+        return
+    output, has_succeeded = type_command(terminal, command)
+    if command.endswith("ls /run/secrets") and "allows no user namespace" in output:
+        export = commands_of("../tutorial/first-application#give-it-to-a-service")[-1]
+        follow_step(terminal, export, "")
+        return
+    assert has_succeeded, (command, output)
+    assert without_times(quoted) in without_times(output), command
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "rights",
+    [
+        pytest.param((), id="root", marks=pytest.mark.needs_root),
+        pytest.param(ORDINARY, id="ordinary"),
+        pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
+    ],
+)
+def test_running_program_sees_the_rotation(tmp_path, rights):
+    with new_user(tmp_path) as user, tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        project = Path(directory, "shop")
+        project.parent.chmod(0o755)
+        page = PAGE.read_text().replace("/tmp/shop", str(project))
+        (program,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+        *steps, (end, _) = steps_of(page)
+        (user.home / ".bashrc").write_text("PS1='$ '; set +o emacs\n")
+        terminal = Terminal(user, *rights, STRONGROOM, "dev")
+        terminal.read_until(PROMPT)
+        for command, quoted in steps:
+            if command.startswith("chmod "):
+                (project / "app.py").write_text(program)
+            follow_step(terminal, command, quoted)
+        terminal.type(f"{end}\n")
+        assert terminal.process.wait(TIMEOUT_S) == 0
+        terminal.close()
+        assert user.find_leftovers() == []
