@@ -1,4 +1,4 @@
-"""docs/tutorial/moved-tag.md, typed word for word into the lab.
+"""docs/how-to/signed-images.md#try-a-moved-tag-in-the-lab, typed word for word into the lab.
 
 It is the last user of the lab: the page ends with a restart of the engine.
 """
@@ -11,8 +11,10 @@ from pathlib import Path
 import pytest
 
 from tests.containers.machine import Machine
+from tests.e2e.how_to_pages import PAGES, commands_of
+from tests.support.pages import section
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "tutorial" / "moved-tag.md"
+PLACE = "signed-images#try-a-moved-tag-in-the-lab"
 
 
 @pytest.fixture
@@ -24,7 +26,7 @@ def engine_restart() -> Iterator[None]:
 @pytest.mark.usefixtures("lab", "engine_restart")
 def test_lab_refuses_the_moved_tag_and_runs_the_signed_image(tmp_path: Path) -> None:
     results = []
-    for command in re.findall(r"^\$ (.*)$", PAGE.read_text(), re.MULTILINE):
+    for command in commands_of(PLACE):
         typed = command.replace("/tmp/lab-", f"{tmp_path}/")
         done = subprocess.run(
             ["bash", "-o", "pipefail", "-c", typed],
@@ -40,6 +42,6 @@ def test_lab_refuses_the_moved_tag_and_runs_the_signed_image(tmp_path: Path) -> 
             assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
         assert " wc -c " not in command or int(done.stdout.split()[0]) > 0
     assert [is_started for is_started, _ in results] == [True, False, True], results
-    (shown,) = re.findall(r"^\.\.\. .*$", PAGE.read_text(), re.MULTILINE)
+    (shown,) = re.findall(r"^\.\.\. .*$", section(PAGES, PLACE), re.MULTILINE)
     assert re.search(".*".join(map(re.escape, shown.split("..."))), results[1][1]), results[1][1]
     assert list(tmp_path.iterdir()) == []
