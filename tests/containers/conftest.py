@@ -1,6 +1,8 @@
 """The lab in containers, brought up once: `make test-containers` starts an engine for it.
 
 Elsewhere nothing here is collected: an engine is not a thing that a test starts by the way.
+
+That target needs root and mmdebstrap. It runs Docker 20.10, or 28.5 with `ENGINE_SUITE=forky`.
 """
 
 import os
