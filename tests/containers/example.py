@@ -1,4 +1,4 @@
-"""docs/how-to/small-cluster.md, typed as it stands on the machine of a container engine.
+"""docs/how-to/compose.md, typed as it stands on the machine of a container engine.
 
 The reader is not root, and may use Docker. The application's two images are replaced by one of
 Debian's packages that takes its passwords as they do.
@@ -114,7 +114,7 @@ def wait_until(check: Callable[[], object], what: str) -> None:
 
 def typed(section: str) -> list[str]:
     """Return the commands of a section of the page; FILE is the one backup."""
-    commands = commands_of(f"small-cluster#{section}")
+    commands = commands_of(f"compose#{section}")
     return [re.sub(r"backups/FILE\b", "backups/*", command) for command in commands]
 
 
@@ -154,8 +154,8 @@ def begin() -> None:
     base = os.environ["DATABASE_IMAGE"]
     context = "../../../tests/containers/database"
     ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t {IMAGE} {context}\n")
-    follow("start")
-    follow("an-application")
+    follow("start-a-small-cluster")
+    follow("example-nextcloud")
 
 
 def remove_cluster() -> None:

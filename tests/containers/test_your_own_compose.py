@@ -1,4 +1,4 @@
-"""docs/how-to/small-cluster.md in a real engine, and what happens to the volumes of any container.
+"""docs/how-to/compose.md in a real engine, and what happens to the volumes of any container.
 
 The tests share one cluster, and run in their order. The lab's tutorial is typed beside it.
 
@@ -44,6 +44,8 @@ from tests.containers.example import (
     wait_until,
 )  # fmt: skip
 from tests.containers.releases import unpack_release
+from tests.e2e.how_to_pages import PAGES
+from tests.support.pages import section
 
 pytestmark = pytest.mark.usefixtures("without_lab")
 
@@ -134,6 +136,18 @@ def test_application_reads_its_password_and_a_rotation_reaches_it() -> None:
     mounts = inside("db", "cat /proc/self/mountinfo").splitlines()
     (mount,) = [one for one in mounts if " /run/secrets " in one]
     assert "ro,nosuid,nodev,noexec" in mount
+
+
+@pytest.mark.usefixtures("example")
+def test_readers_own_project_gets_a_secret_and_its_rotation() -> None:
+    title = "give-your-project-a-secret"
+    (file,) = re.findall(r"(?s)```yaml\n(.*?)```", section(PAGES, f"compose#{title}"))
+    file = file.replace("debian:13", os.environ["BASE_IMAGE"])
+    ok(f"mkdir ~/own; cat >~/own/docker-compose.yml <<'END'\n{file}END\n")
+    *_, old, _, new = (ok(f"cd ~/own; {command}") for command in typed(title))
+    assert "" != old != new != ""
+    ok("cd ~/own; docker compose down --volumes --timeout 0")
+    ok("strongroom service rm app; strongroom secret rm api-key")
 
 
 @pytest.mark.usefixtures("example")
