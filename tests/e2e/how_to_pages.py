@@ -43,7 +43,6 @@ ELSEWHERE: Final = {
     ("compose", ""): "tests/containers/test_your_own_compose.py",
     ("lab-image", ""): "tests/containers/test_lab_image.py",
     ("teach-a-class", ""): "tests/containers/test_lab_image.py",
-    ("small-cluster", ""): "tests/containers/test_your_own_compose.py",
     ("signed-images#sign-with-cosign", ""): "tests/e2e/test_image_commands.py",
     ("signed-images", ""): "tests/containers/test_signed_images_page.py",
     ("adopt", ""): "tests/containers/test_adopt.py",
