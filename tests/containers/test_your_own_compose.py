@@ -44,7 +44,7 @@ from tests.containers.example import (
     wait_until,
 )  # fmt: skip
 from tests.containers.releases import unpack_release
-from tests.e2e.how_to_pages import PAGES
+from tests.e2e.how_to_pages import PAGES, commands_of
 from tests.support.pages import section
 
 pytestmark = pytest.mark.usefixtures("without_lab")
@@ -496,7 +496,8 @@ def test_cluster_of_the_images_of_0_2_0_is_upgraded_with_its_present_key() -> No
     assert "is saved" not in done.stdout
     assert (done.returncode, container("m1", SHARED)) == (1, manager)
 
-    ok("\n".join(typed("upgrade")).replace("/mnt/usb/unlock.key", "~/present.key"))
+    commands = commands_of("upgrade#upgrade-the-small-cluster")
+    ok("\n".join(commands).replace("/mnt/usb/unlock.key", "~/present.key"))
     assert json.loads(strongroom("status --format json"))["format"] == 3
     assert ok("docker exec kept cat /files/old") == "old"
     ok("printf new | strongroom secret rotate old")
