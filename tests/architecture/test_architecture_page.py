@@ -1,4 +1,4 @@
-"""docs/explanation/architecture.md matches the tree: its layers and features, and named code."""
+"""docs/design/internals.md matches the tree: its layers and features, and named code."""
 
 import re
 import tomllib
@@ -6,12 +6,14 @@ from pathlib import Path
 
 from tests.architecture.threat_rows import list_places
 from tests.features.deletion import list_features, load_needs
+from tests.support.pages import section
 
-PAGE = "docs/explanation/architecture.md"
+PAGE = "docs/design/internals.md"
 
 
 def test_layers_on_the_page_are_those_of_the_contracts(root: Path) -> None:
-    blocks = re.findall(r"^```text\n(.*?)^```", (root / PAGE).read_text(), re.MULTILINE | re.DOTALL)
+    text = section(root, f"{PAGE}#layers")
+    blocks = re.findall(r"^```text\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     drawn = [[line.partition("  ")[0] for line in block.splitlines()] for block in blocks]
     contracts = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
     assert drawn == [one["layers"] for one in contracts["contracts"] if one.get("exhaustive")]
