@@ -36,8 +36,8 @@ class Scenario:
     """One guided story."""
 
     name: str
-    page: str
-    """Its tutorial: a page of docs/tutorial, or a section of one (`failures#failover`)."""
+    tutorial: str
+    """Its section of the manual, as a path from the checkout's root."""
     summary: str
     """One line for `--list`."""
     steps: tuple[Step, ...]
@@ -50,12 +50,6 @@ class Scenario:
     needs_etcd: bool = False
     """Whether nothing of it can be shown on SQLite."""
 
-    @property
-    def tutorial(self) -> str:
-        """Return where its tutorial is, from the checkout."""
-        name, hash_sign, section = self.page.partition("#")
-        return f"docs/tutorial/{name}.md{hash_sign}{section}"
-
 
 _TOUR = (founding, placing, files, isolation, disk, rotation, failover, unlocking)
 
@@ -64,12 +58,12 @@ TOUR = Scenario(
     summary="the basics: create a cluster, deliver secrets, attack, rotate, kill the leader, "
     "unlock",
     steps=tuple(part.STEP for part in _TOUR),
-    page="first-secret",
+    tutorial="docs/tutorial/lab.md#take-the-tour",
 )
 
 ENCRYPTION = Scenario(
     name="encryption",
-    page="attacks#encryption",
+    tutorial="docs/tutorial/lab.md#encryption",
     summary="search the store, disks and network for names and values; see what stays visible",
     steps=(
         setting.STEP,
@@ -82,7 +76,7 @@ ENCRYPTION = Scenario(
 
 STOLEN_WORKER = Scenario(
     name="stolen-worker",
-    page="attacks#stolen-worker",
+    tutorial="docs/tutorial/lab.md#stolen-worker",
     summary="a node's disk is stolen: what its key gives access to, before and after eviction",
     steps=(
         setting.STEP,
@@ -96,7 +90,7 @@ STOLEN_WORKER = Scenario(
 
 FAILOVER = Scenario(
     name="failover",
-    page="failures#failover",
+    tutorial="docs/tutorial/lab.md#failover",
     summary="kill -9 two leaders in turn during rotations; no acknowledged write is lost",
     steps=(
         setting.STEP,
@@ -109,7 +103,7 @@ FAILOVER = Scenario(
 
 LOCKED = Scenario(
     name="locked",
-    page="failures#locked-managers",
+    tutorial="docs/tutorial/lab.md#locked-managers",
     summary="after a power cut the cluster restarts locked; a stolen disk is useless; unlock it",
     steps=(
         setting.STEP,
@@ -122,7 +116,7 @@ LOCKED = Scenario(
 
 HOSTILE_APP = Scenario(
     name="hostile-app",
-    page="attacks#hostile-application",
+    tutorial="docs/tutorial/lab.md#hostile-application",
     summary="blue is compromised: what it tries on its node, what stops it, and what it gets",
     steps=(
         setting.STEP,
@@ -136,7 +130,7 @@ HOSTILE_APP = Scenario(
 
 TWO_TEAMS = Scenario(
     name="two-teams",
-    page="attacks#two-teams",
+    tutorial="docs/tutorial/lab.md#two-teams",
     summary="red and blue share a node: how red's operator attacks blue, and what stops each "
     "attack",
     steps=(
@@ -154,7 +148,7 @@ TWO_TEAMS = Scenario(
 
 BY_ITSELF = Scenario(
     name="by-itself",
-    page="failures#scheduled-rotation",
+    tutorial="docs/tutorial/lab.md#scheduled-rotation",
     summary="a hook rotates a credential at the third party automatically; then the hook fails",
     steps=(
         setting.STEP,
@@ -168,7 +162,7 @@ BY_ITSELF = Scenario(
 
 BAD_ROTATION = Scenario(
     name="bad-rotation",
-    page="failures#bad-rotation",
+    tutorial="docs/tutorial/lab.md#bad-rotation",
     summary="a wrong credential reaches one node, fails its health check, and is rolled back",
     steps=(
         setting.STEP,
@@ -182,7 +176,7 @@ BAD_ROTATION = Scenario(
 
 COMPROMISE = Scenario(
     name="compromise",
-    page="attacks#compromised-node",
+    tutorial="docs/tutorial/lab.md#compromised-node",
     summary="an attacker is root on node2: list its secrets, evict the node, rotate the secrets",
     steps=(
         setting.STEP,
@@ -198,7 +192,7 @@ COMPROMISE = Scenario(
 
 DEADMAN = Scenario(
     name="deadman",
-    page="failures#dead-mans-switch",
+    tutorial="docs/tutorial/lab.md#dead-mans-switch",
     summary="disconnect node2: a leased credential is wiped, other files stay, and it recovers",
     steps=(
         setting.STEP,
@@ -212,7 +206,7 @@ DEADMAN = Scenario(
 
 DISASTER = Scenario(
     name="disaster",
-    page="failures#lost-site",
+    tutorial="docs/tutorial/lab.md#lost-site",
     summary="a site is lost and its backup is restored elsewhere; then the first site comes back",
     steps=(
         setting.STEP,
@@ -228,7 +222,7 @@ DISASTER = Scenario(
 
 RED_TO_RED = Scenario(
     name="red-to-red",
-    page="attacks#mutual-tls",
+    tutorial="docs/tutorial/lab.md#mutual-tls",
     summary="two copies of red use mutual TLS while their certificates are renewed; blue is "
     "refused",
     steps=(
@@ -244,7 +238,7 @@ RED_TO_RED = Scenario(
 
 RAFTOS = Scenario(
     name="raftos",
-    page="raftos#raftos-beside-etcd",
+    tutorial="docs/design/raftos.md#raftos-beside-etcd",
     summary="why not raftos: it commits on both sides of a partition, votes twice, loses responses",
     steps=(
         raftos.INSTALL,

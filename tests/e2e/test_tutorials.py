@@ -1,4 +1,4 @@
-"""Each scenario of the lab runs, and its page in docs/tutorial tells what is to be seen."""
+"""Each scenario of the lab runs, and its section of the manual tells what is to be seen."""
 
 import re
 import shlex
@@ -31,7 +31,7 @@ def place() -> Iterator[Place]:
 
 def blocks(page: str, kind: str) -> list[str]:
     """Return the fenced blocks of a kind, of a page or a section."""
-    text = section(REPOSITORY / "docs" / "tutorial", page)
+    text = section(REPOSITORY, page)
     return re.findall(rf"```{kind}\n(.*?)```", text, re.DOTALL)
 
 
@@ -91,7 +91,7 @@ def run_typed(command: str, place: Place) -> str:
 @pytest.mark.parametrize("scenario", OTHERS)
 def test_scenario_shows_what_its_page_tells(place: Place, scenario: Scenario) -> None:
     """All observations hold, each quoted line appears in its order, each command does as quoted."""
-    page = scenario.page
+    page = scenario.tutorial
     (start, _), *others = typed(page)
     assert start == f"strongroom lab --scenario {scenario.name}"
     words = [*shlex.split(in_place(start, place)), "--auto", "--stay-up"]
@@ -116,8 +116,9 @@ def test_scenario_shows_what_its_page_tells(place: Place, scenario: Scenario) ->
 def test_every_scenario_has_a_page_and_every_page_a_scenario() -> None:
     told = (REPOSITORY / "docs" / "tutorial" / "lab.md").read_text()
     for scenario in SCENARIOS:
-        assert section(REPOSITORY / "docs" / "tutorial", scenario.page), scenario.name
-        assert f"({scenario.tutorial.removeprefix('docs/tutorial/')})" in told, scenario.name
+        assert section(REPOSITORY, scenario.tutorial), scenario.name
+        link = scenario.tutorial.removeprefix("docs/tutorial/lab.md").replace("docs/", "../")
+        assert f"({link})" in told, scenario.name
 
 
 @pytest.mark.parametrize(
