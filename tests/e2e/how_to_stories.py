@@ -126,14 +126,14 @@ STORIES: Final = {
     ),
     "audit#read-the-audit": Story(_audited, instead={"3kqd...": _request_id}),
     "managers#replace-a-manager": Story(_dead),
-    "roll-out-safely": Story(
+    "rotate#roll-out-safely": Story(
         _web,
         instead={"10s": lambda _: "1s", "30s": lambda _: "1s", "1m": lambda _: "1s"},
         before={2: _bad_value},
         codes={"strongroom secret rotate db new.txt": frozenset({0, 6})},
     ),
     "secrets#create-a-secret": Story(lambda site: files(site, "password.txt")),
-    "secrets#rotate-a-secret": Story(_rotated),
+    "rotate#rotate-a-secret": Story(_rotated),
     "secrets#remove-a-secret": Story(_in_use),
     "services#uids-and-accounts": Story(_accounts, instead={"postgres": lambda _: "daemon"}),
     "certificates#spiffe-workload-api": Story(_spiffe),
@@ -141,5 +141,9 @@ STORIES: Final = {
     "services#tasks": Story(_zones, instead={"w1": lambda _: "n1"}),
     "managers#unlock": Story(_locked, stdin="unlock.key"),
 }
-ALONE: Final = ("managers#move-from-sqlite-to-etcd", "scheduled-rotation")
+ALONE: Final = (
+    "managers#move-from-sqlite-to-etcd",
+    "rotate#rotate-by-schedule",
+    "rotate#use-a-hook",
+)
 """Pages and sections about one manager."""
