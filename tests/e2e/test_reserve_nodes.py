@@ -1,4 +1,4 @@
-"""docs/how-to/reserve-nodes.md on a real cluster, judged by the files on its nodes."""
+"""docs/how-to/teams.md#keep-teams-apart on a real cluster, judged by the files on its nodes."""
 
 import json
 import shlex
@@ -21,10 +21,10 @@ def holders(cluster, service, target="prod-db"):
 
 def follow(shell, section):
     """Type a section's commands; a preview must print what the page shows."""
-    for command in commands_of(f"reserve-nodes#{section}"):
+    for command in commands_of(f"teams#{section}"):
         printed = shell.ok(*shlex.split(command)[1:])
         if "--dry-run" in command:
-            assert f"{command}\n{printed}" in (PAGES / "reserve-nodes.md").read_text()
+            assert f"{command}\n{printed}" in (PAGES / "teams.md").read_text()
     return printed
 
 

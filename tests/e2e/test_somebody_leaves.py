@@ -4,13 +4,15 @@ import shlex
 
 import pytest
 
-from tests.e2e.how_to_pages import commands_of
+from tests.e2e.how_to_pages import PAGES, commands_of
 from tests.e2e.rights_site import rights_site
+from tests.support.pages import section
 from tests.support.printed_commands import run_commands
 from tests.support.running import wait_until
 from tests.support.signing import SshSigner, digest
 
 pytestmark = pytest.mark.slow
+PLACE = "teams#remove-somebody-who-left"
 AS_BOB, AS_PUPPET = ("--context", "bob"), ("--context", "puppet")
 KEYS = ("first.key", "bob.key", "spare.key", "bob-recovery.key", "puppet-recovery.key")
 
@@ -40,7 +42,7 @@ def test_every_credential_of_a_leaver_is_named_and_then_refused(tmp_path):  # no
         shell.ok("image", "add", "-", "--context", "signer", stdin=key.sign(digest("a")).encode())
         assert "was removed" not in site.findings()
 
-        removal, _, accept, *rotation = (shlex.split(c)[1:] for c in commands_of("somebody-leaves"))
+        removal, _, accept, *rotation = (shlex.split(c)[1:] for c in commands_of(PLACE))
         first_list = shell.ok(*removal)
         assert "carol" in first_list
         # What he left still works, and what that admits is listed too.
@@ -78,6 +80,31 @@ def test_every_credential_of_a_leaver_is_named_and_then_refused(tmp_path):  # no
         assert shell.json("image", "ls") == shell.json("operator", "signing-key", "ls") == []
         assert site.keys_that_open_a_new_backup(*KEYS) == {"first.key"}
         assert not site.unlocks("bob.key")
+
+
+def test_page_finds_and_replaces_what_a_member_knew(tmp_path):
+    with rights_site(tmp_path) as site:
+        shell = site.shell
+
+        def follow(command):
+            assert f"strongroom {command}" in section(PAGES, PLACE)
+            return shell.ok(*command.replace("NAME FILE", "db new.txt").split())
+
+        site.add_operator("bob", "member")
+        shell.ok("team", "create", "blue", "--member", "bob", "--grant", "app=shop:control")
+        shell.ok("secret", "create", "db", "--label", "app=shop", *AS_BOB, stdin=b"old")
+        (shell.home / "new.txt").write_text("new")
+
+        assert "bob" in follow("operator ls")
+        follow("operator rm bob")
+        assert "blue" in follow("audit query --action operator.remove")
+        assert "app=shop" in follow("team ls")
+        follow("secret rotate NAME FILE")
+        follow("key unlock rotate first --output new.key")
+        assert "secret/db" in follow("audit query --caller operator/bob")
+        assert "the root key is replaced" in follow("key rotate --root")
+        follow("backup create FILE")
+        assert site.keys_that_open_a_new_backup("first.key", "new.key") == {"new.key"}
 
 
 def test_a_manager_whose_key_is_replaced_is_named_until_it_has_the_new_one(tmp_path):
