@@ -1,4 +1,4 @@
-"""Sign-on at OpenLDAP, typed as docs/how-to/ldap.md has it, with real managers."""
+"""Sign-on at OpenLDAP, typed as docs/how-to/sign-on.md has it, with real managers."""
 
 import os
 import pty
@@ -38,10 +38,10 @@ class Office:
         # As an editor on Windows saves it.
         (self.admin.home / "reader.password").write_text(f"\ufeff{READER_PASSWORD}\r\n")
         (self.admin.home / "ca.pem").write_text(server.ca_file.read_text())
-        typed = commands_of("ldap#openldap")[0].replace("ldaps://ldap.example.org", server.url)
+        typed = commands_of("sign-on#openldap")[0].replace("ldaps://ldap.example.org", server.url)
         printed = self.admin.ok(*shlex.split(typed)[1:])
         assert printed.splitlines()[-1] in self.admin.ok("sign-on", "show")
-        for command in commands_of("ldap#groups-and-teams"):
+        for command in commands_of("sign-on#groups-and-teams"):
             shown = self.admin.ok(*shlex.split(command)[1:])
         assert "teams: web" in shown
         assert f"  cn=engineering,{GROUPS}" in shown
@@ -74,7 +74,7 @@ def test_a_person_logs_in_and_works_in_their_team(office):
     bob.refused(3, "secret", "create", "key", "--generate", "--label", "team=ops")
     bob.refused(3, "sign-on", "test", "bob")
     assert "add --user NAME" in bob.refused(1, "operator", "login")
-    again = shlex.split(commands_of("ldap#log-in")[0])[1:]
+    again = shlex.split(commands_of("sign-on#log-in")[0])[1:]
     assert "does not accept" in bob.refused(3, *again, stdin=password_of("bob").strip().encode())
     assert "one line" in bob.refused(1, *again, stdin=b"\n")
     assert "signed on as bob (member)" in bob.ok(*again, stdin=password_of("bob").encode())

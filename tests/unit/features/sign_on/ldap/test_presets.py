@@ -21,7 +21,7 @@ def samba(tmp_path_factory):
 @pytest.fixture
 async def scene(samba, tmp_path, seed):
     async with scene_with(samba, tmp_path, seed) as scene:
-        (typed,) = commands_of("ldap#active-directory")
+        (typed,) = commands_of("sign-on#active-directory")
         flags = dict(pairwise(typed.split()))
         await scene.connect(**{name: flags[f"--{name}"] for name in ("preset", "base", "reader")})
         yield scene
