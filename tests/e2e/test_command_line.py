@@ -234,7 +234,7 @@ def test_the_page_on_teams_shows_what_happens(typed: Typed) -> None:
     enrol = ("operator", "enrol", "--manager", typed.join_address, "--context", "alice")
     admin.ok(*enrol, "--token-file", "alice.token")
     admin.ok("context", "use", "default")
-    commands = [*typed_on("teams#teams"), *typed_on("teams#projects")]
+    commands = [*typed_on("teams#give-a-team-access"), *typed_on("teams#set-quotas-with-projects")]
     assert set(REFUSED) <= {command for command, _ in commands}
     for command, quoted in commands:
         if command in REFUSED:
