@@ -31,6 +31,8 @@ class Story:
     """What happens before the command of that number."""
     stdin: str = ""
     """The file that is typed into each command."""
+    on_m3: tuple[str, ...] = ()
+    """How the commands begin that are typed on the third manager's machine."""
 
 
 def _compromised(site: Site) -> None:
@@ -104,6 +106,7 @@ def _bad_value(site: Site) -> None:
 
 def _dead(site: Site) -> None:
     site["m3"].end("strongroom manager run")
+    site["m3"].ok("rm -rf /var/lib/strongroom")
 
 
 def _stolen(site: Site) -> None:
@@ -125,7 +128,7 @@ STORIES: Final = {
         before={3: lambda site: site["n3"].end("strongroom-agent run")},
     ),
     "audit#read-the-audit": Story(_audited, instead={"3kqd...": _request_id}),
-    "managers#replace-a-manager": Story(_dead),
+    "managers#replace-a-manager": Story(_dead, on_m3=("strongroom manager run", "strongroom join")),
     "rotate#roll-out-safely": Story(
         _web,
         instead={"10s": lambda _: "1s", "30s": lambda _: "1s", "1m": lambda _: "1s"},

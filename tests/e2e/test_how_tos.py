@@ -82,7 +82,8 @@ def test_commands_of_a_page_do_what_they_say(site: Site, page: str) -> None:
             continue
         on_node = command.startswith(("strongroom-agent", "rm -r /var/lib/strongroom-agent"))
         stdin = (site.home / story.stdin).read_bytes() if story.stdin else b""
-        type_on(site[story.node if on_node else "m1"], said, codes, stdin)
+        manager = "m3" if command.startswith(story.on_m3) else "m1"
+        type_on(site[story.node if on_node else manager], said, codes, stdin)
         said = ""
     for machine in site.machines.values():
         for start in RUN_ON[2:]:

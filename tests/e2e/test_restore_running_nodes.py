@@ -13,7 +13,7 @@ from tests.support.running import SCRIPTS, AgentProcess, empty_cluster, wait_unt
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_root]
 
-PAGE = "restore-running-nodes"
+PAGE = "backup"
 BINARY = bytes(range(256)) + b"\r\n"
 TEMPLATE = b'password={{ secret "db-pass" }}\n'
 

@@ -84,7 +84,7 @@ def test_no_right_returns_until_its_printed_command_is_run(tmp_path):  # noqa: P
         shell.ok("operator", "add", "eve", "--role", "member", "--output", "other.token")
         assert site.enrols("other.token", "other-eve")
         shell.refused(3, *RED_SECRET, "--context", "other-eve")
-        for command in commands_of("restored-rights"):
+        for command in commands_of("backup#2-admit-operators-and-keys"):
             shell.ok(*shlex.split(command)[1:])
         shell.ok("backup", "rights", "discard", "team/red", "recovery-key")
         assert shell.json("backup", "rights", "ls") == []

@@ -1,4 +1,4 @@
-"""docs/how-to/theft.md, typed under a running agent; then the stolen manager's keys are tried."""
+"""The manual's restore after a theft, typed under a running agent; then stolen keys are tried."""
 
 import json
 import re
@@ -14,6 +14,7 @@ from cryptography import x509
 from strongroom.cluster.protocol.errors import ClusterError
 from tests.e2e.how_to_pages import PAGES
 from tests.support.command_line import CommandLine
+from tests.support.pages import section
 from tests.support.running import (
     AgentProcess,
     Credential,
@@ -57,7 +58,7 @@ def _found(cluster: RunningCluster, admin: CommandLine) -> tuple[AgentProcess, L
 
 
 def _commands_of_the_page() -> list[str]:
-    text = re.sub(r"\\\n\s*", "", (PAGES / "theft.md").read_text())
+    text = re.sub(r"\\\n\s*", "", section(PAGES, "backup#restore-after-a-theft"))
     return re.findall(r"^ +# (strongroom.*)$", text, re.MULTILINE)
 
 
