@@ -52,7 +52,7 @@ APPENDED: Final = {
     "cluster/manager/pausing.py": "def late():\n    import strongroom.cluster.manager.lifecycle\n",
     "cluster/planted_pb2.py": "# Protobuf Python Version: 99.0\n",
     "docs/design/security-tests.md": "`tests/test_gone.py`\n",
-    "docs/explanation/architecture.md": "```text\nplanted\n```\n`cluster/unwritten.py`\n",
+    "docs/design/internals.md": "`cluster/unwritten.py`\n",
     "docs/planted.md": "[link](gone.md), [a](../LICENSE) `make planted`, `strongroom planted` \n",
     "docs/reference/api.md": "planted in 0.1.0\n",
     "docs/reference/cli.md": "planted\n",
@@ -77,6 +77,7 @@ APPENDED: Final = {
 REPLACED: Final = (
     # file, a regular expression, its replacement
     ("docker-compose.yml", r"^services:\n", r"\g<0>  planted:\n    image: planted\n"),
+    ("docs/design/internals.md", r"^## Layers\n", r"\g<0>```text\nplanted\n```\n"),
     ("docs/reference/metrics.md", r"^\| reason \|.*\n.*\n", r"\g<0>| `planted` | a |\n"),
     ("docs/tutorial/lab.md", r"^\| `\w[^\n]*\n", ""),
     ("packaging/man/strongroom-secret.1", r'^\.SS "strongroom secret create"\n', ""),

@@ -41,7 +41,6 @@ ELSEWHERE: Final = {
     ("teams#set-quotas-with-projects", ""): "tests/e2e/test_command_line.py",
     ("services#logs", "strongroom"): "tests/e2e/test_service_logs.py",
     ("compose", ""): "tests/containers/test_your_own_compose.py",
-    ("lab-image", ""): "tests/containers/test_lab_image.py",
     ("teach-a-class", ""): "tests/containers/test_lab_image.py",
     ("signed-images#sign-with-cosign", ""): "tests/e2e/test_image_commands.py",
     ("signed-images", ""): "tests/containers/test_signed_images_page.py",

@@ -21,8 +21,9 @@ from strongroom.lab.layout import HOST, MARKER
 from strongroom.lab.narrator import Narrator
 from strongroom.lab.probes.disk_search import needles, search
 from strongroom.lab.processes import identity_of
-from strongroom.lab.scenarios import SCENARIOS
+from strongroom.lab.scenarios import SCENARIOS, TOUR
 from tests.support.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
+from tests.support.pages import section
 
 ALL_SHOWN, DIFFERS, UNUSABLE, NOT_SHOWN = 0, 1, 2, 3
 SHORT = ("--scenario", "hostile-app")
@@ -97,7 +98,7 @@ def test_lab_cleans_up_after_a_killed_one(place: Place) -> None:
 
 def tutorial() -> list[tuple[str, str]]:
     """Return each command that the tutorial has its reader type, and what it says will appear."""
-    text = (REPOSITORY / "docs" / "tutorial" / "first-secret.md").read_text()
+    text = section(REPOSITORY, TOUR.tutorial)
     commands: list[tuple[str, str]] = []
     for block in re.findall(r"```console\n(.*?)```", text, re.DOTALL):
         for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:

@@ -121,7 +121,7 @@ def test_tour_runs_for_an_ordinary_account_whose_etcd_is_refused(account: Accoun
     }
     assert "OK        red reads exactly what was stored" in done.stdout
     assert "make " not in " ".join(re.findall(r"`[^`]*`", told))
-    (page,) = re.findall(r"\S+first-secret\.md", told)
+    (page,) = re.findall(r"(\S+lab\.md)#take-the-tour", told)
     assert Path(page).is_file()
     assert account.left_behind() == []
 
