@@ -1,6 +1,6 @@
 # Strongroom's lab in containers: three managers, two agents, three services and a third party.
 # docs/tutorial/compose.md goes through it. Readable by `docker compose` v2 and docker-compose 1.29.
-# The last three services stand apart. `lab` is the tour and the tasks in one container (docs/how-to/lab-image.md);
+# The last three services stand apart. `lab` is the tour and the tasks in one container (docs/tutorial/lab.md#run-the-lab-in-docker);
 # `class` is the same for a student, and `board` is their trainer's (docs/how-to/teach-a-class.md).
 #
 # Variables:
@@ -202,7 +202,7 @@ services:
 
   # `strongroom lab` and `strongroom dev` for those without Linux: docker compose run --rm --service-ports lab
   # Its agents mount and give each service namespaces and a uid of its own, so it is root.
-  # docs/how-to/lab-image.md says what each capability is needed for.
+  # docs/tutorial/lab.md#run-the-lab-in-docker says what each capability is needed for.
   lab:
     <<: *lab
     image: strongroom-lab

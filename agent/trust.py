@@ -11,7 +11,7 @@ moves it in place:
     3 new identity saved there                an identity that the next agent installs
     4 installed, and removed there            the node with its new identity
 
-Blocking. Source: docs/how-to/node-trust.md.
+Blocking. Source: docs/how-to/nodes.md#return-a-node.
 """
 
 from collections.abc import Sequence

@@ -12,6 +12,6 @@ Strongroom runs only on Linux, and this is $system. With Docker, start the lab i
 
     docker compose run --rm --service-ports lab
 
-The tests need Linux: a virtual machine, or WSL 2 on Windows. See docs/reference/systems.md.
+The tests need Linux: a virtual machine, or WSL 2 on Windows. See docs/how-to/install.md#supported-systems.
 TEXT
 exit 1

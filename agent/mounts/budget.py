@@ -2,7 +2,7 @@
 
 The kernel counts the pages of a tmpfs towards the control group of the process that writes them, so
 files and the agent's own memory share that limit. RLIMIT_DATA and RLIMIT_AS limit only the process.
-Source: docs/explanation/tmpfs.md#memory.
+Source: docs/explanation/architecture.md#memory.
 """
 
 import resource

@@ -2,7 +2,7 @@
 
 `agent.session.assignments` decides what to change, and `agent.mounts.mounts` handles each mount.
 Every mount contains its own assignment, as its manifest, for the agent's next process. Source:
-docs/explanation/tmpfs.md, ADR 0012.
+docs/explanation/architecture.md#files-on-a-node, ADR 0012.
 """
 
 import errno

@@ -17,7 +17,8 @@ signal it (`nginx -s reload`). There a warden replaces pid 1:
         command
 
 Everything is imported before privileges are dropped, because the service's uid may not be able to
-read Python's directory. Standard library only. Source: docs/explanation/tmpfs.md#kernel-mounts,
+read Python's directory. Standard library only. Source:
+docs/explanation/architecture.md#kernel-mounts,
 pid_namespaces(7), mount_namespaces(7), capabilities(7).
 """
 

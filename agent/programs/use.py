@@ -2,7 +2,7 @@
 
 Looking costs a pass over all processes. So the agent looks only while a manager asks about a
 service, after a mount was removed, and while a program runs without files. Source:
-docs/explanation/sessions.md#a-node-returns.
+docs/design/internals.md#a-node-returns.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator

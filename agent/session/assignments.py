@@ -1,7 +1,7 @@
 """Compares desired services with mounted ones and plans the changes, in order (pure).
 
 Checks names and targets again although the managers do so too: they become paths here. Must not do
-any IO. Source: docs/explanation/sessions.md#what-the-agent-accepts.
+any IO. Source: docs/design/internals.md#what-the-agent-accepts.
 """
 
 from collections.abc import Iterable, Mapping

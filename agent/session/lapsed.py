@@ -3,7 +3,7 @@
 A restore usually takes longer than a lease. If the node did not report these versions, the restored
 store would send the backup's older value unannounced. A lapsed file that a manager says to retain
 stays in its assignment with a lease of zero: it is never mounted, and its service stays incomplete.
-Source: docs/explanation/sessions.md#after-a-restore.
+Source: docs/design/internals.md#after-a-restore.
 """
 
 from collections.abc import Iterable, Iterator

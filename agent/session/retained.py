@@ -1,7 +1,7 @@
 """Lists the mounted files for a restored manager, and keeps those that it says to retain (pure).
 
 The manager decides, in `cluster.dispatcher.lost_files`. The agent remembers nothing about it: the
-mounts are listed again in every session. Source: docs/explanation/sessions.md#after-a-restore.
+mounts are listed again in every session. Source: docs/design/internals.md#after-a-restore.
 
 Also selects the files that stay of a service whose task has moved (`dispatcher.kept_files`).
 """

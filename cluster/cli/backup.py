@@ -137,7 +137,7 @@ def add_commands(parser: Parser) -> None:
         "--new-authorities",
         help="after a theft, or for an expiring root CA: replace the root CA and every key, and "
         "mark every secret for rotation; each node then needs `strongroom-agent trust`; see "
-        "docs/how-to/theft.md",
+        "docs/how-to/backup.md#restore-after-a-theft",
     )
     add_engine(restore)
     restore.add_argument(

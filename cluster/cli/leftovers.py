@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from strongroom.cluster.protocol.api.rights import Leftover
 
-_PAGE: Final = "docs/how-to/somebody-leaves.md"
+_PAGE: Final = "docs/how-to/teams.md#remove-somebody-who-left"
 
 
 def add_leftover_verbs(verbs: Verbs) -> None:

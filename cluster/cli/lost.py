@@ -26,7 +26,7 @@ DESCRIPTION: Final = (
     "retains a listed file until you replace the secret or discard the file. To store the value "
     "again, pipe `strongroom-agent export` on the node into `strongroom secret rotate` or `secret "
     "create`. A second table shows what each node would newly get at its admission. "
-    "See docs/how-to/restore-running-nodes.md."
+    "See docs/how-to/backup.md#restore."
 )
 _MUST_ROTATE: Final = "must be rotated"
 """The outcome of a secret of which the store has only older versions."""
@@ -131,7 +131,8 @@ def _list(args: Namespace, connection: Connection) -> None:
     if silent := found.get("not_reported"):
         warn(
             f"these nodes have not reported to this manager: {cell(silent)}; they too retain their "
-            "files when they are admitted. If one should have, see docs/how-to/node-trust.md"
+            "files when they are admitted. If one should have, see "
+            "docs/how-to/nodes.md#return-a-node"
         )
     elif not found["lost"]:
         unknown = "; versions that no node reports are not known" if found.get("restored") else ""

@@ -92,7 +92,7 @@ def _print_node_steps(commands: PrintedCommands, result: api.Restored) -> None:
         "before you admit nodes, run `strongroom backup lost` and `strongroom status`: they list "
         "what each node would newly get, and the values and signing policies that only the nodes "
         "have. Nodes retain those until you replace or discard them; see "
-        "docs/how-to/restore-running-nodes.md"
+        "docs/how-to/backup.md#restore"
     )
     commands.show(["node", "admit", *nodes])
 
@@ -112,5 +112,5 @@ def _print_trust_steps(commands: PrintedCommands, result: api.Restored) -> None:
         "the root CA and all keys are new, but the old keys still decrypt the old values: change "
         "the credentials of your hooks, and rotate every secret (`strongroom secret ls` lists "
         "them). Each node trusts the old keys until `strongroom-agent trust` has run on it; see "
-        "docs/how-to/theft.md"
+        "docs/how-to/backup.md#restore-after-a-theft"
     )

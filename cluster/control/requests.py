@@ -3,7 +3,7 @@
 Every write of `control` runs here: look up the request id, authorise against the view, decide, and
 commit the steps, the audit entry and the response in one transaction. A repeated request gets the
 first response. If a record changed since the decision, the decision is made again. Source:
-docs/explanation/architecture.md#store.
+docs/design/internals.md#store.
 
 `Refusals` collects refusals for the audit and coalesces them, so that no caller can fill the store.
 Equal ones (caller, action, kind of resource) within a window become one entry with a count. The

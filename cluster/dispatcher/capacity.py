@@ -2,7 +2,7 @@
 
 A refused service is sent as a placeholder: the agent keeps the files that it has and reports a
 failure, which `service ps` shows with the reason. If not all services fit, those that have their
-files come first, then the smallest. Source: docs/explanation/sessions.md#large-assignments.
+files come first, then the smallest. Source: docs/design/internals.md#large-assignments.
 """
 
 from collections.abc import Callable, Iterator

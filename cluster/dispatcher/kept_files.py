@@ -1,7 +1,7 @@
 """A session's part in settling claims (`control.rules.claims`), as returned node or as replacement.
 
 A kept service is sent as a placeholder. That names no file, so it causes neither a receipt nor a
-value, whatever the node reports. Source: docs/explanation/sessions.md#a-node-returns.
+value, whatever the node reports. Source: docs/design/internals.md#a-node-returns.
 """
 
 from collections.abc import Iterator

@@ -14,7 +14,7 @@ less.
 Agents of 0.1.0 and 0.2.0 report versions but no services, and remove whatever a manifest does not
 name. So such a node receives no manifest while it retains a file. Neither does a node that has
 other bytes under the number of an assigned version: it would not replace them. Source:
-docs/explanation/sessions.md#after-a-restore.
+docs/design/internals.md#after-a-restore.
 """
 
 from collections.abc import Iterable, Iterator

@@ -2,7 +2,7 @@
 
 The delivery rules decide which services the node may have. The steps here then adapt these to what
 the agent has declared, reported and acknowledged in this session; none of them adds a file. Source:
-docs/explanation/sessions.md#delivery-rules.
+docs/design/internals.md#delivery-rules.
 """
 
 from dataclasses import dataclass, field

@@ -4,7 +4,7 @@ So neither the manager nor the agent holds more values at once than those of one
 agent never writes files for so long that its connection times out. A small change waits for one
 round at most, because the smallest go first. Removals never wait. A service that waits is left out
 of a Delta. A Snapshot removes what it does not name, so there it is a placeholder, for which agents
-of all releases keep the files. Source: docs/explanation/sessions.md#large-assignments.
+of all releases keep the files. Source: docs/design/internals.md#large-assignments.
 """
 
 from collections.abc import Set as AbstractSet

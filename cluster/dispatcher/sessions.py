@@ -4,7 +4,7 @@ Two tasks serve a session. The *reader* handles the agent's messages (acks, leas
 requests). The *pusher* waits for a change that affects the node and delivers it. It writes
 receipts, waits for a barrier, decides again from the view at that revision, and only then opens and
 sends values. So all that is sent is authorised by the state after the request. Source: ADR 0006,
-docs/explanation/sessions.md.
+docs/design/internals.md#sessions.
 
 A third task sends the agent to the other managers when this one is cut off from the majority.
 """

@@ -18,7 +18,7 @@ OLDEST_PATCH: Final = {(3, 4): 22, (3, 5): 6, (3, 6): 0}
 """The tested minor versions, with the first patch of each that retains all data after a crash."""
 FRESH_PATCH: Final = {(3, 4): 42, (3, 5): 28, (3, 6): 9}
 """The first patches whose reads are linearizable after a pause (etcd issue 20418)."""
-UPGRADE_PAGE: Final = "docs/how-to/managers.md#upgrade-etcd"
+UPGRADE_PAGE: Final = "docs/how-to/upgrade.md#upgrade-etcd"
 
 
 def parse_version(text: str) -> tuple[int, int, int]:

@@ -37,8 +37,12 @@ def check_fields(
     missing, unknown = sorted(needed - fields.keys()), fields.keys() - needed - optional
     if missing or unknown:
         wrong = f"lacks {missing[0]}" if missing else "has a field that hooks do not know"
-        page = "databases" if "type" in fields else "scheduled-rotation"
-        raise HookFailed(f"{description.name} {wrong}; see docs/how-to/{page}.md")
+        page = (
+            "docs/how-to/rotate.md#rotate-a-database-password"
+            if "type" in fields
+            else "docs/how-to/rotate.md#https-endpoint"
+        )
+        raise HookFailed(f"{description.name} {wrong}; see {page}")
 
 
 def read_file(path: Path, what: str, *, private: bool = False) -> bytes:

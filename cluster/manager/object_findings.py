@@ -32,8 +32,11 @@ MAX_NAMED: Final = 10
 """Objects that are named for each kind of finding."""
 MAX_NODES: Final = 3
 """Nodes that are named for each service."""
-_ADMIT: Final = "read docs/how-to/restore-running-nodes.md, then run `strongroom node admit NAME`"
-_TRUST: Final = "read docs/how-to/theft.md, then run `strongroom node trust NAME --output FILE`"
+_ADMIT: Final = "read docs/how-to/backup.md#restore, then run `strongroom node admit NAME`"
+_TRUST: Final = (
+    "read docs/how-to/backup.md#restore-after-a-theft, then run "
+    "`strongroom node trust NAME --output FILE`"
+)
 _START_AGENT: Final[Fix] = {
     "when": "If the agent is not running, start it on the node",
     "command": "systemctl start strongroom-agent",

@@ -214,7 +214,7 @@ def issue_leaf(
     if now >= issuer_end:
         raise Conflict(
             "the certificate authority has expired; check this machine's clock, and see "
-            "docs/how-to/node-trust.md#an-authority-expires"
+            "docs/how-to/nodes.md#an-authority-expires"
         )
     names, subject = _host_names(hosts), _leaf_name(identity)
     builder = (

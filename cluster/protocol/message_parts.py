@@ -2,7 +2,7 @@
 
 A manifest is split only for an agent that announced `wire.PARTS`, and is applied only when it is
 complete. Each part of an Ack is an Ack itself, which managers of all releases accept. Source:
-docs/explanation/sessions.md#large-assignments.
+docs/design/internals.md#large-assignments.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -4,7 +4,7 @@ import sys
 
 NOT_LINUX = (
     "Strongroom runs only on Linux, and so do the commands that manage a remote cluster; to try it "
-    "on this machine, start the lab image with Docker: see docs/reference/systems.md"
+    "on this machine, start the lab image with Docker: see docs/how-to/install.md#supported-systems"
 )
 
 _LIBRARIES = {"_ctypes": "libffi", "_sqlite3": "SQLite", "_ssl": "OpenSSL", "zlib": "zlib"}

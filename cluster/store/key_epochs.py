@@ -7,8 +7,9 @@ new one before it opens the keyring.
 
 `strongroom key rotate` stores a keyring with a new epoch. `reseal` then writes every older record
 again with the same content, in batches that can be interrupted and resumed. When nothing uses an
-old epoch any more, `drop_epoch` destroys its key. Source: docs/explanation/keys.md, ADR 0004, ADR
-0021.
+old epoch any more, `drop_epoch` destroys its key.
+
+Source: docs/explanation/architecture.md#keys-and-encryption, ADR 0004, ADR 0021.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Founds a cluster in containers once: the first manager, others, nodes. Run by docker-compose.yml
 for the lab, and by docs/examples/compose/strongroom.yml for one manager and one node.
 
-It stands in for the operator of docs/how-to/install.md#first-cluster, and types what they would
+It stands in for the operator of docs/how-to/install.md#one-machine, and types what they would
 type. Tokens go to the nodes over volumes in memory, the unlock key to one of its own: neither is
 ever a word of a command or of a log. Started again it takes up what is missing, and never founds
 over data."""
@@ -177,7 +177,7 @@ def join_managers(cluster: Cluster, states: Mapping[str, str]) -> None:
         if not UNLOCK_KEY.exists():
             raise BootstrapError(
                 f"{manager} is empty, and the unlock key is gone from memory: join it by hand, see"
-                " docs/how-to/containers.md"
+                " docs/tutorial/compose.md#errors"
             )
         with tempfile.TemporaryDirectory() as directory:
             token = str(Path(directory) / "token")

@@ -1,4 +1,4 @@
-# Runs the lab on the volumes that release 0.3.0 or earlier created: docs/how-to/containers.md#upgrade.
+# Runs the lab on the volumes that release 0.3.0 or earlier created: docs/how-to/upgrade.md#upgrade-the-lab-in-containers.
 # They are external, so that `down --volumes` leaves them: two of these names can belong to a small cluster.
 
 volumes:

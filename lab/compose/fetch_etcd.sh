@@ -41,7 +41,7 @@ take() { # program, oldest version, origin: ends the script if the program will 
     say "the images get etcd $version, from $3"
     is_between "$version" "3.5.$fresh_patch" 3.6 ||
         say "warning: no etcd from 3.5.$fresh_patch to 3.5.x could be had, so \`strongroom status\` will call this one" \
-            "weak; see docs/how-to/containers.md#images"
+            "weak; see docs/tutorial/compose.md#images"
     exit 0
 }
 

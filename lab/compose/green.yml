@@ -1,4 +1,4 @@
-# An application that runs whatever image has the tag `strongroom-green`: docs/tutorial/moved-tag.md.
+# An application that runs whatever image has the tag `strongroom-green`: docs/how-to/signed-images.md#try-a-moved-tag-in-the-lab.
 # A project of its own, because compose creates volumes before it starts the agent that serves them.
 
 services:

@@ -1,4 +1,4 @@
-# A third node for the lab in containers, which checks images: docs/tutorial/moved-tag.md.
+# A third node for the lab in containers, which checks images: docs/how-to/signed-images.md#try-a-moved-tag-in-the-lab.
 #
 #   docker-compose -f docker-compose.yml -f lab/compose/node3.yml up -d --no-deps node3
 #

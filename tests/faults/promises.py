@@ -198,7 +198,7 @@ def manifest_faults(
     """Yield where a node was not sent exactly what the records of the message's revision say.
 
     A Delta may leave a service exactly as it was, but only while one of its new files has no
-    receipt (docs/explanation/sessions.md#order-of-deliveries). `last`: the revision up to which the
+    receipt (docs/design/internals.md#order-of-deliveries). `last`: the revision up to which the
     timeline reaches.
     """
     before: set[tuple[str, str, int]] = set()

@@ -3,7 +3,7 @@
 One manager at a time holds it. Each round compares the view with what should be and writes the
 differences, so a failed round or a conflict is made up for by the next round. Every write carries
 the campaign's guard: a holder that was replaced cannot write. Source:
-docs/explanation/architecture.md#duties.
+docs/design/internals.md#duties.
 
 What to place is decided by `planner`. Thousands of tasks take many writes, and rollouts advance
 between them.

@@ -2,7 +2,7 @@
 
 A renewed authority keeps its name and key, so this needs none of a rotation's steps and works on
 every store format. Every manager checks when it is unlocked and while it runs; the first one
-writes. Source: docs/how-to/node-trust.md#an-authority-expires.
+writes. Source: docs/how-to/nodes.md#an-authority-expires.
 """
 
 import msgspec

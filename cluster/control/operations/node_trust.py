@@ -6,7 +6,7 @@ the node to the cluster. The node's old certificate is not looked at, and is ref
 node that awaits admission after a restore is admitted by this.
 
 Whoever has the token can become the node and receive its secrets. So it works once, for at most a
-day, and a newer token for the node replaces it. Source: docs/how-to/node-trust.md.
+day, and a newer token for the node replaces it. Source: docs/how-to/nodes.md#return-a-node.
 """
 
 from datetime import timedelta

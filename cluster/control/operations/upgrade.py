@@ -3,7 +3,7 @@
 During an upgrade, managers of two releases serve one cluster and write only what both can read.
 Each manager's liveness record says which store format it reads. Once all read the newest one, an
 operator finishes the upgrade. Only restoring an older backup undoes this.
-Source: docs/how-to/install.md#upgrade.
+Source: docs/how-to/upgrade.md#upgrade-a-cluster.
 """
 
 from collections.abc import Mapping

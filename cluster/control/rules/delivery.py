@@ -5,7 +5,7 @@ refusal counts. Every path asks the same list: placement may lag, and a rollout 
 an earlier spec, so a task alone proves nothing. Where a path differs, the rule says so.
 
 Reasons name no label and no constraint: whoever sees a service may not see those. Source:
-docs/explanation/sessions.md#delivery-rules.
+docs/design/internals.md#delivery-rules.
 """
 
 # ruff: noqa: ARG002  # all rules have the same parameters

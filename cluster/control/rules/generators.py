@@ -6,7 +6,7 @@ text with random parts, for a secret that is more than a password:
     {"user": "web_{a:8}", "password": "{b:32}"}
 
 `{X:N}` stands for N random characters of alphabet X; all else is copied. The alphabets need no
-quoting in JSON, a shell or a URL. Source: docs/how-to/scheduled-rotation.md#generate-a-value.
+quoting in JSON, a shell or a URL. Source: docs/how-to/rotate.md#generate-a-value.
 """
 
 import re

@@ -3,7 +3,7 @@
 The list is derived from who created each record, so a leftover is listed until it is removed, by
 whatever command, or accepted. It includes what the operators made whom the removed one added, at
 any depth: each of them may be the same person. Accepting an operator accepts what they make.
-Source: docs/how-to/somebody-leaves.md.
+Source: docs/how-to/teams.md#remove-somebody-who-left.
 """
 
 from collections import defaultdict

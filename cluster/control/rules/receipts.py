@@ -2,7 +2,7 @@
 
 Pure. A receipt means that a node may have had a version. Later reports of the node (written,
 dropped) are shown, but never remove the receipt: a compromised node can report anything. Source:
-docs/explanation/sessions.md#receipts-and-barriers.
+docs/design/internals.md#receipts-and-barriers.
 """
 
 from collections.abc import Iterable

@@ -7,7 +7,7 @@ versions and credentials of its secrets stay.
 A restore also *pauses* the work that managers begin by themselves, and all calls of hooks. The
 restored cluster may be a drill beside the running one, whose passwords a hook would change. The
 pause ends when the nodes of the backup have come over, or on command. Source:
-docs/how-to/restore-running-nodes.md.
+docs/how-to/backup.md#restore.
 """
 
 from typing import Final

@@ -2,7 +2,7 @@
 
 A *reserved* node takes only services that have one of its labels. A *confined* secret goes only to
 nodes that satisfy its constraints, whichever service refers to it. `delivery` applies both.
-Source: docs/how-to/reserve-nodes.md.
+Source: docs/how-to/teams.md#keep-teams-apart.
 """
 
 from collections.abc import Iterable, Mapping
@@ -23,7 +23,7 @@ from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.view import View
 
 MAX_RESERVED_LABELS: Final = 16
-MANUAL: Final = "docs/how-to/reserve-nodes.md"
+MANUAL: Final = "docs/how-to/teams.md#keep-teams-apart"
 
 _parse_cached = lru_cache(maxsize=1024)(parse_constraint)
 

@@ -2,7 +2,7 @@
 
 A store is searched once, whichever release finished its upgrade. Afterwards a version that is
 neither listed nor revoked was abandoned by an operator, or has the value of a version in use.
-Source: docs/explanation/versions.md#revocation.
+Source: docs/explanation/concepts.md#revocation.
 """
 
 import hashlib

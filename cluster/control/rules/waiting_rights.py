@@ -13,7 +13,7 @@ gives access until an admin admits it:
 
 After a recovery, nodes and operators wait only with `--await-admission`.
 A team's grants stay: they give nothing without a member, and each member is listed with them.
-Source: docs/how-to/restored-rights.md.
+Source: docs/how-to/backup.md#2-admit-operators-and-keys.
 """
 
 from collections import Counter

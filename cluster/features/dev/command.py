@@ -21,7 +21,7 @@ Starts an unlocked cluster of one manager and one node on loopback, with its web
 page, and opens your shell. In that shell, strongroom and strongroom-agent use
 this cluster and not your own contexts. Everything is in memory, and is deleted
 when the shell or COMMAND ends. Without root, services are not isolated from
-each other. See docs/how-to/dev.md.
+each other. See docs/tutorial/first-application.md.
 """
 _EPILOG = """\
 examples:

@@ -41,7 +41,7 @@ _TEMPORARY: Final = frozenset(
     }
 )
 """Errors after which another attempt may succeed."""
-_RECIPES: Final = "docs/how-to/sign-on-providers.md"
+_RECIPES: Final = "docs/how-to/sign-on.md#recipes-for-identity-providers"
 
 
 class _Answer(msgspec.Struct, frozen=True):

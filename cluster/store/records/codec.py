@@ -3,7 +3,7 @@
 Managers of an earlier release skip unknown kinds, and drop unknown fields when they rewrite a
 record, so stored data would be lost. Therefore new kinds and fields are written only after
 `strongroom upgrade finish` has raised the store's format, which those managers then refuse to open.
-Source: docs/how-to/install.md#upgrade.
+Source: docs/how-to/upgrade.md#upgrade-a-cluster.
 """
 
 from collections.abc import Iterable, Mapping

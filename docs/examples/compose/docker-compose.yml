@@ -1,4 +1,4 @@
-# Nextcloud on PostgreSQL, with passwords from Strongroom. docs/how-to/small-cluster.md goes through it.
+# Nextcloud on PostgreSQL, with passwords from Strongroom. docs/how-to/compose.md goes through it.
 services:
   db:
     image: ${DB_IMAGE:-postgres:17}

@@ -12,7 +12,7 @@
 
 An operator is never removed here: a person who is enabled again simply signs on again. People whose
 certificates have expired are checked too, because a stream that they opened may still be open.
-Source: docs/how-to/ldap.md#when-somebody-leaves.
+Source: docs/how-to/sign-on.md#changes-in-the-directory.
 """
 
 from collections.abc import Mapping, Sequence

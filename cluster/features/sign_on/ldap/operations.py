@@ -3,7 +3,7 @@
 A manager finds the entry as the reader, counts the attempt, and binds as the entry. The password
 exists only in memory during that request. A caller who has not proven it gets one refusal for every
 reason, and the audit gets the reason; neither gets the typed name, which may be a password.
-Source: docs/how-to/ldap.md.
+Source: docs/how-to/sign-on.md#connect-ldap-or-active-directory.
 """
 
 import asyncio

@@ -2,7 +2,9 @@
 
 All searches run as the reader, an account of the cluster. People are looked up singly and groups
 level by level, so no search needs paging, `memberOf` or Active Directory's chain rule: OpenLDAP
-limits paged searches too, and answers the other two with nothing. Source: docs/how-to/ldap.md.
+limits paged searches too, and answers the other two with nothing.
+
+Source: docs/how-to/sign-on.md#connect-ldap-or-active-directory.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence

@@ -28,7 +28,7 @@ from tests.support.running import wait_until
 
 OLD, NEW = "canary-old", "canary-new"
 RIGHTS = ("+acl", "+config", "+info")
-"""Of the hook's login, as docs/how-to/databases.md says."""
+"""Of the hook's login, as docs/how-to/rotate.md#rotate-a-database-password says."""
 USERS = ("user web on >canary-old ~* +@all", "user strongroom on >hook +acl +config +info")
 
 
