@@ -46,8 +46,8 @@ def run(repository: Path | None, output: Path | None) -> int:
     if repository is None:
         raise LabError(
             "a bundle is a copy of a Git checkout, and this is an installed package; run "
-            "`make lab ARGS=bundle` in a checkout, or see docs/how-to/teach-a-class.md for a "
-            "classroom without one"
+            "`make lab ARGS=bundle` in a checkout, or see "
+            "docs/how-to/teach-a-class.md#without-a-network for a classroom without one"
         )
     commit = _git(repository, "rev-parse", "--short=12", "HEAD")
     if _git(repository, "status", "--porcelain", "--untracked-files=no"):
