@@ -1,7 +1,7 @@
 """Notifies a service that its files changed: by a signal, or by a command that runs as the service.
 
 For kernel mounts only: with given volumes the agent has no rights in the
-service's container. Source: docs/how-to/secrets.md.
+service's container. Source: docs/how-to/rotate.md#notify-applications.
 """
 
 import asyncio

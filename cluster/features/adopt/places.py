@@ -58,7 +58,10 @@ def find_places(
             secrets = tuple(sorted({one.secret for one in found_there}))
             places.append(Place("image's copy", name, secrets, advice=f"it writes them to {copy}"))
     if any((one / ".git").exists() for one in (project.directory, *project.directory.parents)):
-        advice = "if a value was ever committed, change it as in docs/how-to/adopt.md"
+        advice = (
+            "if a value was ever committed, change it as in "
+            "docs/how-to/adopt.md#change-a-credential"
+        )
         places.append(Place("not searched", "git's history", advice=advice))
     return places
 
