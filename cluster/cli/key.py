@@ -189,7 +189,7 @@ LEAVER: Final = (
     "decrypts every copy of the store, including later ones, until you replace the root key:",
     "  strongroom key rotate --root",
     "Then create a new backup, and delete old backups and copies of managers' disks. If someone",
-    "may have a copy, see docs/how-to/teams.md#remove-somebody-who-left",
+    "may have a copy, see docs/how-to/teams.md#replace-the-root-key",
 )
 
 

@@ -92,7 +92,7 @@ def _print_node_steps(commands: PrintedCommands, result: api.Restored) -> None:
         "before you admit nodes, run `strongroom backup lost` and `strongroom status`: they list "
         "what each node would newly get, and the values and signing policies that only the nodes "
         "have. Nodes retain those until you replace or discard them; see "
-        "docs/how-to/backup.md#restore"
+        "docs/how-to/backup.md#3-compare-the-nodes-with-the-backup"
     )
     commands.show(["node", "admit", *nodes])
 
