@@ -381,7 +381,7 @@ def test_upgrade_replaces_the_manager_only_with_a_key_that_unlocks_it() -> None:
         for wrong in ("~/emptied.key", "~/absent.key"):
             assert "Nothing was changed" in refused(f"{START} {wrong}")
         assert container("m1", CLUSTER) == manager
-        follow("upgrade")
+        ok("\n".join(commands_of("upgrade#upgrade-the-small-cluster")))
     finally:
         dockerfile.write_text(released)
     assert container("m1", CLUSTER) not in {manager, ""}
