@@ -15,6 +15,8 @@ _OWN: Final = re.compile(
 )
 _DRAWN_ID: Final = re.compile(r'(?<="[ug]id": )(?!2310\d|65534)\d{5}\b')
 """A uid or gid that the manager chose: the stories give none but these."""
+_PAGE: Final = re.compile(r"docs/[\w/-]+\.md(?:#[\w-]+)?")
+"""A page of the manual: it may move, if `test_moved_pages.py` finds its new home."""
 
 WORDS: Final = frozenset({"reason", "error", "detail", "health_detail", "why"})
 """Fields for people: their wording may change."""
@@ -51,5 +53,9 @@ def lost(
     elif isinstance(before, list) and isinstance(now, list) and len(before) <= len(now):
         for number, value in enumerate(before):
             yield from lost(value, now[number], free, f"{at}[{number}]")
-    elif before != now:
+    elif _without_pages(before) != _without_pages(now):
         yield f"{at} is {now!r} and was {before!r}"
+
+
+def _without_pages(value: object) -> object:
+    return _PAGE.sub("PAGE", value) if isinstance(value, str) else value

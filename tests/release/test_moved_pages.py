@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.release.comparison import lost
 from tests.release.releases import RELEASED
 from tests.support.page_references import place_exists, printed_places, shipped_files
 from tests.support.pages import section
@@ -32,3 +33,10 @@ def test_printed_paths_exist_or_are_listed_with_their_new_homes(release):
     assert printed
     gone = {place for place in printed if not place_exists(ROOT, place)}
     assert [place for place in gone if not any(fnmatch(place, row) for row in listed)] == []
+
+
+def test_a_response_may_name_another_page_and_change_nothing_else():
+    before = {"advice": ["reserve 1 node; see docs/old.md"]}
+    assert not list(lost(before, {"advice": ["reserve 1 node; see docs/new.md#section"]}))
+    assert list(lost(before, {"advice": ["reserve 2 node; see docs/old.md"]}))
+    assert list(lost(before, {"advice": ["reserve 1 node; see "]}))
