@@ -50,15 +50,21 @@ def unlock_words(lab: Lab, name: str) -> list[str]:
 
 
 def show_all_ready(lab: Lab) -> None:
-    """Wait until every manager is ready, and show it."""
+    """Wait until every manager is ready, and show it; raise LabError if one is not in time.
+
+    After a quick restart, a manager is shown as down for a moment: between the end of its former
+    process's liveness lease and the start of its own. So both readings wait.
+    """
     everyone = list(lab.managers)
+    ready: list[str] = []
 
     def all_ready() -> bool:
-        return sorted(lab.managers_in_state("ready")) == everyone
+        ready[:] = sorted(lab.managers_in_state("ready"))
+        return ready == everyone
 
     lab.wait_until("all managers are ready", all_ready, *everyone)
     lab.shell.run("strongroom", "status")
-    ready = sorted(lab.managers_in_state("ready"))
+    lab.wait_until("all managers are still ready", all_ready, *everyone)
     lab.narrator.observe("managers that are ready", seen=ready, expected=everyone)
 
 

@@ -7,7 +7,7 @@ from strongroom.lab.narrator import Verdict
 
 def test_everything_is_as_told(lab: ContainerLab) -> None:
     observed = lab.narrator.observations
-    differing = [one.claim for one in observed if one.verdict is Verdict.DIFFERS]
+    differing = [one for one in observed if one.verdict is Verdict.DIFFERS]
     assert differing == []
     assert {part.title for part in STORY} == set(lab.narrator.steps)
 
