@@ -22,6 +22,9 @@ COLLECT_AT = 20_000
 """New objects between two runs of the garbage collector. A store that closes unfreezes all objects,
 and at Python's default of 700 the collector then searches them again and again."""
 
+# A forked child crashes or hangs if it collects a gRPC channel that an earlier test has left.
+os.register_at_fork(after_in_child=lambda: gc.set_threshold(0))
+
 # No test depends on how fast the machine is.
 hypothesis.settings.register_profile(
     "default",

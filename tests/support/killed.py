@@ -20,7 +20,9 @@ def killed_before(
     it got that far. Transactions of the engine count, and the calls of `writes`."""
     child = os.fork()
     if child:
-        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGKILL
+        code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        assert code in {0, -signal.SIGKILL}, f"the child crashed with {code}"
+        return code != 0
     done = 0
 
     def killing(do: Callable[..., object]) -> Callable[..., object]:
