@@ -6,6 +6,7 @@ import socket
 import stat
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
 from datetime import timedelta
 from pathlib import Path
 from typing import TypeVar
@@ -92,18 +93,24 @@ def mount(tmp_path: Path) -> Iterator[Mount]:
     made.close()
 
 
+@asynccontextmanager
+async def serving(mount: Mount, path: Path) -> AsyncIterator[None]:
+    """Run a server on the mount in the test's own loop; enter once its socket is bound."""
+    stop, bound = asyncio.Event(), asyncio.Event()
+    running = asyncio.create_task(serve(mount.path, path, stop, bound.set))
+    try:
+        await asyncio.wait_for(bound.wait(), PATIENCE_S)
+        yield
+    finally:
+        stop.set()
+        await asyncio.wait_for(running, PATIENCE_S)
+
+
 @pytest.fixture
 async def socket_path(tmp_path: Path, mount: Mount) -> AsyncIterator[Path]:
-    """A server on the mount, in the test's own loop."""
     path = tmp_path / "spiffe.sock"
-    stop = asyncio.Event()
-    running = asyncio.create_task(serve(mount.path, path, stop))
-    async with asyncio.timeout(PATIENCE_S):
-        while not path.exists():  # noqa: ASYNC110  # the server's own sign of life
-            await asyncio.sleep(0.01)
-    yield path
-    stop.set()
-    await asyncio.wait_for(running, PATIENCE_S)
+    async with serving(mount, path):
+        yield path
 
 
 def svids(
@@ -227,20 +234,18 @@ async def test_socket_is_its_owners_alone(socket_path: Path) -> None:
 async def test_socket_left_behind_by_a_killed_process_is_taken(
     mount: Mount, tmp_path: Path
 ) -> None:
-    path, stop = tmp_path / "spiffe.sock", asyncio.Event()
+    path = tmp_path / "spiffe.sock"
     with socket.socket(socket.AF_UNIX) as killed:
         killed.bind(str(path))
         killed.listen()
     mount.renew()
-    running = asyncio.create_task(serve(mount.path, path, stop))
 
     def fetch() -> str:
         with X509Source(socket_path=f"unix://{path}", timeout_in_seconds=20) as source:
             return str(source.get_x509_context().default_svid.spiffe_id)
 
-    assert await blocking(fetch) == NAME
-    stop.set()
-    await asyncio.wait_for(running, PATIENCE_S)
+    async with serving(mount, path):
+        assert await blocking(fetch) == NAME
 
 
 async def test_second_server_does_not_take_the_socket(mount: Mount, socket_path: Path) -> None:
