@@ -215,10 +215,12 @@ class EtcdEngine:
         reply = await self._calls.range(pb.RangeRequest(key=DATA, keys_only=True))
         return reply.header.revision
 
-    async def campaign(self, name: str, holder: str, ttl_s: float) -> Leadership:
+    async def campaign(
+        self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
+    ) -> Leadership:
         """See `Engine.campaign`."""
         check_key(name.encode())
-        return await self._campaigns.campaign(name.encode(), holder, ttl_s)
+        return await self._campaigns.campaign(name.encode(), holder, ttl_s, take_over=take_over)
 
     async def holders(self) -> dict[str, str]:
         """See `Engine.holders`."""

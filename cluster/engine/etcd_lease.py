@@ -174,13 +174,15 @@ class EtcdCampaigns:
         """Return the request for all holders."""
         return pb.RangeRequest(key=CAMPAIGN, range_end=prefix_end(CAMPAIGN))
 
-    async def campaign(self, name: bytes, holder: str, ttl_s: float) -> EtcdDuty:
+    async def campaign(
+        self, name: bytes, holder: str, ttl_s: float, *, take_over: bool = False
+    ) -> EtcdDuty:
         """Wait until this process holds the duty; retries after engine errors."""
         ttl = max(math.ceil(ttl_s), SHORTEST_TTL_S)
         while True:
             self._channel.check_open()
             try:
-                duty = await self._try(name, holder, ttl)
+                duty = await self._try(name, holder, ttl, take_over=take_over)
                 if duty is not None:
                     self._held = {held for held in self._held if not held.is_over} | {duty}
                     return duty
@@ -188,18 +190,22 @@ class EtcdCampaigns:
             except grpc.aio.AioRpcError:
                 await asyncio.sleep(RETRY_S)
 
-    async def _try(self, name: bytes, holder: str, ttl_s: int) -> EtcdDuty | None:
-        """Take the duty if nobody holds it; the lease is revoked in every other case."""
+    async def _try(
+        self, name: bytes, holder: str, ttl_s: int, *, take_over: bool
+    ) -> EtcdDuty | None:
+        """Try once to take the duty; the new lease is revoked unless that succeeds."""
         look = pb.RangeRequest(key=CAMPAIGN + name)
-        if (await self._channel.ask(RANGE, look, timeout_s=CALL_S)).kvs:
+        holding = (await self._channel.ask(RANGE, look, timeout_s=CALL_S)).kvs
+        if holding and not take_over:
             return None
+        seen = holding[0].mod_revision if holding else 0
         sent_s = self._clock.boottime_s()
         lease = await grant(self._channel, ttl_s)
         # Renewals begin now: on slow disks the lease could end before the key is written.
         duty = EtcdDuty(self._channel, self._clock, Held(name, 0), lease, ttl_s, sent_s)
         revision = None
         try:
-            revision = await self._take(name, holder, lease)
+            revision = await self._take(name, holder, lease, seen)
         finally:
             if revision is None:
                 await duty.resign()
@@ -208,15 +214,19 @@ class EtcdCampaigns:
         duty.confirm(revision)
         return duty
 
-    async def _take(self, name: bytes, holder: str, lease: int) -> int | None:
-        """Return the revision at which this process took the duty, None if another holds it."""
+    async def _take(self, name: bytes, holder: str, lease: int, seen: int) -> int | None:
+        """Return the revision at which this process took the duty; None if its key has changed.
+
+        `seen` is the key's revision, or 0 if it was absent. Comparing it also keeps the delayed
+        request of an earlier attempt from replacing a later one.
+        """
         key = CAMPAIGN + name
         put = pb.PutRequest(key=key, value=holder.encode(), lease=lease)
-        absent = pb.Compare(
-            key=key, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=0
+        unchanged = pb.Compare(
+            key=key, target=pb.Compare.MOD, result=pb.Compare.EQUAL, mod_revision=seen
         )
         request = pb.TxnRequest(
-            compare=[absent],
+            compare=[unchanged],
             success=[pb.RequestOp(request_put=put)],
             failure=[pb.RequestOp(request_range=pb.RangeRequest(key=key))],
         )

@@ -250,10 +250,14 @@ class Engine(Protocol):
         call."""
         ...
 
-    async def campaign(self, name: str, holder: str, ttl_s: float) -> Leadership:
+    async def campaign(
+        self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
+    ) -> Leadership:
         """Wait until this process holds the duty `name`, and return it.
 
         Renews it until it is resigned or lost. `holder` is what `holders` shows to others.
+        `take_over` replaces a current holder in one step, without telling it: use it only for a
+        duty that nobody but this process and its predecessors wants.
         """
         ...
 

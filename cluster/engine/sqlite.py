@@ -199,7 +199,9 @@ class SqliteEngine:
         """See `Engine.barrier`; runs after every write that was queued before."""
         return await self._write(lambda: self._file.revision)
 
-    async def campaign(self, name: str, holder: str, ttl_s: float) -> Leadership:
+    async def campaign(
+        self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
+    ) -> Leadership:
         """See `Engine.campaign`; a duty ends with the process, so `ttl_s` is not needed."""
         del ttl_s
         key = name.encode()
@@ -209,7 +211,8 @@ class SqliteEngine:
             if key in self._resigned:
                 await self._change(partial(self._file.drop_duty, key, self._resigned[key]))
                 self._resigned.pop(key, None)
-            taking = asyncio.ensure_future(self._change(lambda: self._file.take_duty(key, holder)))
+            take = partial(self._file.take_duty, key, holder, take_over=take_over)
+            taking = asyncio.ensure_future(self._change(take))
             try:
                 revision = await asyncio.shield(taking)
             except asyncio.CancelledError:

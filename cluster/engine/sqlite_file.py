@@ -329,10 +329,12 @@ class SqliteFile:
             db.execute("INSERT INTO tombstone VALUES (1, ?)", (text,))
         self._broken = True
 
-    def take_duty(self, name: bytes, holder: str) -> int | None:
-        """Record a holder and return the revision; None while another one holds the duty."""
+    def take_duty(self, name: bytes, holder: str, *, take_over: bool = False) -> int | None:
+        """Record a holder and return the revision; None if another one keeps the duty."""
         with self._writing(spare=True) as db:
-            if db.execute("SELECT 1 FROM duty WHERE name = ?", (name,)).fetchone():
+            if take_over:
+                db.execute("DELETE FROM duty WHERE name = ?", (name,))
+            elif db.execute("SELECT 1 FROM duty WHERE name = ?", (name,)).fetchone():
                 return None
             revision: int = self.revision + 1
             db.execute("INSERT INTO duty VALUES (?, ?, ?)", (name, holder, revision))

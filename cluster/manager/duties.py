@@ -194,12 +194,15 @@ class Duties:
     _orphaned_since: dict[NodeId, float] = field(default_factory=dict)
 
     async def stay_alive(self) -> None:
-        """Hold this manager's liveness campaign until cancelled."""
+        """Hold this manager's liveness campaign until cancelled.
+
+        It takes over the record of its former process. If it waited for that to expire, it would
+        count as down in between, while it serves.
+        """
+        name, value = f"{ALIVE_PREFIX}{self.manager_id}", liveness_value(self.manager_id)
         while True:
             try:
-                leadership = await self.engine.campaign(
-                    f"{ALIVE_PREFIX}{self.manager_id}", liveness_value(self.manager_id), DUTY_TTL_S
-                )
+                leadership = await self.engine.campaign(name, value, DUTY_TTL_S, take_over=True)
                 await leadership.lost()
             except ClusterError as error:
                 log.warning("duty.alive_lost", code=error.code)

@@ -115,7 +115,9 @@ class RaftosEngine:
         revision: int = (await self._load())["revision"]
         return revision
 
-    async def campaign(self, name: str, holder: str, ttl_s: float) -> Leadership:
+    async def campaign(
+        self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
+    ) -> Leadership:
         """See `Engine.campaign`."""
         raise NotExpressible("duties")
 

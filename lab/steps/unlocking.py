@@ -52,8 +52,8 @@ def unlock_words(lab: Lab, name: str) -> list[str]:
 def show_all_ready(lab: Lab) -> None:
     """Wait until every manager is ready, and show it; raise LabError if one is not in time.
 
-    After a quick restart, a manager is shown as down for a moment: between the end of its former
-    process's liveness lease and the start of its own. So both readings wait.
+    The first reading may rest on the liveness lease of a manager's former process, which can end
+    before the new process has taken it over. So both readings wait.
     """
     everyone = list(lab.managers)
     ready: list[str] = []

@@ -479,6 +479,20 @@ class EngineConformance:
         await second.resign()
         assert await engine.holders() == {}
 
+    async def test_a_duty_that_was_taken_over_outlives_its_former_holder(
+        self, engine: Engine
+    ) -> None:
+        former = await engine.campaign("alive", "former", 10, take_over=True)
+        async with asyncio.timeout(30):
+            current = await engine.campaign("alive", "current", 10, take_over=True)
+        late = await engine.transact(request_id(), [former.guard], [Put(b"k", b"late")])
+        assert isinstance(late, CompareFailed)
+        await former.resign()
+        assert await engine.holders() == {"alive": "current"}
+        await commit(engine, Put(b"k", b"mine"), compares=[current.guard])
+        await current.resign()
+        assert await engine.holders() == {}
+
     async def test_a_lost_duty_cannot_write(self, engine: Engine) -> None:
         first = await engine.campaign("placement", "m1", 10)
         await first.resign()

@@ -144,6 +144,19 @@ async def test_liveness_campaign_is_held_while_the_manager_runs(
             await asyncio.sleep(0.01)
 
 
+async def test_restarted_manager_stays_alive_when_its_former_lease_ends(
+    lab: ControlLab, stores: StoreLab
+) -> None:
+    name = ALIVE_PREFIX + "m1"
+    former = await stores.engine.campaign(name, "former", 60.0)
+    duties = duties_of(lab, stores.engine)
+    async with running(asyncio.create_task(duties.stay_alive())), asyncio.timeout(PATIENCE_S):
+        while (await stores.engine.holders())[name] == "former":  # noqa: ASYNC110  # polled
+            await asyncio.sleep(0.01)
+        await former.resign()
+        assert name in await stores.engine.holders()
+
+
 async def test_nodes_of_a_dead_manager_are_down_unless_they_come_back(
     lab: ControlLab, stores: StoreLab
 ) -> None:
