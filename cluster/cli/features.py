@@ -11,19 +11,19 @@ from strongroom.cluster.cli.arguments import Verbs
 
 _PACKAGE: Final = "strongroom.cluster.features"
 
-_COMMANDS: Final[dict[str, tuple[str, str | None]]] = {
-    # A module with `add_commands(parser)`: its command, and the core's next command in the help.
-    "dev.command": ("dev", "init"),
-    "ui.command": ("ui", "secret"),
-    "doctor.command": ("doctor", "secret"),
-    "image_signing.command": ("image", "token"),
-    "events.command": ("events", "token"),
-    "sign_on.command": ("sign-on", "team"),
-    "audit_reports.command": ("audit", "backup"),
-    "hook_checks.command": ("hook", "manager"),
-    "adopt.compose": ("compose", None),
-    "lab.command": ("lab", None),
-    "completion.command": ("completion", None),
+_COMMANDS: Final[dict[str, tuple[str, str]]] = {
+    # A module with `add_commands(parser)`: its command, and its heading in the help.
+    "ui.command": ("ui", "daily work"),
+    "adopt.compose": ("compose", "daily work"),
+    "image_signing.command": ("image", "daily work"),
+    "hook_checks.command": ("hook", "daily work"),
+    "dev.command": ("dev", "getting started"),
+    "lab.command": ("lab", "getting started"),
+    "completion.command": ("completion", "getting started"),
+    "doctor.command": ("doctor", "machines"),
+    "sign_on.command": ("sign-on", "people"),
+    "audit_reports.command": ("audit", "people"),
+    "events.command": ("events", "people"),
 }
 
 _HELP_LINES: Final[dict[str, str]] = {
@@ -36,7 +36,7 @@ _HELP_LINES: Final[dict[str, str]] = {
     "sign_on.command": "set up single sign-on with OpenID Connect, LDAP or Active Directory",
     "audit_reports.command": "show, search, verify and export the audit log",
     "hook_checks.command": "list and test the hooks that change credentials in external systems",
-    "adopt.compose": "create services from a compose file (called by docker compose)",
+    "adopt.compose": "adopt a Docker Compose project: move its secrets into the cluster",
     "lab.command": "learn on a cluster on this machine: a guided tour, scenarios and tasks",
     "completion.command": "print the shell completion script for bash, zsh or fish",
 }
@@ -58,13 +58,11 @@ FEATURE_MODULES: Final = {name: f"{_PACKAGE}.{module}" for module, (name, _) in 
 """Maps each command of a feature to its module."""
 
 
-def with_feature_commands(core: dict[str, str]) -> dict[str, str]:
-    """Return the help lines of the core's commands and of the features', in the help's order."""
-    lines = list(core.items())
-    for module, (name, following) in _COMMANDS.items():
-        place = lines.index((following, core[following])) if following else len(lines)
-        lines.insert(place, (name, _HELP_LINES[module]))
-    return dict(lines)
+def feature_commands(heading: str) -> dict[str, str]:
+    """Return the features' commands under a heading of the help, each with its line."""
+    return {
+        name: _HELP_LINES[module] for module, (name, place) in _COMMANDS.items() if place == heading
+    }
 
 
 def add_feature_verbs(command: str, verbs: Verbs) -> None:

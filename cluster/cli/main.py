@@ -8,40 +8,53 @@ import atexit
 import gc
 import resource
 import sys
-from argparse import Namespace
+from argparse import SUPPRESS, Namespace
 from collections.abc import Sequence
 from importlib import import_module
 from typing import Final, Protocol, cast
 
 from strongroom import __version__
 from strongroom.cluster.cli.arguments import Parser
-from strongroom.cluster.cli.features import FEATURE_MODULES, with_feature_commands
+from strongroom.cluster.cli.features import FEATURE_MODULES, feature_commands
 from strongroom.cluster.client.output import ExitCode, complain, open_streams
 
-_CORE_COMMANDS: Final = {
-    "init": "create a cluster, with this machine as its first manager",
-    "join": "add this machine's manager to a cluster",
-    "unlock": "unlock this machine's manager after a start",
-    "status": "show managers, nodes, health problems and security warnings",
-    "secret": "create, rotate, list and remove secrets",
-    "config": "manage configs: files for services that are not secret",
-    "service": "define which services get which secrets, and on which nodes",
-    "rollout": "list, pause, resume and roll back rollouts of changes",
-    "node": "list, label, drain and remove nodes",
-    "token": "create, list and remove join tokens for nodes and managers",
-    "operator": "add and remove operators; enrol or log in on this machine",
-    "team": "manage teams: groups of operators with access to labelled objects",
-    "project": "set quotas for the secrets, bytes and services that have a label",
-    "context": "choose the cluster that commands talk to",
-    "key": "rotate the store's encryption key, and manage unlock keys",
-    "ca": "list and rotate the certificate authorities",
-    "backup": "create, verify and restore backups of the whole cluster",
-    "store": "maintain the storage engine of this machine's manager",
-    "upgrade": "finish an upgrade once every manager runs the new release",
-    "manager": "run this machine's manager; list and remove managers",
+_CORE_COMMANDS: Final[dict[str, dict[str, str]]] = {
+    "daily work": {
+        "secret": "create, rotate, list and remove secrets",
+        "config": "manage configs: files for services that are not secret",
+        "service": "define which services get which secrets, and on which nodes",
+        "rollout": "list, pause, resume and roll back rollouts of changes",
+        "status": "show managers, nodes, health problems and security warnings",
+    },
+    "getting started": {},
+    "machines": {
+        "init": "create a cluster, with this machine as its first manager",
+        "join": "add this machine's manager to a cluster",
+        "manager": "run this machine's manager; list and remove managers",
+        "node": "list, label, drain and remove nodes",
+        "token": "create, list and remove join tokens for nodes and managers",
+        "store": "maintain the storage engine of this machine's manager",
+        "upgrade": "finish an upgrade once every manager runs the new release",
+    },
+    "people": {
+        "context": "choose the cluster that commands talk to",
+        "operator": "add and remove operators; enrol or log in on this machine",
+        "team": "manage teams: groups of operators with access to labelled objects",
+        "project": "set quotas for the secrets, bytes and services that have a label",
+    },
+    "keys and recovery": {
+        "unlock": "unlock this machine's manager after a start",
+        "key": "rotate the store's encryption key, and manage unlock keys",
+        "ca": "list and rotate the certificate authorities",
+        "backup": "create, verify and restore backups of the whole cluster",
+    },
 }
 
-COMMANDS: Final = with_feature_commands(_CORE_COMMANDS)
+_BY_HEADING: Final = {
+    heading: lines | feature_commands(heading) for heading, lines in _CORE_COMMANDS.items()
+}
+
+COMMANDS: Final = {name: line for lines in _BY_HEADING.values() for name, line in lines.items()}
 """Maps each command to its line in the help."""
 
 _COMMON_FLAGS: Final = ("--context", "--format", "-q", "--quiet", "-v", "--verbose")
@@ -51,16 +64,21 @@ _COLLECT_AT: Final = 50_000
 """Objects between two runs of the cyclic garbage collector. Most commands end before the first, and
 with Python's default of 700 each spends a tenth of its time on them."""
 
-_EXAMPLES = (
-    "examples:\n  strongroom secret create db-password password.txt\n  strongroom service create "
-    "web --secret db-password --constraint node.labels.zone==a\n  strongroom secret rotate "
-    "db-password new-password.txt\n  strongroom service ps web\n\n`strongroom help COMMAND` shows "
-    "more. --context, --format, --quiet and --verbose may also come\nbefore the command. Paths "
-    "that start with docs/ are under share/doc/strongroom in the\ninstallation.\n\nexit codes: 0 "
-    "done, 1 failed or refused, 2 wrong usage, 3 not permitted or not authenticated,\n4 timed out "
-    "while waiting (the change continues), 5 no manager is available (unreachable,\nlocked, no "
-    "quorum), 6 the change was paused or rolled back (see `strongroom rollout ls`)\n"
-)
+_EPILOG: Final = """\
+example, from a temporary cluster to a program that reads its secret:
+  strongroom dev
+  strongroom secret create db-password --generate password
+  strongroom service create web --secret db-password
+  strongroom-agent exec --service web -- cat /run/secrets/db-password
+
+`strongroom help COMMAND` shows more. --context, --format, --quiet and --verbose may also come
+before the command. Paths that start with docs/ are under share/doc/strongroom in the
+installation.
+
+exit codes: 0 done, 1 failed or refused, 2 wrong usage, 3 not permitted or not authenticated,
+4 timed out while waiting (the change continues), 5 no manager is available (unreachable,
+locked, no quorum), 6 the change was paused or rolled back (see `strongroom rollout ls`)
+"""
 
 
 class _CommandModule(Protocol):
@@ -156,13 +174,18 @@ def _parse_front(words: list[str], given: Namespace) -> list[str]:
     parser = Parser(
         prog="strongroom",
         description="Delivers each secret only to the nodes and services that need it.",
-        epilog=_EXAMPLES,
+        usage="%(prog)s [-h] [--version] [--context NAME] COMMAND ...",
+        epilog=_EPILOG,
     )
     parser.add_switch("--version", help="print the version and exit")
     parser.add_argument("--context", metavar="NAME", help="the context (cluster) to use")
-    commands = parser.add_subparsers(title="commands", metavar="COMMAND", dest="command")
-    for name, help_line in COMMANDS.items():
-        commands.add_parser(name, help=help_line, add_help=False)
+    # Argparse would list all commands under one heading.
+    commands = parser.add_subparsers(metavar="COMMAND", dest="command", help=SUPPRESS)
+    for name in COMMANDS:
+        commands.add_parser(name, add_help=False)
+    for heading, lines in _BY_HEADING.items():
+        table = "\n".join(f"{name:<11} {line}" for name, line in lines.items())
+        parser.add_argument_group(heading, table or None)
     flag = words[0].partition("=")[0] if words else ""
     if flag.startswith("-") and flag not in {"--version", "--context", "--help", "-h"}:
         parser.error(f"unknown flag {flag}, or it must come after the command")

@@ -91,6 +91,17 @@ def test_readme_transcript_is_what_an_ordinary_account_sees(user):
     assert own.read_text() == "reading this would fail"
 
 
+def test_example_of_the_help_prints_the_secret(user):
+    shown = subprocess.check_output([STRONGROOM, "--help"], text=True)
+    start, *commands = re.findall(r"^  (strongroom.*)", shown, re.MULTILINE)
+    assert start == "strongroom dev"
+    script = "\n".join([*commands, "echo; cat $STRONGROOM_DEV/secrets/web/db-password"])
+    done = run_script(user, script)
+    assert done.returncode == 0, done.stderr
+    *_, printed, mounted = done.stdout.splitlines()
+    assert printed == mounted
+
+
 def fetch_page(address, path):
     """Enter the web page by its one-time address, and return one of its views."""
     parts = urlsplit(address)

@@ -1,10 +1,13 @@
 """Every command, flag and argument of both programs is explained in its help."""
 
 import argparse
+import re
 from collections.abc import Iterator
 
 import pytest
 
+from strongroom.cluster.cli.features import FEATURE_MODULES
+from strongroom.cluster.cli.main import COMMANDS
 from tests.unit.cli.conftest import Run
 from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
 
@@ -41,7 +44,21 @@ def test_a_missing_help_text_is_found() -> None:
 def test_descriptions_are_wrapped_and_examples_are_not(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("COLUMNS", "70")
+    monkeypatch.setenv("COLUMNS", "68")
     lines = run("ca", "rotate", "--help").out.splitlines()
-    assert max(map(len, lines)) <= 70
-    assert "create web --secret db-password --constraint node.labels.zone==a\n" in run("--help").out
+    assert max(map(len, lines)) <= 68
+    assert "exec --service web -- cat /run/secrets/db-password\n" in run("--help").out
+
+
+def test_each_command_is_under_one_of_five_headings_and_daily_work_is_first(run):
+    sections = dict(re.findall(r"^([a-z ]+):\n((?:  [a-z].*\n)+)", run("--help").out, re.MULTILINE))
+    assert list(sections) == [
+        "daily work",
+        "getting started",
+        "machines",
+        "people",
+        "keys and recovery",
+    ]
+    listed = [line.split()[0] for lines in sections.values() for line in lines.splitlines()]
+    assert listed[0] == "secret"
+    assert sorted(listed) == sorted({*COMMANDS, *FEATURE_MODULES})
