@@ -20,7 +20,7 @@ def harden_process() -> tuple[Check, ...]:
 
 
 def _forbid_dumps() -> Check:
-    # A hard limit of 1 byte prevents dumps as well as 0 does. `agent.programs.launch` needs a limit
+    # A hard limit of 1 byte prevents dumps as well as 0 does. `exec` needs a limit
     # of 1 for commands that the agent runs, and could not raise it from 0.
     hard = resource.getrlimit(resource.RLIMIT_CORE)[1]
     resource.setrlimit(

@@ -1,7 +1,7 @@
 """`strongroom-agent exec --service NAME -- COMMAND`: runs a program as a service, isolated.
 
 Gets the service's data from the agent, waits until all its files are mounted, and calls
-`agent.programs.launch`. Needs root, except in `strongroom dev`. Operators name a service. The
+`agent.programs.sandbox`. Needs root, except in `strongroom dev`. Operators name a service. The
 agent, which uses this for health checks and commands, also passes the service's id and does not
 wait. It starts this module for every check, so the imports decide what a node costs at rest.
 """
@@ -18,13 +18,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from strongroom.agent import linux
 from strongroom.agent.cli.features import exec_program
 from strongroom.agent.output import TIMED_OUT, USAGE, code_of, fail
-from strongroom.agent.programs.launch import (
-    FAILED_BEFORE_EXEC,
-    Launch,
-    default_environment,
-    passed_sockets,
-    restriction,
-)
+from strongroom.agent.programs.final_program import default_environment, passed_sockets
+from strongroom.agent.programs.launch import FAILED_BEFORE_EXEC, Launch
+from strongroom.agent.programs.privileges import restriction
 from strongroom.agent.programs.processes import mark_as_job, open_namespace
 from strongroom.agent.programs.standard_streams import open_closed
 from strongroom.agent.workload.call import Refused, call

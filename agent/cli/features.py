@@ -44,7 +44,7 @@ def load_features() -> "Features":
 def exec_program(launch: "Launch", *, is_unisolated: bool) -> int:
     """Run the program of `exec`, and return its exit code."""
     from strongroom.agent.features import dev
-    from strongroom.agent.programs.launch import exec_service
+    from strongroom.agent.programs.sandbox import exec_service
 
     if dev.is_active():
         return dev.exec_program(launch, is_unisolated=is_unisolated)

@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.system_calls import open_pidfd
 _CONTAINER: Final = re.compile(r"[0-9a-f]{64}")
 """A container's id, in the name of its cgroup."""
 _FIRST_PID: Final = "2"
-"""The program's pid in its namespace: `agent.programs.launch` forks it as pid 1's first child."""
+"""The program's pid in its namespace: `agent.programs.sandbox` forks it as pid 1's first child."""
 _JOB: Final = "strongroom-job"
 """The name of a job's supervisor. Only root can change it."""
 _SIGTIMEDWAIT: Final = {"x86_64": "128"}.get(os.uname().machine, "137")

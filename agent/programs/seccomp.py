@@ -2,7 +2,7 @@
 
 It denies calls that affect other processes or configure the kernel. It is a deny list, because
 ordinary programs must run unchanged: the uid and the empty capability sets are the main boundary,
-and the filter reduces what an unprivileged program can attack. `agent.programs.launch` installs it.
+and the filter reduces what an unprivileged program can attack. `exec` installs it.
 Standard library only. Source: seccomp(2), the default profile of Docker, the system call tables of
 x86_64 and aarch64.
 """

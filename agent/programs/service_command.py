@@ -155,7 +155,7 @@ async def _end(process: asyncio.subprocess.Process) -> None:
     """Kill the command with all its children.
 
     This kills pid 1 of the command's namespace, or has the warden kill the command (see
-    `agent.programs.launch`). The supervisor can reap either only when everything has ended. The
+    `agent.programs.sandbox`). The supervisor can reap either only when everything has ended. The
     supervisor itself is killed only if that fails: its children would pass to this machine's pid 1,
     which in a container may be the agent, and the agent would never reap them.
     """

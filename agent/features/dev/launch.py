@@ -15,13 +15,9 @@ from strongroom.agent.features.dev.namespaces import (
     make_run_private,
 )
 from strongroom.agent.output import note
-from strongroom.agent.programs.launch import (
-    RUNTIME_DIRECTORY,
-    SECRETS_DIRECTORY,
-    Launch,
-    exec_service,
-    replace_process,
-)
+from strongroom.agent.programs.final_program import replace_process
+from strongroom.agent.programs.launch import RUNTIME_DIRECTORY, SECRETS_DIRECTORY, Launch
+from strongroom.agent.programs.sandbox import exec_service
 from strongroom.cluster.protocol import dev_paths
 
 

@@ -21,8 +21,8 @@ from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.agent.mounts.proof import MountProof
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED
-from strongroom.agent.programs import health_checks, launch
-from strongroom.agent.programs.launch import restriction
+from strongroom.agent.programs import health_checks, privileges
+from strongroom.agent.programs.privileges import restriction
 from strongroom.agent.programs.service_command import (
     MAX_CONCURRENT,
     CommandScheduler,
@@ -296,7 +296,7 @@ async def test_sleepers_hold_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     assert not await last_begins()
 
 
-@pytest.mark.control("T-60", without="agent/programs/launch.py::restriction")
+@pytest.mark.control("T-60", without="agent/programs/privileges.py::restriction")
 def test_command_takes_no_more_than_its_share(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without limits a check may have all the memory there is."""
 
@@ -308,7 +308,7 @@ def test_command_takes_no_more_than_its_share(monkeypatch: pytest.MonkeyPatch) -
         ).returncode  # one thread
 
     assert takes() == 1
-    monkeypatch.setattr(launch, "_limit", lambda *_: None)
+    monkeypatch.setattr(privileges, "_limit", lambda *_: None)
     assert takes() == 0
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.agent.programs.launch import FILE_BYTES, MEMORY_BYTES, OPEN_FILES, PROCESSES
+from strongroom.agent.programs.privileges import FILE_BYTES, MEMORY_BYTES, OPEN_FILES, PROCESSES
 from strongroom.agent.programs.service_command import ServiceCommands
 from tests.support.mounts import reachable_directory
 from tests.support.node import PYTHON, Node, running_node

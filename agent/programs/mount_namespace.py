@@ -1,0 +1,86 @@
+"""Arranges what a program sees: its own service's files and socket, and nothing of the others.
+
+Standard library only. Source: mount_namespaces(7).
+"""
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from strongroom.agent import linux
+from strongroom.agent.programs.launch import (
+    RUNTIME_DIRECTORY,
+    SECRETS_DIRECTORY,
+    Launch,
+)
+
+_PATH_FLAGS = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+
+
+def arrange_mounts(launch: Launch) -> None:
+    """Hide all services, and show this one in /run. Call it in a new mount namespace."""
+    linux.mount("none", "/", "", linux.MS_REC | linux.MS_PRIVATE)
+    secrets = _private_copy(launch.mount_path)
+    if linux.filesystem_magic(secrets) != linux.TMPFS_MAGIC:
+        raise ValueError(f"{launch.mount_path} is not a tmpfs; is the service mounted?")
+    runtime = _private_copy(launch.workload_socket.parent)
+    launch.confirm()
+    covered = {launch.mount_path.parent, launch.workload_socket.parent.parent, *launch.hidden}
+    directories = sorted({path.resolve() for path in covered})
+    if {Path("/"), Path("/run")} & set(directories):
+        raise ValueError("services lie directly in / or /run; give the agent its own directory")
+    _take_mounts_away(directories)
+    for directory in directories:
+        _cover(directory)
+    launch.prepare_run()
+    _place(secrets, SECRETS_DIRECTORY)
+    _place(runtime, RUNTIME_DIRECTORY)
+
+
+def _private_copy(path: Path) -> int:
+    """Return a read-only copy of the mount at `path`. Call it before the original is covered."""
+    with linux.opened(path, _PATH_FLAGS) as source:
+        copy = linux.clone_mount(source)
+    linux.set_mount_attributes(
+        copy,
+        set_=linux.ATTR_CLOSED | linux.MOUNT_ATTR_RDONLY,
+        propagation=linux.MS_PRIVATE,
+    )
+    return copy
+
+
+def _take_mounts_away(directories: Sequence[Path]) -> None:
+    """Unmount all services' mounts in this namespace, so that mountinfo does not show them."""
+    prefixes = tuple(f"{directory}/" for directory in directories)
+    for entry in reversed(linux.mount_table()):
+        if f"{entry.mount_point}/".startswith(prefixes):
+            linux.unmount(entry.mount_point, linux.MNT_DETACH)
+
+
+def _cover(directory: Path) -> None:
+    if not directory.is_dir():
+        return
+    options: dict[str, str | None] = {"size": "4k", "nr_inodes": "2", "mode": "0555"}
+    attributes = linux.ATTR_CLOSED | linux.MOUNT_ATTR_RDONLY
+    cover = linux.new_tmpfs("strongroom-cover", options, attributes)
+    _attach(cover, str(directory))
+
+
+def _place(mount_fd: int, directory: str) -> None:
+    Path(directory).mkdir(mode=0o755, exist_ok=True)
+    _attach(mount_fd, directory)
+
+
+def _attach(mount_fd: int, directory: str) -> None:
+    target = os.open(directory, _PATH_FLAGS)
+    try:
+        linux.attach_mount(mount_fd, target)
+    finally:
+        os.close(target)
+        os.close(mount_fd)
+
+
+def mount_proc(options: str = "hidepid=2") -> None:
+    """Mount the /proc of the caller's pid namespace."""
+    flags = os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
+    linux.mount("proc", "/proc", "proc", flags, options)

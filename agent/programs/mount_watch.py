@@ -1,0 +1,66 @@
+"""Ends a program whose service has a new mount.
+
+A program keeps the mount that it started with. After `node drain` and `node activate`,
+`--replicas 0` and back, or a change of the service's ids, that one is empty for ever and the
+files are in a new one. So the program is ended, and its supervisor starts it again. Source:
+docs/how-to/services.md.
+"""
+
+import os
+import signal
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from strongroom.agent.programs.launch import (
+    complain,
+)
+
+REPLACED: Final = 75
+"""The exit code: EX_TEMPFAIL of sysexits.h, "try again". Not 0, for `Restart=on-failure`."""
+_LOOKS_UNTIL_KILLED: Final = 45
+
+
+class MountWatch:
+    """Watches a service's mount. Create it before the process leaves its mount namespace."""
+
+    period_s = 2.0
+
+    def __init__(self, path: Path) -> None:
+        self._name = path.name
+        # Paths below this descriptor lead through the namespace in which it was opened.
+        self._parent = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+        self._known = {path.stat().st_dev, os.fstat(self._parent).st_dev}
+        self._looks = 0
+        """How often `look` was called since it sent SIGTERM, which is the first time."""
+
+    @property
+    def has_terminated_program(self) -> bool:
+        """Whether `look` has told the program to end."""
+        return self._looks > 0
+
+    def look(self, child: int) -> None:
+        """Send SIGTERM to `child` if its service has a new mount, and SIGKILL 90 s later."""
+        if not self._looks and not self._is_replaced():
+            return
+        self._looks += 1
+        with suppress(ProcessLookupError):
+            if self._looks == 1:
+                complain("the service's files are in a new mount; start the program again")
+                os.kill(child, signal.SIGTERM)
+            elif self._looks > _LOOKS_UNTIL_KILLED:
+                os.kill(child, signal.SIGKILL)
+
+    def note_signal(self, number: int) -> None:
+        """Do nothing: no signal changes the mount."""
+
+    def close(self) -> None:
+        """Close the descriptor."""
+        os.close(self._parent)
+
+    def _is_replaced(self) -> bool:
+        """Return whether another filesystem is mounted there. None is mounted on a drained node."""
+        try:
+            return os.stat(self._name, dir_fd=self._parent).st_dev not in self._known
+        except OSError:
+            return False

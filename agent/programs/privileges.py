@@ -1,0 +1,106 @@
+"""Takes root's rights from a service's process, and limits the agent's own commands.
+
+Standard library only. Source: capabilities(7), getrlimit(2).
+"""
+
+import os
+import resource
+import signal
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from strongroom.agent import linux
+from strongroom.agent.programs import seccomp
+from strongroom.agent.programs.launch import (
+    complain,
+)
+
+# Limits for health checks and `on-change` commands, see
+# docs/how-to/services.md#limits-of-commands. They run in the agent's systemd unit, so they must not
+# exhaust its resources; if memory runs out, the kernel kills them first. An application that an
+# operator starts with `exec` has the limits of its own unit instead. A cgroup per command is no
+# alternative: some versions of systemd cannot restart a unit while such a cgroup exists, and the
+# node would lose its agent.
+
+PROCESSES: Final = 256
+"""Processes and threads, in addition to those that the service has when the command starts."""
+MEMORY_BYTES: Final = 1024 * 1024 * 1024
+"""Data memory per process. Address space is not limited: many runtimes reserve much more than they
+use.
+"""
+FILE_BYTES: Final = 1024 * 1024 * 1024
+OPEN_FILES: Final = 4096
+_SOFT_OPEN_FILES: Final = 1024
+_LOCKED_BYTES: Final = 8 * 1024 * 1024
+_KILLED_FIRST: Final = "1000"
+
+
+def restriction(uid: int) -> Callable[[], None]:
+    """Return a function that applies these limits to the calling process and its children.
+
+    Call `restriction` in the machine's pid namespace, and the result before the process changes to
+    `uid`.
+    """
+    # The kernel counts all processes of a uid, including the service's own.
+    processes = _count_of(uid) + PROCESSES
+
+    def restrict() -> None:
+        _limit(resource.RLIMIT_NPROC, processes)
+        _limit(resource.RLIMIT_DATA, MEMORY_BYTES)
+        _limit(resource.RLIMIT_FSIZE, FILE_BYTES)
+        _limit(resource.RLIMIT_NOFILE, OPEN_FILES, _SOFT_OPEN_FILES)
+        _limit(resource.RLIMIT_MEMLOCK, _LOCKED_BYTES)
+        Path("/proc/self/oom_score_adj").write_text(_KILLED_FIRST)
+        # The agent's unit may give the agent a higher priority, which commands must not inherit.
+        os.setpriority(os.PRIO_PROCESS, 0, max(0, os.getpriority(os.PRIO_PROCESS, 0)))
+
+    return restrict
+
+
+def _limit(what: int, most: int, soft: int | None = None) -> None:
+    """Lower a limit; keep one that is already lower."""
+    before = resource.getrlimit(what)[1]
+    hard = most if before == resource.RLIM_INFINITY else min(most, before)
+    resource.setrlimit(what, (hard if soft is None else min(soft, hard), hard))
+
+
+def _count_of(uid: int) -> int:
+    """Return the number of processes and threads of a uid."""
+    count = 0
+    for process in os.scandir("/proc"):
+        if process.name.isdigit():
+            with suppress(OSError):  # it ended meanwhile
+                if process.stat().st_uid == uid:
+                    count += len(list(Path(process, "task").iterdir()))
+    return count
+
+
+def drop_rights(uid: int, gid: int, groups: Sequence[int] = ()) -> None:
+    """Drop all privileges permanently, for this process and its children."""
+    _forbid_dumps()
+    last = int(Path("/proc/sys/kernel/cap_last_cap").read_text())
+    for capability in range(last + 1):
+        linux.prctl(linux.PR_CAPBSET_DROP, capability)
+    linux.prctl(linux.PR_CAP_AMBIENT, linux.PR_CAP_AMBIENT_CLEAR_ALL)
+    os.setgroups(groups)
+    os.setresgid(gid, gid, gid)
+    os.setresuid(uid, uid, uid)
+    linux.clear_capabilities()
+    # After setresuid, which clears it.
+    linux.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
+    linux.prctl(linux.PR_SET_NO_NEW_PRIVS, 1)
+    if seccomp.is_supported():
+        linux.set_seccomp_filter(seccomp.build_filter())
+    else:
+        complain(f"weak: no system-call filter for {os.uname().machine}")
+
+
+def _forbid_dumps() -> None:
+    # 1 byte, not 0: it is too small for any dump, and the only limit that also stops a piped
+    # core_pattern, which ignores 0 (core(5)). A hard limit of 0 stays, because raising it needs a
+    # capability.
+    hard = resource.getrlimit(resource.RLIMIT_CORE)[1]
+    limit = 1 if hard == resource.RLIM_INFINITY else min(1, hard)
+    resource.setrlimit(resource.RLIMIT_CORE, (limit, limit))

@@ -1,0 +1,201 @@
+"""Runs a program as a service: in new namespaces, unprivileged, under a supervisor.
+
+    supervisor (root, own mount namespace)      waits, forwards signals, returns the exit code
+      init (pid 1 of a new pid namespace)       mounts /proc, drops all privileges, reaps children
+        service                                 the program
+
+The supervisor is not a child of the agent, so the service survives the agent. It does not survive
+its supervisor: pid 1 then gets SIGKILL, which ends its whole namespace. The program sees its
+service's tmpfs at /run/secrets and its workload socket in /run/strongroom; an empty tmpfs covers
+the directories of all other services.
+
+The agent's own commands share the pid namespace of the service's running program, so that they can
+signal it (`nginx -s reload`). There a warden replaces pid 1:
+
+    supervisor (root)
+      warden (root, in the program's pid namespace)   ends all that the command leaves behind
+        command
+
+Everything is imported before privileges are dropped, because the service's uid may not be able to
+read Python's directory. Standard library only. Source:
+docs/explanation/architecture.md#kernel-mounts,
+pid_namespaces(7), mount_namespaces(7), capabilities(7).
+"""
+
+import os
+import signal
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NoReturn
+
+from strongroom.agent import linux
+from strongroom.agent.programs.final_program import run_program
+from strongroom.agent.programs.launch import (
+    FAILED_BEFORE_EXEC,
+    Launch,
+    complain,
+)
+from strongroom.agent.programs.mount_namespace import arrange_mounts, mount_proc
+from strongroom.agent.programs.mount_watch import REPLACED, MountWatch
+from strongroom.agent.programs.privileges import drop_rights
+from strongroom.agent.programs.standard_streams import give_pipes, opened_by_name
+from strongroom.agent.programs.supervision import WAITED, exit_code, reap, supervise
+
+if TYPE_CHECKING:
+    from strongroom.agent.programs.log_keeper import Captured
+
+
+def exec_service(launch: Launch) -> int:
+    """Run the program until it ends; return its exit code, or 128 + the signal that killed it.
+
+    75: the program was ended because its service got a new mount; 125: this function failed; 126:
+    the program is not executable; 127: it does not exist. Raises OSError or ValueError if it fails
+    before it starts a process.
+
+    Call it as root, in a single-threaded process of its own: it changes the caller's namespaces and
+    signal mask.
+    """
+    if launch.uid == 0 or launch.gid == 0:
+        raise ValueError("a service never runs as root; give it its own uid and gid")
+    cwd = os.getcwd()  # noqa: PTH109  # a string for chdir by path, see run_program
+    captured = _captured(launch)
+    try:
+        with opened_by_name(launch.uid, launch.gid):
+            return _run(launch, cwd)
+    finally:
+        if captured is not None:
+            captured.finish()
+
+
+def _captured(launch: Launch) -> "Captured | None":
+    if launch.log_socket is None:
+        return None
+    from strongroom.agent.programs.log_keeper import capture  # noqa: PLC0415  # on use only: `exec` starts fast
+
+    return capture(launch.log_socket, launch.mount_path)
+
+
+def _run(launch: Launch, cwd: str) -> int:
+    alive_read, alive_write = os.pipe()
+    watch = MountWatch(launch.mount_path)
+    watches = (watch, *launch.watches)
+    linux.unshare(linux.CLONE_NEWNS | linux.CLONE_NEWIPC)
+    start = _run_init
+    if launch.beside is not None and _entered(launch.beside):
+        start = _run_warden
+    else:
+        linux.unshare(linux.CLONE_NEWPID)
+    arrange_mounts(launch)
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, WAITED)
+    init = os.fork()
+    if init == 0:
+        os.close(alive_write)
+        for inherited in watches:
+            inherited.close()
+        _guarded(lambda: start(launch, cwd, mask, alive_read))
+    os.close(alive_read)
+    try:
+        code = supervise(init, watches)
+        return REPLACED if watch.has_terminated_program else code
+    finally:
+        watch.close()
+        os.close(alive_write)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _entered(program: int) -> bool:
+    """Have later children run in a program's pid namespace; return False if it has ended."""
+    try:
+        linux.enter_namespace(program, linux.CLONE_NEWPID)
+    except ProcessLookupError:
+        return False
+    return True
+
+
+def _guarded(body: Callable[[], int]) -> NoReturn:
+    """Run `body` in a forked child, and always exit without the parent's cleanup."""
+    code = FAILED_BEFORE_EXEC
+    try:
+        code = body()
+    except OSError as error:
+        complain(str(error))
+    finally:
+        os._exit(code)
+
+
+def _run_init(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: int) -> int:
+    mount_proc()
+    launch.restrict()
+    give_pipes(launch.uid)
+    drop_rights(launch.uid, launch.gid, launch.groups)
+    if _is_orphan(alive):
+        return FAILED_BEFORE_EXEC
+    service = os.fork()
+    if service == 0:
+        _guarded(lambda: run_program(launch, cwd, mask))
+    code = supervise(service)
+    if code == 0 and _has_company():
+        complain(
+            f"{launch.argv[0]} went to the background, and its processes end now; run it in the "
+            "foreground (nginx: -g 'daemon off;')"
+        )
+    return code
+
+
+def _has_company() -> bool:
+    """Return whether other processes run in this pid namespace. Call it as its pid 1."""
+    return any(one.name.isdigit() and one.name != "1" for one in Path("/proc").iterdir())
+
+
+def _is_orphan(alive: int) -> bool:
+    """Return whether the parent died before PR_SET_PDEATHSIG was set. `alive`: a pipe from it."""
+    os.set_blocking(alive, False)
+    try:
+        os.read(alive, 1)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _run_warden(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: int) -> int:
+    """Run a command beside a program, and end all its processes when it or the supervisor ends.
+
+    The warden stays root, so the service cannot end it. Orphans become its children, not those of
+    the program's pid 1. SIGTERM, also from the kernel when the supervisor dies, ends the command.
+    """
+    # All processes here are the service's; `forbid_tracing` would hide them with hidepid.
+    mount_proc("")
+    linux.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
+    linux.prctl(linux.PR_SET_PDEATHSIG, signal.SIGTERM)
+    if _is_orphan(alive):
+        return FAILED_BEFORE_EXEC
+    command = os.fork()
+    if command == 0:
+        _guarded(lambda: _run_beside(launch, cwd, mask))
+    try:
+        while signal.sigwait({signal.SIGCHLD, signal.SIGTERM}) == signal.SIGCHLD:
+            status = reap(command)
+            if status is not None:
+                return exit_code(status)
+        return 128 + signal.SIGKILL
+    finally:
+        _end_children()
+
+
+def _run_beside(launch: Launch, cwd: str, mask: set[int | signal.Signals]) -> int:
+    launch.restrict()
+    drop_rights(launch.uid, launch.gid)
+    # The command has the program's uid; without this it could read and change its memory in /proc.
+    linux.forbid_tracing()
+    return run_program(launch, cwd, mask)
+
+
+def _end_children() -> None:
+    """Kill and reap all descendants: those of a killed process become children of this one."""
+    children = Path(f"/proc/self/task/{os.getpid()}/children")
+    with suppress(ChildProcessError):
+        while True:
+            for child in children.read_text().split():
+                os.kill(int(child), signal.SIGKILL)
+            os.waitpid(-1, 0)
