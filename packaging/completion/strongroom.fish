@@ -10,7 +10,7 @@ function __strongroom_words
         case 'strongroom secret create'
             string split -- ' ' '--label --keep --overlap --expires --generate --length --rotate-every --hook --signed-by --confine --template-driver --timeout --detach --context --format --quiet --verbose'
         case 'strongroom secret import'
-            string split -- ' ' '--from --dry-run --rotate --prefix --keep-names --label --context --format --quiet --verbose'
+            string split -- ' ' '--from --dry-run --rotate --service --prefix --keep-names --label --timeout --detach --context --format --quiet --verbose'
         case 'strongroom secret ls'
             string split -- ' ' '--filter --context --format --quiet --verbose'
         case 'strongroom secret inspect'

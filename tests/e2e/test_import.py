@@ -157,3 +157,87 @@ def test_the_values_of_a_batch_reach_their_files():
         wait_until(lambda: [agent.read("web", name) for name in names] == expected, "new files")
         for rollout in cluster.ok("GET", "/v1/rollouts")["rollouts"]:
             cluster.wait_rollout(rollout["id"])
+
+
+# With --service.
+
+
+def run_import(shell, service, content, *flags):
+    words = ("secret", "import", "-", "--service", service, "--detach", *flags)
+    return shell.run(*words, stdin=content.encode())
+
+
+def spec_of(cluster, service):
+    return cluster.ok("GET", f"/v1/services/{service}")["spec"]
+
+
+def files_of(cluster, service):
+    return {one["target"]: one["source"] for one in spec_of(cluster, service)["references"]}
+
+
+def contents_of(cluster):
+    return [cluster.ok("GET", f"/v1/{kind}")[kind] for kind in ("secrets", "services")]
+
+
+def test_rerun_adds_what_is_new_and_leaves_the_rest(cluster, admin):
+    before = contents_of(cluster)
+    assert "service shop new" in run_import(admin, "shop", "DB_URL=1\n", "--dry-run").stdout
+    assert contents_of(cluster) == before
+    assert run_import(admin, "shop", "DB_URL=1\nEMPTY=\n").code == 0
+    private = "--secret-add=source=shop-db-url,target=DB_URL,mode=0400"
+    admin.ok("service", "update", "shop", private, "--replicas=2", "--detach")
+    done = run_import(admin, "shop", "DB_URL=1\nhttp_proxy=2\n", "--format=json")
+    assert [one["result"] for one in json.loads(done.stdout)] == ["created", "unchanged"]
+    assert files_of(cluster, "shop") == {"DB_URL": "shop-db-url", "http_proxy": "shop-http-proxy"}
+    spec = spec_of(cluster, "shop")
+    assert (spec["replicas"], spec["references"][0]["mode"]) == (2, "0400")
+    before = contents_of(cluster)
+    assert run_import(admin, "shop", "DB_URL=1\n").code == 0
+    assert contents_of(cluster) == before
+
+
+def test_file_of_a_kubernetes_secret_has_the_name_of_its_key(cluster, admin):
+    manifest = "kind: Secret\nmetadata: {name: web}\nstringData: {API_KEY: x}\n"
+    assert run_import(admin, "pod", manifest, "--prefix=").code == 0
+    assert files_of(cluster, "pod") == {"API_KEY": "web-api-key"}
+
+
+def test_import_that_reaches_no_node_is_no_success(admin):
+    done = admin.run("secret", "import", "-", "--service=far", "--timeout=0.1s", stdin=b"A=1")
+    assert done.code == 4, done
+
+
+@pytest.fixture(scope="module")
+def taken(admin, red):
+    assert run_import(admin, "blog", "API_KEY=1\n").code == 0
+    assert run_import(red, "reds", "A=1\n", "--label=team=red").code == 0
+
+
+@pytest.mark.usefixtures("taken")
+@pytest.mark.parametrize(
+    ("service", "content", "flags", "message"),
+    [
+        ("blog", "API_KEY=2\nB=1\n", (), "--rotate gives it this value"),
+        ("blog-api", "KEY=2\n", ("--rotate",), "exists already, for service blog"),
+        ("blog", "API_KEY=2\n", ("--prefix=x-",), "gets this file from blog-api-key"),
+        ("blog", "B.=2\n", (), "no file can have its name"),
+        ("blog", "".join(f"V{n}=1\n" for n in range(64)), (), "at most 64 files"),
+        ("reds", "B=1\n", (), "if it is yours, add --label team=red"),
+        ("reds", "B=1\n", ("--label=team=blue",), "may be another team's"),
+        ("a/b", "B=1\n", (), "name is not valid"),
+    ],
+    ids=["value", "secret", "file", "target", "count", "team", "label", "name"],
+)
+def test_refused_import_stores_nothing(cluster, admin, service, content, flags, message):
+    before = contents_of(cluster)
+    done = run_import(admin, service, content, *flags)
+    assert done.code != 0
+    assert message in done.stderr
+    assert contents_of(cluster) == before
+
+
+@pytest.mark.usefixtures("taken")
+def test_deployer_stores_nothing_for_a_service_of_others(cluster, red):
+    before = contents_of(cluster)
+    assert run_import(red, "blog", "B=1\n", "--label=team=red").code != 0
+    assert contents_of(cluster) == before

@@ -12,6 +12,7 @@ from strongroom.cluster.control.rules.constraints import check_constraints, chec
 from strongroom.cluster.control.rules.service_ids import Ids
 from strongroom.cluster.protocol.addresses import parse_loopback_url
 from strongroom.cluster.protocol.api.service_specs import (
+    MAX_REFERENCES,
     HealthDraft,
     OnChangeDraft,
     ReferenceDraft,
@@ -145,7 +146,6 @@ def _check_range(what: str, seconds: float, least_s: float, most_s: float) -> No
         raise InvalidRequest(f"the {what} ranges from {least_s:g} to {most_s:g} seconds")
 
 
-MAX_REFERENCES: Final = 64
 MAX_REPLICAS: Final = 10_000
 MAX_TIMEOUT_S: Final = 300.0
 SIGNALS: Final = frozenset({"HUP", "USR1", "USR2", "INT", "QUIT", "TERM", "WINCH"})

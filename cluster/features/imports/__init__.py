@@ -2,5 +2,6 @@
 
 `formats` chooses the reader for an input, and `importing` plans and reports the import.
 `marked_values` stores the values, and `ownership` decides which existing objects may change.
-`manager/` serves their requests. It needs `backup_export`, whose format it reads.
+`manager/` serves their requests. `service_files` gives the secrets to a service.
+It needs `backup_export`, whose format it reads.
 """

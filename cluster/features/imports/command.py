@@ -2,7 +2,7 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.arguments import Verbs, add_labels, set_api_handler
+from strongroom.cluster.cli.arguments import Verbs, add_labels, add_waiting, set_api_handler
 
 
 def add_verbs(verbs: Verbs) -> None:
@@ -39,13 +39,24 @@ def add_verbs(verbs: Verbs) -> None:
     )
     imported.add_switch("--rotate", help="rotate existing secrets to the values in the file")
     imported.add_argument(
-        "--prefix", default="", metavar="TEXT", help="add this prefix to the name of each secret"
+        "--service",
+        metavar="NAME",
+        help="also create or extend this service, with each file named as its variable, and wait "
+        "for its nodes; see `strongroom-agent exec --secrets-as-env`",
+    )
+    imported.add_argument(
+        "--prefix",
+        metavar="TEXT",
+        help="add this prefix to the name of each secret (default with --service: NAME-)",
     )
     imported.add_switch(
         "--keep-names",
         help="keep names such as DB_PASSWORD instead of converting them to db-password",
     )
-    add_labels(imported, help_text="set a label on new secrets; existing secrets must have it")
+    add_labels(
+        imported, help_text="set a label on new secrets and services; existing ones must have it"
+    )
+    add_waiting(imported)
     set_api_handler(imported, _import)
 
 

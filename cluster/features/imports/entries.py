@@ -27,6 +27,13 @@ class Entry(NamedTuple):
     """Of a secret from `backup export`, whose key is its name as it is; None for other entries."""
     confined_to: tuple[str, ...] = ()
     """The constraints of a secret from `backup export`."""
+    field: str = ""
+    """Of a Kubernetes Secret: the key without the Secret's name."""
+
+    @property
+    def target(self) -> str:
+        """The name of its file in a service: the name under which its application knows it."""
+        return self.field or self.key
 
 
 class JsonObject(tuple[tuple[str, object], ...]):

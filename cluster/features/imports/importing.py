@@ -6,14 +6,17 @@ them has changed nothing. A name that another team has is found only by its writ
 interrupted import, run it again: `marked_values` recognises the values that arrived.
 """
 
+import io
 import shlex
+import sys
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, redirect_stdout
 from enum import StrEnum
-from typing import Final, NamedTuple, NotRequired, TypedDict
+from typing import Final, NamedTuple, NotRequired, TypedDict, cast
 
 from strongroom.cluster.cli.restrictions import require_confinement
+from strongroom.cluster.cli.rollout import Change, change_of, follow
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.credentials import VALUE_LIMIT
@@ -31,9 +34,10 @@ from strongroom.cluster.features.imports.entries import STORE_WHOLE_FILE, Entry
 from strongroom.cluster.features.imports.formats import read_entries
 from strongroom.cluster.features.imports.marked_values import MarkedValues, Value
 from strongroom.cluster.features.imports.ownership import explain_lacking_labels
+from strongroom.cluster.features.imports.service_files import ServiceFiles
 from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.errors import ClusterError, InvalidName, InvalidRequest
-from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.protocol.ids import check_name, check_service_name
 
 _SHOWN: Final = 20
 """The most problems that are printed."""
@@ -66,17 +70,65 @@ class _ReportLine(TypedDict):
 
 def run(args: Namespace) -> int:
     """Import the values of a file, a folder or standard input."""
+    if args.service is not None:
+        check_service_name(args.service)
+    elif args.timeout_given:
+        return complain("--timeout goes only with --service", ExitCode.USAGE)
     named = _named(args, read_entries(args.file, args.form, args.keys))
     connection = connect(args)
     if any(entry.confined_to for entry in named.values()):
         require_confinement(connection)
     values = MarkedValues(connection)
-    steps = _planned(connection, values, named, dict(args.label), rotate=args.rotate)
+    steps = _planned(args, connection, values, named)
+    service = _plan_service(args, connection, steps) if args.service else None
     if args.dry_run:
         _report(args, [_line(args, step, step.plan) for step in steps])
+        if service is not None and _prints_text(args):
+            say(service.describe_plan())
         return ExitCode.DONE
     steps.sort(key=lambda step: step.plan is not _Plan.CREATE)
-    return _write(args, values, steps)
+    code, rotations = _write(args, values, steps)
+    if service is None:
+        if rotations and _prints_text(args):
+            say("the nodes are getting the new versions; see `strongroom rollout ls`")
+        return code
+    if code != ExitCode.DONE:
+        return complain(f"service {args.service} got no new files; try another --prefix")
+    # With --quiet and in JSON, the report on the values is the only output.
+    with redirect_stdout(sys.stdout if _prints_text(args) else io.StringIO()):
+        return _deliver(args, connection, service, rotations)
+
+
+def _prints_text(args: Namespace) -> bool:
+    return args.format == "table" and not args.quiet
+
+
+def _plan_service(args: Namespace, connection: Connection, steps: Sequence[_Step]) -> ServiceFiles:
+    """Return the service's files; raise InvalidRequest if it cannot get them."""
+    entries = {step.name: step.entry for step in steps if step.plan is not _Plan.SKIP}
+    service = ServiceFiles(connection, args.service, entries, dict(args.label))
+    _refuse(list(service.find_problems()))
+    if any(set(entry.target) & set("-.") for entry in entries.values()):
+        warn("names with '-' or '.' change if they are used as variables: db.url becomes DB_URL")
+    return service
+
+
+def _deliver(
+    args: Namespace, connection: Connection, service: ServiceFiles, rotations: Sequence[Change]
+) -> ExitCode:
+    """Store the service, and wait for the nodes: a program that starts next gets the new values."""
+    try:
+        response = service.store()
+    except ClusterError:
+        warn(f"the secrets are stored; run the command again to give them to {args.service}")
+        raise
+    for rotation in rotations:
+        if code := follow(args, connection, rotation, f"secret {rotation.name}"):
+            return code
+    if response is None:
+        return ExitCode.DONE
+    what = f"service {args.service}"
+    return follow(args, connection, change_of(response), what, service=args.service)
 
 
 def secret_name(key: str, prefix: str = "", *, keep: bool = False) -> str:
@@ -90,17 +142,19 @@ def secret_name(key: str, prefix: str = "", *, keep: bool = False) -> str:
 
 def _named(args: Namespace, entries: Sequence[Entry]) -> Mapping[str, Entry]:
     """Return the entries by the secret's name; raise InvalidRequest for names and sizes."""
+    default_prefix = f"{args.service}-" if args.service else ""
+    prefix = default_prefix if args.prefix is None else args.prefix
     problems = []
     named: dict[str, Entry] = {}
     first_entries: dict[str, Entry] = {}
     for entry in entries:
         is_exported = entry.labels is not None
         try:
-            name = secret_name(entry.key, args.prefix, keep=args.keep_names or is_exported)
+            name = secret_name(entry.key, prefix, keep=args.keep_names or is_exported)
         except InvalidName:
             problems.append(
                 f"{entry.where}: no secret can have its name; use 1 to 64 letters, digits, "
-                "'-', '_' and '.'"
+                "'-', '_' and '.'" + (", including the --prefix" if prefix else "")
             )
             continue
         if len(entry.value) > VALUE_LIMIT:
@@ -152,12 +206,7 @@ def _refuse(problems: Sequence[str]) -> None:
 
 
 def _planned(
-    connection: Connection,
-    values: MarkedValues,
-    named: Mapping[str, Entry],
-    labels: Mapping[str, str],
-    *,
-    rotate: bool,
+    args: Namespace, connection: Connection, values: MarkedValues, named: Mapping[str, Entry]
 ) -> list[_Step]:
     """Return what to do with each value; raise InvalidRequest if a secret is in the way."""
     existing = {
@@ -171,7 +220,8 @@ def _planned(
         if entry.value and name.lower() in existing
     }
     obstacles = {
-        name: _explain_foreign(there, named[name], labels)
+        name: _explain_foreign(there, named[name], dict(args.label))
+        or _explain_other_service(there, args)
         or _explain_unconfined(there, named[name])
         for name, there in present.items()
     }
@@ -195,7 +245,7 @@ def _planned(
                     warn(f"secret {step.name} {there['must_rotate']}")
             elif hook := _hook_of(there):
                 problems.append(f"{entry.where}: {step.name} is changed by its hook {hook} alone")
-            elif rotate:
+            elif args.rotate:
                 steps.append(step)
             else:
                 problems.append(
@@ -221,6 +271,20 @@ def _explain_foreign(secret: api.Secret, entry: Entry, given: Mapping[str, str])
     )
 
 
+def _explain_other_service(secret: api.Secret, args: Namespace) -> str:
+    """Return why a secret with the service's default prefix is another application's, or "".
+
+    API_KEY of the service `shop` and KEY of `shop-api` have the same name.
+    """
+    users = secret.get("used_by", ())
+    if not args.service or args.prefix is not None or not users or args.service in users:
+        return ""
+    return (
+        f"{secret['name']} exists already, for service {users[0]}; choose another --prefix, or "
+        f"share the secret with --prefix {args.service}-"
+    )
+
+
 def _explain_unconfined(secret: api.Secret, entry: Entry) -> str:
     """Return why an existing secret could take a confined value to other nodes, or ""."""
     name, lacking = secret["name"], set(entry.confined_to) - set(secret.get("confined_to", ()))
@@ -236,7 +300,11 @@ def _hook_of(secret: api.Secret) -> str:
     return schedule.get("hook", "") if schedule is not None else ""
 
 
-def _write(args: Namespace, values: MarkedValues, steps: Sequence[_Step]) -> int:
+def _write(
+    args: Namespace, values: MarkedValues, steps: Sequence[_Step]
+) -> tuple[ExitCode, list[Change]]:
+    """Store and report the values; return the exit code and the rotations."""
+    rotations: list[Change] = []
     lines: list[_ReportLine] = []
     code = ExitCode.DONE
     written = [_value_of(args, step) for step in steps if step.plan in _DONE]
@@ -256,6 +324,8 @@ def _write(args: Namespace, values: MarkedValues, steps: Sequence[_Step]) -> int
                     )
                     continue
                 warn_if_exposed(response)
+                if step.plan is _Plan.ROTATE:
+                    rotations.append(change_of(cast("api.SecretRotated", response)))
                 lines.append(_line(args, step, _DONE[step.plan], response["version"]))
     except ClusterError:
         if any("version" in line for line in lines):
@@ -264,10 +334,7 @@ def _write(args: Namespace, values: MarkedValues, steps: Sequence[_Step]) -> int
     finally:
         clear_progress()
         _report(args, lines)
-    rotated = sum(step.plan is _Plan.ROTATE for step in steps)
-    if rotated and args.format == "table" and not args.quiet:
-        say("the nodes are getting the new versions; see `strongroom rollout ls`")
-    return code
+    return code, rotations
 
 
 def _value_of(args: Namespace, step: _Step) -> Value:

@@ -153,7 +153,7 @@ class _Reader:
             value = _read_text(item, where).encode()
             self._count(len(value))
             value = value if key in plain else _decode_base64(value, where)
-            yield Entry(where, key, SecretBytes(value), namespace)
+            yield Entry(where, key, SecretBytes(value), namespace, field=key.removeprefix(prefix))
 
     def _choose_values(self, node: yaml.Node | None, prefix: str) -> dict[str, yaml.Node]:
         is_usable = node is None or node.tag == _NULL or isinstance(node, yaml.MappingNode)

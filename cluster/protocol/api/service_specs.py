@@ -6,10 +6,13 @@ set.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Literal, NotRequired, TypedDict
+from typing import Final, Literal, NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body
 from strongroom.cluster.protocol.api.rollouts import FailureActionName, UpdatePolicy
+
+MAX_REFERENCES: Final = 64
+"""The most secrets and configs of one service."""
 
 
 class ReferenceDraft(Body):

@@ -6,11 +6,10 @@ from typing import cast
 
 import pytest
 
-from strongroom.cluster.control.rules.service_spec import MAX_REFERENCES
 from strongroom.cluster.engine.interface import Compare, Engine, Operation, Outcome
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.secrets import VersionTerms
-from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
+from strongroom.cluster.protocol.api.service_specs import MAX_REFERENCES, ReferenceDraft
 from strongroom.cluster.protocol.errors import StaleVersion, TransactionTooLarge
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
