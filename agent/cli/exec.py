@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from strongroom.agent import linux
 from strongroom.agent.cli.features import exec_program
-from strongroom.agent.output import TIMED_OUT, USAGE, code_of, fail
+from strongroom.agent.output import TIMED_OUT, USAGE, code_of, fail, note
 from strongroom.agent.programs.final_program import default_environment, passed_sockets
 from strongroom.agent.programs.launch import FAILED_BEFORE_EXEC, Launch
 from strongroom.agent.programs.privileges import restriction
@@ -152,6 +152,11 @@ def _awaited(arguments: Arguments) -> dict[str, object]:
         except Refused as refusal:
             if refusal.code != "service_not_found":
                 raise
+            if problem != str(refusal) and arguments.timeout:
+                note(
+                    f"{refusal}; waiting up to {arguments.timeout:g} s for it (check the name with "
+                    "`strongroom service ls`)"
+                )
             problem = str(refusal)
             continue
         if not answer["mounted"]:
