@@ -78,6 +78,10 @@ class Generations:
             if _number(name) > newest:
                 self._drop(name)
         self._remove_links(keep=self.held())
+        for name in self._all():
+            with suppress(OSError, InvalidReference), self._opened(name) as generation:
+                found = os.fstat(generation)
+                _share_markers(generation, found.st_gid, found.st_mode)
 
     def current(self) -> str | None:
         """Return the name of the published generation."""
@@ -133,6 +137,7 @@ class Generations:
         linked = self._unchanged(files) if link_unchanged else frozenset()
         targets = [file.target for file in files]
         before = set(self._links())
+        superseded = self.current()
         try:
             os.mkdir(name, 0o700, dir_fd=self._directory)
             self._link(name, linked)
@@ -148,6 +153,9 @@ class Generations:
             self._drop(name)
             raise
         self._remove_links(keep=targets)
+        for target in before - linked:
+            with suppress(OSError):  # the set is published in any case
+                _wake_watchers(self._directory, f"{superseded}/{target}")
 
     def sweep(self, now_s: float) -> int:
         """Drop generations that were superseded a minute ago; return how many remain.
@@ -243,6 +251,7 @@ class Generations:
             for file in files:
                 _write(generation, file)
             _write_bytes(generation, _MANIFEST, manifest, 0o400)
+            _share_markers(generation, group, mode)
             _set_group(generation, group)
             # Last: if the agent is not in the group, chmod clears the setgid bit, from which new
             # files get their group.
@@ -304,6 +313,31 @@ def _write(generation: int, file: PlainFile) -> None:
 def _write_bytes(generation: int, name: str, content: bytes, mode: int) -> None:
     with linux.opened(name, _CREATE_FLAGS, mode, dir_fd=generation) as fd:
         _write_all(fd, content)
+
+
+def _share_markers(generation: int, group: int, directory_mode: int) -> None:
+    """Let those who can list a generation read the agent's own files, or `cp -r` and `tar` fail."""
+    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
+    for name in (_MANIFEST, _INCOMPLETE):
+        with suppress(FileNotFoundError), linux.opened(name, flags, dir_fd=generation) as fd:
+            _set_group(fd, group)
+            os.fchmod(fd, directory_mode & 0o444)
+
+
+def _wake_watchers(directory: int, path: str) -> None:
+    """Cause IN_ATTRIB, IN_MODIFY and IN_CLOSE_WRITE on a superseded file, and keep its content.
+
+    A watch on a target is one on this file (inotify(7)), so the rename does not reach it.
+    """
+    found = os.stat(path, dir_fd=directory, follow_symlinks=False)
+    # Without O_NONBLOCK, a reader with a lease on the file could make the agent wait.
+    flags = os.O_WRONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC
+    os.chmod(path, found.st_mode | stat.S_IWUSR, dir_fd=directory)
+    try:
+        with linux.opened(path, flags, dir_fd=directory) as fd:
+            os.ftruncate(fd, found.st_size)
+    finally:
+        os.chmod(path, found.st_mode, dir_fd=directory)
 
 
 def _write_all(fd: int, content: bytes) -> None:

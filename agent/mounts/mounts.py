@@ -255,7 +255,7 @@ class ServiceMount:
     ) -> None:
         """Replace all files atomically with `files`.
 
-        `manifest`: stored with the files; only the agent can read it, and it contains no secret.
+        `manifest`: stored with the files; the service can read it, and it contains no secret.
         `directory_mode`: of the mount's directory; None: others cannot list it.
         `link_unchanged`: files that stay as they are remain the same files, and need no new space.
         `complete`: what `is_complete` returns afterwards, also for a later agent.

@@ -1,5 +1,6 @@
 """Mounts: a service sees a whole set, read-only, in memory, for as long as it is entitled to."""
 
+import ctypes
 import os
 import stat
 import subprocess
@@ -88,7 +89,35 @@ def test_files_belong_to_the_service_and_only_it_can_list_them(root: Path) -> No
     directory = (root / "red").stat()
     assert (directory.st_uid, directory.st_gid) == (0, GID)
     assert stat.S_IMODE(directory.st_mode) == 0o750
-    assert stat.S_IMODE((root / "red" / "..data" / "..manifest").stat().st_mode) == 0o400
+    assert stat.S_IMODE((root / "red" / "..data" / "..manifest").stat().st_mode) == 0o440
+
+
+@pytest.mark.parametrize("event", [0x2, 0x4, 0x8], ids=["modify", "attrib", "close_write"])
+def test_watch_on_a_file_has_fired_when_its_successor_is_published(root, event):
+    mount = create(root)
+    mount.publish([file("db", b"v1")])
+    old, libc = (root / "red" / "db").resolve(), ctypes.CDLL(None)
+    with linux.closing(libc.inotify_init1(os.O_NONBLOCK)) as watch:
+        assert libc.inotify_add_watch(watch, bytes(root / "red" / "db"), event) > 0
+        mount.publish([file("db", b"v2")], link_unchanged=True)
+        assert os.read(watch, 4096)
+    assert (old.read_bytes(), stat.S_IMODE(old.stat().st_mode)) == (b"v1", 0o440)
+
+
+@pytest.mark.parametrize("is_adopted", [False, True])
+def test_service_can_copy_its_whole_directory(root, is_adopted):
+    mount = create(root)
+    mount.publish([], b"manifest", complete=False)
+    mount.publish([file("db", b"v1")], b"manifest")
+    if is_adopted:
+        for marker in mount.files.glob("..*/..*"):  # as released agents leave them
+            os.chown(marker, 0, 0)
+            marker.chmod(0o400)
+        ServiceMount.adopt(root, "red")
+    script = "to=$(mktemp -dp /tmp); trap 'rm -rf $to' EXIT; cp -rL . $to; tar cf $to/all ."
+    subprocess.run(
+        ["sh", "-ec", script], cwd=root / "red", user=UID, group=GID, extra_groups=(), check=True
+    )
 
 
 def test_a_reference_may_choose_owner_and_mode(root: Path) -> None:

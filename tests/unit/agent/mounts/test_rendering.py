@@ -108,13 +108,13 @@ def test_a_rotation_renders_again_from_what_the_mount_keeps(node: Node) -> None:
     assert node.table.mounted == {"id-red": third}
 
 
-def test_a_rendered_file_is_a_secret_and_its_template_the_agents_alone(node: Node) -> None:
+def test_a_rendered_file_is_a_secret_and_the_manifest_has_only_its_template(node: Node) -> None:
     found = (node.config.mount_root / "red" / "app.json").stat()
     assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (61_001, 61_001, 0o400)
     manifest = node.config.mount_root / "red" / "..data" / "..manifest"
     assert TEXT in manifest.read_bytes()
     assert b'o"ne' not in manifest.read_bytes()
-    assert (manifest.stat().st_uid, stat.S_IMODE(manifest.stat().st_mode)) == (0, 0o400)
+    assert (manifest.stat().st_uid, stat.S_IMODE(manifest.stat().st_mode)) == (0, 0o440)
     patterns = Redactor(node.config.mount_root / "red").patterns()
     assert redacted(node.read(), patterns) == REDACTED, "service logs redact it"
     with (node.config.mount_root / "red" / "app.json").open("rb", buffering=0) as reader:
