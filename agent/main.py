@@ -33,9 +33,11 @@ from strongroom.agent.mounts.certificate_installer import CertificateInstaller
 from strongroom.agent.mounts.mounts import ServiceMount, attached_services
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.health_checks import HealthChecks
+from strongroom.agent.programs.notices import Notices
 from strongroom.agent.programs.on_change import OnChange
 from strongroom.agent.programs.service_command import ServiceCommands
 from strongroom.agent.programs.service_ids import NodeIds
+from strongroom.agent.programs.starts import load_starts
 from strongroom.agent.programs.use import FindUse, UseReports, unknown_use
 from strongroom.agent.session import effects
 from strongroom.agent.session.client import Closed, Connected, Event, Links, Received, Removed
@@ -103,6 +105,8 @@ class Agent:
         self._find_use = find_use
         self._kept: frozenset[str] = frozenset()
         """The ids of the services whose files stay although their task has moved."""
+        self._wiped: Collection[str] = ()
+        """The ids of the services that lost files to a lease in the last change of the mounts."""
         self._config = config
         self._clock = clock
         self._entropy = entropy
@@ -165,8 +169,10 @@ class Agent:
                         lambda: self._table.mounted,
                         self._table.path_of,
                         group,
+                        self._config.run_dir / "notifications.json",
                         finds_programs=not unisolated,
                     )
+                    self._notices = Notices(self._config.run_dir, self._table, self._on_change)
                     self._health = HealthChecks(
                         commands if self._config.mounts is MountKind.KERNEL or unisolated else None,
                         self._table.path_of,
@@ -239,6 +245,9 @@ class Agent:
 
     async def _serve(self, stop: asyncio.Event) -> None:
         control = ControlServer(self._config.run_dir, self._sockets.describe, self._status)
+        # A new certificate would restart these programs, or outdate their environment.
+        started = {start.service_id for start in load_starts(self._config.run_dir)}
+        self._certificates.resume(started, self._clock.now(), self._clock.boottime_s())
         # Before any request is answered: wipe the files whose lease has ended.
         await self._carry_out(self._session.on_tick(self._clock.boottime_s()))
         metrics = self._build_metrics_listener()
@@ -287,12 +296,16 @@ class Agent:
         if self._clock.now() >= self._renew_at and self._session.is_synced:
             await self._renew(now_s)
         await self._follow_node(now_s)
+        if self._notices.look_if_due(now_s):
+            self._follow_health()
         self._health.begin_due()
+        if self._ids.have_checked:
+            self._on_change.begin_due(without=self._kept)
         if (link := self._session.synced_link) is not None:
             for report in self._health.reports(link):
                 await self._links.send(link, report)
             if self._session.accepts_on_change_results:
-                for result in self._on_change.results(link):
+                for result in self._notices.results(link):
                     await self._links.send(link, result)
             await self._report_containers(link)
             self._certificates.replace_early(self._clock.now(), now_s)
@@ -437,6 +450,7 @@ class Agent:
         self._kept = frozenset(one.service_id for one in services if one.spec_number == KEPT)
         self._volumes.record_results(outcome.results)
         self._follow_commands()
+        self._on_change.notify(outcome.changed)
         await self._sockets.follow(self._table.mounted)
         await self._volumes.settle()
         log.info(
@@ -450,13 +464,11 @@ class Agent:
             ],
             request_ids=work.request_ids,
         )
-        for service in outcome.changed:
-            self._on_change.notify(service)
         now_s = self._clock.boottime_s()
         await self._carry_out(
             self._session.on_applied(
                 work.revision,
-                outcome.results,
+                self._notices.add_to(outcome.results),
                 outcome.dropped,
                 now_s,
                 outcome.unopened,
@@ -472,7 +484,7 @@ class Agent:
         if renewed is None:
             await self._carry_out(self._session.on_node_change(now_s))
         else:
-            self._on_change.notify(renewed)
+            self._on_change.notify([renewed])
             self._volumes.follow()
 
     def _follow_commands(self, without: Collection[str] = ()) -> None:
@@ -484,10 +496,17 @@ class Agent:
         self._on_change.follow()
         self._volumes.follow()
         self._use.follow(self._kept)
+        self._wiped = without
+        self._notices.look()
+        self._follow_health()
+
+    def _follow_health(self) -> None:
+        # During a restart, a check would judge the old program, or the gap between the two.
+        unchecked = {*self._wiped, *self._kept, *self._notices.restarting}
         # Mounts of an earlier agent may use the ids of an account: no health check runs before
         # `NodeIds.check`.
         mounted = self._table.mounted if self._ids.have_checked else {}
-        self._health.follow(mounted[i] for i in mounted.keys() - without - self._kept)
+        self._health.follow(mounted[i] for i in mounted.keys() - unchecked)
 
     def _store_managers(self, managers: tuple[str, ...], join_addresses: tuple[str, ...]) -> None:
         identity = self._links.identity

@@ -1,4 +1,4 @@
-"""Small JSON files in which the image check leaves its knowledge for the agent's next process.
+"""Small JSON files in which the agent leaves its knowledge for its next process.
 
 A full or damaged disk must neither end the agent nor delay a withdrawal. Callers treat a missing
 file as "nothing is known", which admits no container.
@@ -25,7 +25,7 @@ def load_state(file: Path, expected: type[T]) -> T | None:
         content = durable.read(file)
         return msgspec.json.decode(b"{}" if content is None else content, type=expected)
     except (OSError, *UNDECODABLE):
-        log.warning("signing.state_not_readable", file=str(file))
+        log.warning("agent.state_not_readable", file=str(file))
         return None
 
 
@@ -34,6 +34,6 @@ def save_state(file: Path, state: object) -> None:
     try:
         durable.replace(file, msgspec.json.encode(state))
     except OSError as error:
-        log.warning("signing.state_not_saved", file=str(file), reason=error.strerror)
+        log.warning("agent.state_not_saved", file=str(file), reason=error.strerror)
         with suppress(OSError):
             file.write_bytes(b"")

@@ -83,6 +83,10 @@ class Certificates:
         for service_id, name in wanted.items():
             self._renewals.setdefault(service_id, _Renewal(name, now_s))
 
+    def resume(self, service: ServiceAssignment, begins: datetime, due_s: float) -> None:
+        """Manage a certificate that an earlier agent installed, instead of replacing it at once."""
+        self._renewals[service.service_id] = _Renewal(service.name, due_s, begins=begins)
+
     def replace_early(self, now: datetime, now_s: float) -> None:
         """Make those certificates due that are not valid yet. `now`: the calendar's time."""
         for renewal in self._renewals.values():

@@ -5,14 +5,18 @@ request and checks the answer; `agent.mounts.table` writes the files.
 """
 
 from collections.abc import Callable, Iterable
-from datetime import datetime
+from contextlib import suppress
+from datetime import UTC, datetime
 
 import structlog
+from cryptography import x509
 
 from strongroom.agent.certificates.certificates import Certificates
 from strongroom.agent.mounts.table import MountTable
+from strongroom.cluster.pki.renewal import renew_at
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.wire import (
+    CERTIFICATE_TARGETS,
     ServiceAssignment,
     ServiceCertificate,
     ServiceCertificateRefused,
@@ -32,6 +36,18 @@ class CertificateInstaller:
     def follow(self, services: Iterable[ServiceAssignment], now_s: float) -> None:
         """Manage the certificates of exactly these services."""
         self._schedule.follow(services, now_s)
+
+    def resume(self, service_ids: Iterable[str], now: datetime, now_s: float) -> None:
+        """Leave these services their installed certificates until the usual time of renewal."""
+        for service in filter(None, map(self._table.get_mounted, service_ids)):
+            file = self._table.mount_of(service.service_id).files / CERTIFICATE_TARGETS[0]
+            with suppress(OSError, ValueError):  # it has none, or gets a new one at once
+                leaf = x509.load_pem_x509_certificate(file.read_bytes())
+                installed = datetime.fromtimestamp(file.stat().st_mtime, UTC)
+                left = renew_at(installed, leaf.not_valid_after_utc, 0.0) - now
+                if service.certificate:
+                    due_s = now_s + left.total_seconds()
+                    self._schedule.resume(service, leaf.not_valid_before_utc, due_s)
 
     def replace_early(self, now: datetime, now_s: float) -> None:
         """Make those certificates due that are not valid yet. `now`: the calendar's time."""

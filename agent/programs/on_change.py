@@ -1,48 +1,61 @@
 """Notifies a service that its files changed: by a signal, or by a command that runs as the service.
 
-For kernel mounts only: with given volumes the agent has no rights in the
-service's container. Source: docs/how-to/rotate.md#notify-applications.
+A notification is a *debt* until it arrives, or until newer programs have replaced those that ran at
+the change. Debts are retried, and saved for the agent's next process. For kernel mounts only: with
+given volumes the agent has no rights in the service's container. Source:
+docs/design/internals.md#notifications.
 """
 
 import asyncio
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+import msgspec
 import structlog
 
-from strongroom.agent.programs.processes import programs_of
+from strongroom.agent.programs.processes import Program, programs_of
 from strongroom.agent.programs.service_command import ServiceCommands
-from strongroom.agent.session.assignments import version_key
+from strongroom.agent.state_files import load_state, save_state
+from strongroom.cluster.protocol.notices import COMMAND_RUNS
 from strongroom.cluster.protocol.system_calls import send_pidfd_signal
-from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment
+from strongroom.cluster.protocol.wire import ServiceAssignment
 
 log = structlog.get_logger(__name__)
 
 _KILLED: Final = 128 + signal.SIGKILL
 _ENDING: Final = {signal.SIGTERM, signal.SIGINT, signal.SIGQUIT}
+_FIRST_LOOK_S: Final = 0.25
+_LAST_LOOK_S: Final = 4.0
+"""The pause between two looks at the programs doubles up to this."""
+FIRST_RETRY_S: Final = 10.0
+_LAST_RETRY_S: Final = 300.0
+"""The pause after a failed command doubles up to this."""
 
 InPlace = Callable[[], Mapping[str, ServiceAssignment]]
 """Returns the mounted services by id."""
 
 
-@dataclass(slots=True, eq=False)
-class _Reaction:
-    """The notification of one service, while it runs."""
+class _Debt(msgspec.Struct):
+    """What a service is owed for the last change of its files."""
 
-    service: ServiceAssignment
-    task: asyncio.Task[None] | None = None
-    again: bool = True
-    """Whether its files changed since the last notification started."""
+    programs: frozenset[str]
+    """The identities of the programs that ran at the change."""
+    unsignalled: set[str] = set()  # msgspec copies it
+    signal_error: str = ""
+    command_error: str = ""
+
+    @property
+    def is_open(self) -> bool:
+        return bool(self.unsignalled or self.signal_error or self.command_error)
 
 
 class OnChange:
-    """Notifies services of new files, each service once at a time.
+    """Notifies services of new files.
 
-    All changes during a notification lead to one further notification.
+    A service runs one command at a time. All changes during a command lead to one further run.
     """
 
     def __init__(
@@ -51,10 +64,11 @@ class OnChange:
         in_place: InPlace,
         path_of: Callable[[str], Path],
         group: asyncio.TaskGroup,
+        file: Path,
         *,
         finds_programs: bool = True,
     ) -> None:
-        """`path_of`: returns the path of a mounted service's files by its id.
+        """`path_of`: returns the path of a mounted service's files by its id. `file`: of the debts.
 
         `finds_programs`: False if the services' programs cannot be told apart.
         """
@@ -63,23 +77,40 @@ class OnChange:
         self._in_place = in_place
         self._path_of = path_of
         self._group = group
-        self._reactions: dict[str, _Reaction] = {}
-        self._results: dict[str, tuple[ServiceAssignment, OnChangeResult]] = {}
-        """The last result of each service, and the service as it was notified."""
-        self._reported: dict[str, tuple[int, int, OnChangeResult]] = {}
-        """The last reported result, with its link and the spec's number: a manager forgets it when
-        one of them changes."""
+        self._file = file
+        saved = load_state(file, dict[str, _Debt]) or {}
+        self._services = {i: service for i, service in in_place().items() if i in saved}
+        """The services with a debt, as they were when it arose."""
+        self._debts = {i: saved[i] for i in self._services}
+        self._saved = msgspec.json.encode(saved)
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._in_command: set[str] = set()
 
-    def notify(self, service: ServiceAssignment) -> None:
-        """Notify a mounted service of its new files, in a separate task."""
-        if not (service.on_change_signal or service.on_change_command):
-            return
-        reaction = self._reactions.get(service.service_id)
-        if reaction is not None:
-            reaction.again = True
-            return
-        reaction = self._reactions[service.service_id] = _Reaction(service)
-        reaction.task = self._group.create_task(self._react(reaction))
+    @property
+    def owed(self) -> Collection[str]:
+        """The ids of the services with a debt."""
+        return self._debts.keys()
+
+    def get_notice(self, service_id: str) -> str:
+        """Return why a service's notification has not arrived, or ""."""
+        debt = self._debts.get(service_id)
+        if debt is None:
+            return ""
+        if debt.command_error == COMMAND_RUNS:
+            return COMMAND_RUNS
+        return "; ".join(filter(None, (debt.signal_error, debt.command_error)))
+
+    def notify(self, services: Iterable[ServiceAssignment]) -> None:
+        """Signal mounted services whose files have changed, and record what they are still owed."""
+        for service in services:
+            if service.on_change_signal or service.on_change_command:
+                self._owe(service, self._find_identities(service))
+        self._save()
+
+    def begin_due(self, without: Collection[str]) -> None:
+        """Start a task for each debt, except for the services in `without`."""
+        for service_id in self._debts.keys() - self._tasks.keys() - set(without):
+            self._tasks[service_id] = self._group.create_task(self._pay(service_id))
 
     def follow(self) -> None:
         """Cancel notifications of services that were removed or changed name, uid or gid.
@@ -87,62 +118,108 @@ class OnChange:
         Call it directly after each change of the mounts, before anything else runs: a new service
         may have the name, uid and path of a removed one.
         """
-        self._forget_obsolete()
         services = self._in_place()
-        for service_id, reaction in list(self._reactions.items()):
+        for service_id, before in list(self._services.items()):
             found = services.get(service_id)
-            if found is None or _identity(found) != _identity(reaction.service):
-                self._end(service_id)
-
-    def results(self, link: int) -> tuple[OnChangeResult, ...]:
-        """Return the results that were not reported over `link` with the present specs yet, and
-        mark them as reported.
-        """
-        self._forget_obsolete()  # a notification may have ended after its service changed
-        services = self._in_place()
-        news = []
-        for service_id, (_, result) in self._results.items():
-            report = (link, services[service_id].spec_number, result)
-            if self._reported.get(service_id) != report:
-                self._reported[service_id] = report
-                news.append(result)
-        return tuple(news)
+            if found is None or _identity(found) != _identity(before):
+                self._cancel(service_id)
+                del self._debts[service_id], self._services[service_id]
+            elif _way(found) != _way(before):
+                # What has not arrived is owed in the new way.
+                is_owed = bool(self.get_notice(service_id))
+                self._services[service_id] = found
+                if is_owed:
+                    self._owe(found, self._debts[service_id].programs)
+                else:
+                    self._debts[service_id].unsignalled.clear()
+        self._save()
 
     def cancel(self) -> None:
-        """Cancel all notifications."""
-        for service_id in list(self._reactions):
-            self._end(service_id)
+        """Cancel all tasks. The debts stay for the agent's next process."""
+        for service_id in list(self._tasks):
+            self._cancel(service_id)
 
-    def _forget_obsolete(self) -> None:
-        """Forget the results of services that were removed or are notified in another way now."""
-        services = self._in_place()
-        for service_id, (notified, _) in list(self._results.items()):
-            found = services.get(service_id)
-            if found is None or _way(found) != _way(notified):
-                del self._results[service_id]
-                self._reported.pop(service_id, None)
-
-    def _end(self, service_id: str) -> None:
-        task = self._reactions.pop(service_id).task
-        if task is not None:
+    def _cancel(self, service_id: str) -> None:
+        self._in_command.discard(service_id)
+        if (task := self._tasks.pop(service_id, None)) is not None:
             task.cancel()
 
-    async def _react(self, reaction: _Reaction) -> None:
-        service_id = reaction.service.service_id
-        while reaction.again:
-            reaction.again = False
+    def _save(self) -> None:
+        debts = {i: debt for i, debt in self._debts.items() if debt.is_open}
+        if (encoded := msgspec.json.encode(debts)) != self._saved:
+            save_state(self._file, debts)
+            self._saved = encoded
+
+    def _owe(self, service: ServiceAssignment, programs: frozenset[str]) -> None:
+        if service.service_id not in self._in_command:
+            self._cancel(service.service_id)
+        debt = _Debt(programs, command_error=COMMAND_RUNS if service.on_change_command else "")
+        self._debts[service.service_id], self._services[service.service_id] = debt, service
+        if not service.on_change_signal:
+            return
+        if not self._finds_programs:
+            debt.signal_error = "signals need isolated services; run `strongroom dev` as root"
+        elif (name := _signal_name(service)) not in signal.Signals.__members__:
+            debt.signal_error = "the signal could not be sent"
+        else:
+            debt.unsignalled, debt.signal_error = set(programs), f"no program handles {name}"
+            self._signal(service, debt, Program.handles)
+        if debt.signal_error:
+            log.warning("on_change.no_signal", service=service.name, reason=debt.signal_error)
+
+    async def _pay(self, service_id: str) -> None:
+        while (debt := self._debts[service_id]).is_open:
+            await self._retry(service_id, debt)
+        del self._debts[service_id], self._services[service_id], self._tasks[service_id]
+
+    async def _retry(self, service_id: str, debt: _Debt) -> None:
+        """Return when a debt is paid, or replaced by that of a later change."""
+        look_s, retry_s, command_in_s = _FIRST_LOOK_S, FIRST_RETRY_S, 0.0
+        while True:
             service = self._in_place()[service_id]
-            errors = []
-            if service.on_change_signal and not self._finds_programs:
-                errors.append("signals need isolated services; run `strongroom dev` as root")
-            elif service.on_change_signal:
-                errors.append(_signal(service, self._path_of(service_id)))
-            if service.on_change_command:
-                errors.append(await self._command(service))
-            mounted = tuple(sorted({version_key(file) for file in service.files}, key=str))
-            error = "; ".join(filter(None, errors))
-            self._results[service_id] = (service, OnChangeResult(service_id, mounted, error))
-        del self._reactions[service_id]
+            if debt.unsignalled:
+                self._signal(service, debt, Program.surely_handles)
+            if debt.command_error not in {"", COMMAND_RUNS} and self._is_replaced(service, debt):
+                debt.command_error = ""
+            if debt.command_error and command_in_s <= 0:
+                self._in_command.add(service_id)
+                debt.command_error = await self._command(service)
+                self._in_command.discard(service_id)
+                command_in_s, retry_s = retry_s, min(2 * retry_s, _LAST_RETRY_S)
+            self._save()
+            if not debt.is_open or debt is not self._debts[service_id]:
+                return
+            await asyncio.sleep(look_s)
+            command_in_s, look_s = command_in_s - look_s, min(2 * look_s, _LAST_LOOK_S)
+
+    def _signal(
+        self,
+        service: ServiceAssignment,
+        debt: _Debt,
+        handles: Callable[[Program, signal.Signals], bool],
+    ) -> None:
+        """Send the signal to the programs that are owed it.
+
+        HUP, USR1 and USR2 go only to programs that handle them: they would end any other, such as a
+        backup or a shell. Those are no error beside a program that handles the signal. TERM, INT
+        and QUIT are there to end programs, and go to all of them.
+        """
+        number = signal.Signals[_signal_name(service)]
+        waiting = set()
+        for program in self._find_programs(service):
+            if number not in _ENDING and not handles(program, number):
+                waiting.add(program.identity)
+                continue
+            try:
+                if program.identity in debt.unsignalled:
+                    send_pidfd_signal(program.pidfd, number)
+                    log.info("on_change.signalled", service=service.name, signal=number.name)
+                debt.signal_error = ""
+            except (ProcessLookupError, PermissionError):
+                waiting.add(program.identity)
+        debt.unsignalled &= waiting
+        if not debt.unsignalled:
+            debt.signal_error = ""
 
     async def _command(self, service: ServiceAssignment) -> str:
         """Run the service's command; return what went wrong, or ""."""
@@ -163,13 +240,21 @@ class OnChange:
             return "the command could not be started"
         level = log.info if code == 0 else log.warning
         level("on_change.command_ended", service=service.name, exit_code=code)
-        if code == _KILLED and not self._runs(service):
+        if code == _KILLED and not self._find_identities(service):
             return ""  # it ended with the program, whose next start reads the new files
         return f"the command ended with exit status {code}" if code else ""
 
-    def _runs(self, service: ServiceAssignment) -> bool:
-        device = self._path_of(service.service_id).stat().st_dev
-        return any(True for _ in programs_of(device, service.uid))
+    def _is_replaced(self, service: ServiceAssignment, debt: _Debt) -> bool:
+        """Return whether programs run, and all of them started after the change."""
+        running = self._find_identities(service)
+        return bool(running) and running.isdisjoint(debt.programs)
+
+    def _find_identities(self, service: ServiceAssignment) -> frozenset[str]:
+        return frozenset(program.identity for program in self._find_programs(service))
+
+    def _find_programs(self, service: ServiceAssignment) -> Iterator[Program]:
+        with suppress(OSError):  # somebody has removed the mount
+            yield from programs_of(self._path_of(service.service_id).stat().st_dev, service.uid)
 
 
 def _identity(service: ServiceAssignment) -> tuple[str, int, int]:
@@ -181,25 +266,5 @@ def _way(service: ServiceAssignment) -> tuple[str, tuple[str, ...], float]:
     return service.on_change_signal, service.on_change_command, service.on_change_timeout_s
 
 
-def _signal(service: ServiceAssignment, mount_path: Path) -> str:
-    """Signal the service's programs; return what went wrong, or "".
-
-    HUP, USR1 and USR2 go only to programs that handle them: they would end any other, such as a
-    backup or a shell. TERM, INT and QUIT are there to end programs, and go to all of them.
-    """
-    try:
-        number = signal.Signals[f"SIG{service.on_change_signal.removeprefix('SIG')}"]
-        device = mount_path.stat().st_dev
-    except (KeyError, OSError) as error:
-        log.warning("on_change.no_signal", service=service.name, reason=type(error).__name__)
-        return "the signal could not be sent"
-    running = signalled = 0
-    for program in programs_of(device, service.uid):
-        running += 1
-        if number in _ENDING or program.handles(number):
-            with suppress(ProcessLookupError, PermissionError):
-                send_pidfd_signal(program.pidfd, number)
-                signalled += 1
-    level = log.info if signalled or not running else log.warning
-    level("on_change.signalled", service=service.name, signal=number.name, processes=signalled)
-    return f"no program handles {number.name}" if running and not signalled else ""
+def _signal_name(service: ServiceAssignment) -> str:
+    return f"SIG{service.on_change_signal.removeprefix('SIG')}"

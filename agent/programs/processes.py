@@ -40,10 +40,28 @@ class Program(NamedTuple):
     """In clock ticks since boot."""
     handled: int
     """The signals that it handles or waits for, as a mask."""
+    identity: str
+    """The result of `identify`."""
+    masked: int
+    """The part of `handled` that it only blocks together with all other signals. Shells and the C
+    library do that for a moment around each fork."""
 
     def handles(self, number: signal.Signals) -> bool:
         """Return whether a signal reaches the program's own code instead of ending it."""
         return bool(self.handled >> (number - 1) & 1)
+
+    def surely_handles(self, number: signal.Signals) -> bool:
+        """Like `handles`, for a caller that asks often enough to meet the moment of a fork."""
+        return bool((self.handled & ~self.masked) >> (number - 1) & 1)
+
+
+def identify(pid: int) -> str:
+    """Return a name that no later process with this pid has; "" if the process has ended."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    except (FileNotFoundError, ProcessLookupError):
+        return ""
+    return "" if fields[0] == b"Z" else f"{pid}-{int(fields[_START_TIME])}"
 
 
 def mark_as_job() -> None:
@@ -147,7 +165,11 @@ def _program(process: Path, pidfd: int, device: int, uid: int) -> Program | None
     elif len(facts["NSpid"]) > 1 or _sees(parent, device):
         return None
     started = int((process / "stat").read_text().rpartition(")")[2].split()[_START_TIME])
-    return Program(pidfd, own_namespace, started, _handled(process, facts))
+    blocked = int(facts["SigBlk"][0], 16)
+    blocks_all = blocked.bit_count() > signal.NSIG // 2
+    masked = blocked & ~int(facts["SigCgt"][0], 16) if blocks_all else 0
+    identity = f"{process.name}-{started}"
+    return Program(pidfd, own_namespace, started, _handled(process, facts), identity, masked)
 
 
 def _handled(process: Path, facts: dict[str, list[str]]) -> int:

@@ -4,6 +4,7 @@ Checks names and targets again although the managers do so too: they become path
 any IO. Source: docs/design/internals.md#what-the-agent-accepts.
 """
 
+import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
@@ -60,6 +61,14 @@ class Plan:
 def version_key(file: FileSpec) -> VersionKey:
     """Return the secret version that a file holds."""
     return VersionKey(file.secret_id, file.version)
+
+
+def describe_versions(service: ServiceAssignment) -> dict[str, str]:
+    """Return a text for each target that stays the same only if its content does."""
+    versions = {file.target: f"{file.secret_id}:{file.version}" for file in service.files}
+    # A template can insert any other file.
+    of_all = hashlib.sha256(repr(sorted(versions.items())).encode()).hexdigest()
+    return versions | {file.target: of_all for file in service.files if file.template}
 
 
 def share_inserts(service: ServiceAssignment) -> ServiceAssignment:

@@ -11,6 +11,7 @@ from typing import Final
 
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.session.assignments import describe_versions
 from strongroom.cluster.protocol.errors import PermissionDenied, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec
@@ -43,6 +44,8 @@ class ServiceDescription:
     """Whether this is a node of `strongroom dev` that may not mount."""
     labels: tuple[str, ...] = ()
     """Each as `KEY=VALUE`."""
+    versions: dict[str, str] | None = None
+    """By target, for `agent.programs.starts`."""
 
 
 @dataclass(eq=False, repr=False)
@@ -125,6 +128,7 @@ class LocalApi:
                     and all(map(self.may_serve, found.files)),
                     unisolated=self.config.unisolated,
                     labels=found.labels,
+                    versions=describe_versions(found),
                 )
         return None
 

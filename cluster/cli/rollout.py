@@ -10,6 +10,7 @@ import shutil
 import time
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from strongroom.cluster.cli.arguments import (
@@ -39,11 +40,13 @@ from strongroom.cluster.client.rollout_report import (
     describe_no_tasks,
     describe_reach,
     list_missing,
+    list_not_notified,
 )
 from strongroom.cluster.protocol.api import rollouts as api
 from strongroom.cluster.protocol.api.secrets import SecretRotated
 from strongroom.cluster.protocol.api.services import ServiceChanged, list_tasks
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
+from strongroom.cluster.protocol.notices import UNDER_WAY
 
 
 def _what(rollout: api.Rollout) -> str:
@@ -191,6 +194,8 @@ DRAWN_POLL_S: Final = 0.5
 EARLY_POLL_S: Final = 2.0
 """After this time, a service whose tasks have no node is told why, while the wait continues."""
 POLL_MARGIN_S: Final = 10.0
+NOTIFICATION_WAIT_S: Final = 3.0
+"""How long a restart or an on-change command may take before it is reported as outstanding."""
 _WAITING: Final = frozenset({"pending", "gone"})
 
 
@@ -230,8 +235,8 @@ def follow(
     except KeyboardInterrupt:
         return complain(f"interrupted; {_continues(change)}", ExitCode.INTERRUPTED)
     clear_progress()
-    if progress is not None and (left_behind := describe_left_behind(progress)):
-        warn(left_behind)
+    if progress is not None:
+        warn_of_old_values(args, connection, progress)
     if progress is None or progress.get("done") is not True:
         return _still_waiting(args, change, progress, what, watch.shortage())
     if progress.get("superseded_by"):
@@ -242,6 +247,26 @@ def follow(
     if progress.get("total", 0) == 0 and (shortage := watch.shortage()):
         warn(shortage)
     return _report(args, change, progress, _done_line(progress, what))
+
+
+def warn_of_old_values(
+    args: Namespace, connection: Connection, progress: api.RolloutProgress
+) -> None:
+    """Name the programs that may not use a change yet, and update `not_notified` in `progress`."""
+    end_s = connection.clock.monotonic_s() + min(NOTIFICATION_WAIT_S, args.timeout)
+    with suppress(ClusterError):  # the rollout's result is known
+        while _is_notifying(progress) and connection.clock.monotonic_s() < end_s:
+            time.sleep(PAUSE_S)
+            latest = connection.send(api.inspect_rollout(progress["id"]))
+            del progress["not_notified"]
+            if "not_notified" in latest:
+                progress["not_notified"] = latest["not_notified"]
+    for line in filter(None, [describe_left_behind(progress), *list_not_notified(progress)]):
+        warn(line)
+
+
+def _is_notifying(progress: api.RolloutProgress) -> bool:
+    return any(task["reason"] in UNDER_WAY for task in progress.get("not_notified", ()))
 
 
 class _Watch:

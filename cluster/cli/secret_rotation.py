@@ -24,7 +24,6 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.client.rollout_report import (
-    describe_left_behind,
     describe_no_tasks,
     describe_reach,
     list_missing,
@@ -220,8 +219,10 @@ def _report(
         then = f"version {rotation.get('previous')} was not replaced, " if is_unchanged else ""
         return complain(f"the rotation of {args.name} failed: {error}; {then}{_see(args)}")
     rollout = _fetch_rollout(connection, rotation)
-    if rollout is not None and (left_behind := describe_left_behind(rollout)):
-        warn(left_behind)
+    if rollout is not None:
+        from strongroom.cluster.cli.rollout import warn_of_old_values
+
+        warn_of_old_values(args, connection, rollout)
     if rotation.get("settled") is not True:
         why = f"; last error: {error}" if error else ""
         if rotation.get("step") == "confirm" and (missing := _describe_missing(rotation, rollout)):

@@ -51,6 +51,17 @@ def describe_left_behind(progress: RolloutProgress) -> str:
     )
 
 
+def list_not_notified(progress: RolloutProgress) -> list[str]:
+    """Return a warning for each task whose programs do not use the change yet."""
+    return _shortened(
+        [
+            f"a notification is outstanding on {task['node']} "
+            f"(service {task['service'] or HIDDEN_SERVICE}): {task['reason']}"
+            for task in progress.get("not_notified", ())
+        ]
+    )
+
+
 def _shortened(listed: list[str]) -> list[str]:
     more = len(listed) - _NAMED
     return [*listed[:_NAMED], f"and {more} more"] if more > 0 else listed

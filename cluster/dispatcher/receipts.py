@@ -456,10 +456,13 @@ class Receipts:
             warning=result.warning[:ERROR_LENGTH] if view.format >= FORMAT_2 else "",
         )
         status = with_health(status, before)
+        if result.notice is not None and view.format >= FORMAT_2:
+            status = msgspec.structs.replace(status, on_change_error=result.notice[:ERROR_LENGTH])
         if before is not None:
-            # The view takes what is mounted from receipts that are stored together.
+            # The view takes what is mounted from receipts that are stored together. It then
+            # drops the notice, so a status with one is written.
             is_derived = any(isinstance(one, StoredReceipt) for one in issued)
-            mounted = before.mounted if is_derived else status.mounted
+            mounted = before.mounted if is_derived and not result.notice else status.mounted
             if msgspec.structs.replace(status, at=before.at, mounted=mounted) == before:
                 return
         # Compares the task, so that no status is left behind for a task removed meanwhile.

@@ -287,6 +287,8 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     """The `spec_number` of the assignment."""
     warning: str = ""
     """Why the next change will fail, although the files are in place now. 0.1.0 ignores it."""
+    notice: str | None = None
+    """Why its programs do not use these files yet. Agents up to 0.3.0 send none."""
 
 
 class Ack(msgspec.Struct, frozen=True, tag="ack"):

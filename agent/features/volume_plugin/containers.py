@@ -24,6 +24,7 @@ from strongroom.agent.features.volume_plugin.stale_files import (
     find_unread_files,
 )
 from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
+from strongroom.agent.state_files import load_state, save_state
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.system_calls import send_pidfd_signal
 from strongroom.cluster.protocol.wire import VolumeReport, VolumeUse
@@ -39,7 +40,7 @@ START_S: Final = 15.0
 LOOK_EVERY_S: Final = 30.0
 """Containers also end without a call of the engine, for example while the agent is away."""
 _NO_ENGINE_SOCKET: Final = "the agent may not restart containers; start it with --engine-socket"
-_Run = tuple[str, Path]
+_Run = tuple[str, str]
 """A container's id, and the root of its first process, which is another one after each start."""
 
 
@@ -53,10 +54,12 @@ class Containers:
         group: asyncio.TaskGroup,
         now_s: Callable[[], float],
         find_held: Callable[[], None],
+        file: Path,
     ) -> None:
         """`engine`: None if the agent may not restart containers.
 
         `find_held`: called after a restart that failed, which may have left its container held.
+        `file`: has the signals that are owed, for the agent's next process.
         """
         self._find_held = find_held
         self._volumes = volumes
@@ -72,6 +75,9 @@ class Containers:
         """By volume name: the containers restarted for being stale since its last change."""
         self._not_restarted: dict[str, set[_Run]] = {}
         """By volume name: what ran at its last change, if the agent may not restart containers."""
+        self._file = file
+        self._unsignalled = load_state(file, dict[str, set[_Run]]) or {}
+        """By volume name: the runs that are owed its signal."""
         self._retry_at_s: dict[str, float] = {}
         self._look_at_s = 0.0
         self._changes_until_s = 0.0
@@ -159,6 +165,9 @@ class Containers:
         )
         missed = self._not_restarted.get(name)
         refusal = _NO_ENGINE_SOCKET if missed and missed & self._find_runs(name) else ""
+        if volume.signal and name in self._unsignalled and name not in self._tasks:
+            self._errors[name] = self._send(volume, self._unsignalled[name])
+            self._look_at_s = min(self._look_at_s, self._now_s() + AGAIN_S)
         errors = (self._volumes.faults.get(name), problem, self._errors.get(name), refusal)
         running = sorted({*readers, *(one.container_id[:SHORT_ID] for one in unread)})
         images = self._images.get(name, running)
@@ -195,31 +204,35 @@ class Containers:
 
     async def _signal(self, volume: Volume) -> str:
         """Signal the containers' first processes; return what went wrong, or ""."""
-        number = signal.Signals[f"SIG{volume.signal}"]
-        signalled: set[str] = set()
-        waiting = self._send(volume, number, signalled)
-        if waiting:
-            await asyncio.sleep(AGAIN_S)
-            waiting = self._send(volume, number, signalled)
-        log.info("volume.signalled", volume=volume.name, signal=volume.signal, count=len(signalled))
-        if waiting:
-            return f"container {', '.join(sorted(waiting))} does not handle {number.name}"
-        return ""
+        if not self._send(volume, self._find_runs(volume.name)):
+            return ""
+        await asyncio.sleep(AGAIN_S)
+        return self._send(volume, self._unsignalled[volume.name])
 
-    def _send(self, volume: Volume, number: signal.Signals, signalled: set[str]) -> set[str]:
-        """Signal the containers that were not signalled yet; return those that do not handle it."""
+    def _send(self, volume: Volume, runs: set[_Run]) -> str:
+        """Signal those of `runs` that handle it; record the others and return their error."""
+        number = signal.Signals[f"SIG{volume.signal}"]
         waiting = set()
+        signalled: set[str] = set()
         for container in self._volumes.containers(volume.name):
-            short = container.container_id[:SHORT_ID]
-            if short in signalled:
+            run = (container.container_id, str(container.root))
+            # A container can have further pid namespaces inside.
+            if run not in runs or container.container_id in signalled:
                 continue
-            if not container.handles(number):
-                waiting.add(short)
-                continue
-            with suppress(ProcessLookupError):
-                send_pidfd_signal(container.pidfd, number)
-                signalled.add(short)
-        return waiting
+            if container.handles(number):
+                signalled.add(container.container_id)
+                with suppress(ProcessLookupError):
+                    send_pidfd_signal(container.pidfd, number)
+                    log.info("volume.signalled", volume=volume.name, signal=volume.signal)
+            else:
+                waiting.add(run)
+        before = self._unsignalled.pop(volume.name, set())
+        if waiting:
+            self._unsignalled[volume.name] = waiting
+        if waiting != before:
+            save_state(self._file, self._unsignalled)
+        names = ", ".join(sorted(container_id[:SHORT_ID] for container_id, _ in waiting))
+        return f"container {names} does not handle {number.name}" if waiting else ""
 
     async def _restart(self, volume: Volume, stale: set[str] | None) -> str:
         """Restart the containers, or only `stale` ones; return what went wrong, or ""."""
@@ -245,4 +258,4 @@ class Containers:
         return ""
 
     def _find_runs(self, volume_name: str) -> set[_Run]:
-        return {(one.container_id, one.root) for one in self._volumes.containers(volume_name)}
+        return {(one.container_id, str(one.root)) for one in self._volumes.containers(volume_name)}

@@ -53,7 +53,12 @@ class DockerPlugin(VolumeDriver):
         admission = Admission(self._volumes, self._deliveries, engine, self._gate)
         self._held = HeldContainers(self._volumes, admission, engine, clock.monotonic_s)
         self._containers = Containers(
-            self._volumes, engine, group, clock.monotonic_s, self._held.note_engine
+            self._volumes,
+            engine,
+            group,
+            clock.monotonic_s,
+            self._held.note_engine,
+            config.run_dir / "volume-signals.json",
         )
         self._server = PluginServer(
             self._volumes,

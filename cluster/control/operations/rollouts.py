@@ -6,7 +6,7 @@ rollout cannot be paused or rolled back: `secret rollback` and `service rollback
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import msgspec
 
@@ -40,6 +40,7 @@ from strongroom.cluster.control.rules.rotation import hook_knows_version
 from strongroom.cluster.protocol.api import rollouts as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound
 from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.protocol.notices import UNDER_WAY
 from strongroom.cluster.store.records.deliveries import (
     RolloutKind,
     RolloutRecord,
@@ -49,7 +50,7 @@ from strongroom.cluster.store.records.deliveries import (
 )
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import Level
-from strongroom.cluster.store.records.services import ServiceRecord
+from strongroom.cluster.store.records.services import ServiceRecord, task_id
 from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time
@@ -197,6 +198,8 @@ class RolloutStatus:
             progress["places"] = places
         if left_behind := nodes_left_behind(view, rollout):
             progress["left_behind"] = left_behind
+        if progress["done"] and (owed := [*_find_not_notified(view, principal, rollout)]):
+            progress["not_notified"] = owed
         return progress
 
     def list(self, principal: Principal) -> api.RolloutList:
@@ -294,6 +297,19 @@ def _rollout_response(
         "nodes": len(nodes),
         "elapsed_s": max(0.0, round(ended - rollout.started_at, 4)),
     }
+
+
+def _find_not_notified(
+    view: View, principal: Principal, rollout: RolloutRecord
+) -> Iterator[api.NotNotified]:
+    for target in rollout.targets:
+        status = view.task_statuses.get_intact(task_id(target.service_id, target.node_id))
+        reason = status.record.on_change_error if status is not None else ""
+        if reason and target.state in _REACHED | _BACK:
+            shown = _target_response(target, view, principal)
+            if not shown["service"] and reason not in UNDER_WAY:
+                reason = "its programs may still use the old value"  # a notice can name them
+            yield {"service": shown["service"], "node": shown["node"], "reason": reason}
 
 
 def _target_response(target: RolloutTarget, view: View, principal: Principal) -> api.RolloutTarget:

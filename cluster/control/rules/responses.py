@@ -21,6 +21,7 @@ from strongroom.cluster.protocol.api.rotations import Rotation, RotationStatus, 
 from strongroom.cluster.protocol.api.secrets import Secret, Version, VersionUse
 from strongroom.cluster.protocol.api.services import Service, Task, TaskFile, TaskHealth
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
+from strongroom.cluster.protocol.notices import failure_in
 from strongroom.cluster.protocol.wire import NOT_ASKED
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import (
@@ -320,7 +321,7 @@ def _error(status: TaskStatusRecord) -> str:
     """
     if status.error:
         return status.error
-    if status.on_change_error:
+    if failure_in(status.on_change_error):
         return f"not notified of its files: {status.on_change_error}"
     faulty = next((one for one in status.volumes if one.error), None)
     return status.warning if faulty is None else f"volume {faulty.name}: {faulty.error}"
@@ -337,7 +338,7 @@ def not_notified(view: View) -> int:
 
 def notification_failure_of(status: TaskStatusRecord) -> str:
     """Return why a task's programs or containers did not get its present files, or ""."""
-    if status.on_change_error:
+    if failure_in(status.on_change_error):
         return f"on-change failed: {status.on_change_error}"
     return "; ".join(f"volume {one.name}: {one.error}" for one in status.volumes if one.error)
 

@@ -38,6 +38,7 @@ from strongroom.cluster.control.rules.service_spec import check_usable
 from strongroom.cluster.control.rules.versions import made_primary, rollback_target
 from strongroom.cluster.protocol.errors import Conflict, InvariantViolation, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, TaskId, VersionNumber
+from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING
 from strongroom.cluster.store.indexes import includes_new_tasks, is_holding
 from strongroom.cluster.store.records.deliveries import (
     RolloutKind,
@@ -123,7 +124,7 @@ def with_rollback_state(
             return _moved(target, TargetState.FAILED, now_s, _complaint(status))
         case None:
             state = TargetState.FAILED if late else TargetState.RELEASED
-            return _moved(target, state, now_s, NO_HEALTH if late else "")
+            return _moved(target, state, now_s, _describe_silence(status) if late else "")
 
 
 def released(target: RolloutTarget, now_s: float) -> RolloutTarget:
@@ -176,7 +177,7 @@ def _proven(
     if _health(task, status, facts) is None:
         waiting = msgspec.structs.replace(target, healthy_since=None)
         state = TargetState.FAILED if late else TargetState.RELEASED
-        return _moved(waiting, state, now_s, NO_HEALTH if late else "")
+        return _moved(waiting, state, now_s, _describe_silence(status) if late else "")
     since = target.healthy_since if target.healthy_since is not None else now_s
     watched = msgspec.structs.replace(target, healthy_since=since)
     over = now_s - since >= _policy(rollout).monitor_s
@@ -208,12 +209,25 @@ def _policy(rollout: RolloutRecord) -> UpdatePolicy:
 
 
 def _health(task: TaskRecord, status: TaskStatusRecord, facts: Facts) -> bool | None:
-    """Return the result of the service's health check; without a check, True."""
+    """Return the result of the service's health check; without a check, True.
+
+    A program that `exec` restarts must run again first, also without a check.
+    """
+    if status.on_change_error == RESTARTING:
+        return None
+    if status.on_change_error == RESTART_FAILED:
+        return False
     spec = facts.spec_of(task)
     return True if spec is None or spec.health is None else status.healthy
 
 
+def _describe_silence(status: TaskStatusRecord) -> str:
+    return RESTARTING if status.on_change_error == RESTARTING else NO_HEALTH
+
+
 def _complaint(status: TaskStatusRecord) -> str:
+    if status.on_change_error == RESTART_FAILED:
+        return RESTART_FAILED
     return f"unhealthy: {status.health_detail}" if status.health_detail else "unhealthy"
 
 

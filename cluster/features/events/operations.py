@@ -22,6 +22,7 @@ from strongroom.cluster.features.events.record_history import (
 from strongroom.cluster.protocol.api.events import Attributes, EventLine
 from strongroom.cluster.protocol.errors import HistoryGone, InvalidRequest
 from strongroom.cluster.protocol.ids import Revision, ServiceId
+from strongroom.cluster.protocol.notices import failure_in
 from strongroom.cluster.store.majority import Majority
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.records.kinds import Kind, Record
@@ -213,8 +214,8 @@ class Events:
 
     def _of_task(self, before: Record | None, after: Record | None) -> Event | None:
         """Return an event of the service if its programs on a node were not notified, or are."""
-        old = before.on_change_error if isinstance(before, TaskStatusRecord) else ""
-        if not isinstance(after, TaskStatusRecord) or after.on_change_error == old:
+        old = failure_in(before.on_change_error) if isinstance(before, TaskStatusRecord) else ""
+        if not isinstance(after, TaskStatusRecord) or failure_in(after.on_change_error) == old:
             return None
         service_id, _, node_id = after.id.partition(".")
         stored = self._requests.store.view.services.get(ServiceId(service_id))
@@ -223,7 +224,7 @@ class Events:
         attributes: Attributes = {
             "node": self._name_of_node(node_id),
             "on_change_error.old": old,
-            "on_change_error.new": after.on_change_error,
+            "on_change_error.new": failure_in(after.on_change_error),
         }
         service = stored.record
         return Event(

@@ -66,6 +66,15 @@ class RolloutTarget(TypedDict):
     error: str
 
 
+class NotNotified(TypedDict):
+    """A task whose programs do not use its present files yet."""
+
+    service: str
+    """Empty for a service that the caller may not see."""
+    node: str
+    reason: str
+
+
 class RolloutProgress(Rollout):
     """A rollout with each of its tasks."""
 
@@ -75,6 +84,9 @@ class RolloutProgress(Rollout):
     left_behind: NotRequired[list[str]]
     """Nodes that hold another version and do not get this one, because their tasks moved while
     they were down. Absent if there are none."""
+    not_notified: NotRequired[list[NotNotified]]
+    """Tasks that the change has reached, with a notification outstanding now. Only once the
+    rollout is `done`, and absent if there are none."""
     places: NotRequired[list[int]]
     """Only with `changes`, if `targets` has only the tasks that changed: the index of each in the
     list of all. The first index beyond that list adds a task."""

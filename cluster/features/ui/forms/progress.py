@@ -3,7 +3,11 @@
 from typing import Final, NamedTuple
 
 from strongroom.cluster.client import cautions, rotation_report
-from strongroom.cluster.client.rollout_report import describe_no_tasks, describe_reach
+from strongroom.cluster.client.rollout_report import (
+    describe_no_tasks,
+    describe_reach,
+    list_not_notified,
+)
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.forms.form import Outcome
 from strongroom.cluster.protocol.api import rotations
@@ -68,6 +72,8 @@ def describe_rollout(rollout: RolloutProgress) -> Line:
         return Line("bad", f"the rollout {ended}: {reason}")
     if reason:
         return Line("warn", f"on {nodes}; {reason}; these get it when they reconnect")
+    if outstanding := list_not_notified(rollout):
+        return Line("warn", "; ".join([f"arrived on {nodes}", *outstanding]))
     return Line("good", f"arrived on {nodes}" if total else describe_no_tasks(rollout))
 
 

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from strongroom.agent.config import AgentConfig
+from strongroom.agent.programs import on_change
 from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, VersionKey
 from tests.support.mounts import mounts_taken_away, reachable_directory
 from tests.support.node import finished
@@ -126,10 +127,10 @@ async def test_managers_learn_which_programs_were_not_notified(config: AgentConf
             await finished(process, b"\n")
             mended.touch()
             await rotate(manager, red, 3)
-            await until(lambda: notified[1:] == [OnChangeResult(RED, (VersionKey("a", 3),))])
+            await until(lambda: notified[-1] == OnChangeResult(RED, (VersionKey("a", 3),)))
 
 
-async def test_failure_is_reported_again_with_each_spec_until_another_way_is_configured(
+async def test_failure_is_reported_again_with_each_spec_until_another_way_succeeds(
     config: AgentConfig,
 ) -> None:
     """A manager forgets it when the spec changes, and the programs are still not notified."""
@@ -145,7 +146,6 @@ async def test_failure_is_reported_again_with_each_spec_until_another_way_is_con
         for version, spec_number, command in (
             (2, 2, red.on_change_command),
             (2, 3, ("true",)),
-            (3, 3, ("true",)),
         ):
             files = service("red", ("a", version), uid=UID).files
             changed = msgspec.structs.replace(
@@ -157,7 +157,20 @@ async def test_failure_is_reported_again_with_each_spec_until_another_way_is_con
             if spec_number == 2:
                 await until(lambda: notified == [failed, failed])
         await until(lambda: len(notified) > 2)
-        assert notified[2:] == [OnChangeResult(RED, (VersionKey("a", 3),))]
+        assert notified[2:] == [OnChangeResult(RED, (VersionKey("a", 2),))]
+
+
+async def test_failed_command_runs_again_until_it_succeeds(config, monkeypatch):
+    monkeypatch.setattr(on_change, "FIRST_RETRY_S", 0.1)
+    with reachable_directory() as shared:
+        shared.chmod(0o777)
+        script = f"cd {shared}; mkdir failed && exit 3; mkdir succeeded"
+        red = msgspec.structs.replace(
+            service("red", ("a", 1), uid=UID), on_change_command=("sh", "-c", script)
+        )
+        async with placed(config, red) as manager:
+            await rotate(manager, red)
+            await until((shared / "succeeded").exists)
 
 
 async def test_command_that_hangs_is_ended_and_the_agent_goes_on(config: AgentConfig) -> None:

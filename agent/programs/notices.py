@@ -1,0 +1,117 @@
+"""Tells the managers why a service's programs do not use its present files yet.
+
+A *notice* is that reason; "" means that nothing is outstanding. It is derived from the debts of
+`agent.programs.on_change` and the records of `agent.programs.starts`. It travels with each ack, so
+that no manager sees new files without it. Source: docs/design/internals.md#notifications.
+"""
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.programs.on_change import OnChange
+from strongroom.agent.programs.starts import Start, load_stamps, load_starts
+from strongroom.agent.session.assignments import describe_versions, version_key
+from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, UNDER_WAY
+from strongroom.cluster.protocol.wire import OnChangeResult, ServiceResult
+
+_PERIOD_S: Final = 0.25
+
+
+class Notices:
+    """The notices of one node's services."""
+
+    def __init__(self, run_dir: Path, table: MountTable, on_change: OnChange) -> None:
+        self._run_dir = run_dir
+        self._table = table
+        self._on_change = on_change
+        self._of_starts: dict[str, str] = {}
+        self._look_at_s = 0.0
+        self._reported: dict[str, tuple[int, int, OnChangeResult] | None] = {}
+        """For each service that has had a notice: the last result, with its link and the spec's
+        number, because a manager forgets it when one of them changes."""
+
+    @property
+    def restarting(self) -> set[str]:
+        """The ids of the services with a program that is being restarted."""
+        return {i for i, notice in self._of_starts.items() if notice == RESTARTING}
+
+    def look(self) -> None:
+        """Compare the files that programs started with to the present ones."""
+        starts: dict[str, list[Start]] = {}
+        for start in load_starts(self._run_dir):
+            starts.setdefault(start.service_id, []).append(start)
+        self._of_starts = {}
+        for service_id, found in starts.items():
+            service = self._table.get_mounted(service_id)
+            if service is not None and (mount := self._table.mount_of(service_id)).is_complete:
+                with suppress(OSError):
+                    stamps = load_stamps(mount.files / "..data")
+                    versions = describe_versions(service)
+                    self._of_starts[service_id] = _describe_starts(found, stamps, versions)
+
+    def look_if_due(self, now_s: float) -> bool:
+        """Look at a bounded rate; return whether `restarting` has changed."""
+        before = self.restarting
+        if now_s >= self._look_at_s:
+            self._look_at_s = now_s + _PERIOD_S
+            self.look()
+        return self.restarting != before
+
+    def add_to(self, results: Iterable[ServiceResult]) -> tuple[ServiceResult, ...]:
+        """Return the results of an ack with their notices."""
+        completed = []
+        for result in results:
+            notice = self._get_notice(result.service_id)
+            reported = self._reported.get(result.service_id)
+            if notice != (reported[2].error if reported else ""):
+                self._reported[result.service_id] = None
+            completed.append(msgspec.structs.replace(result, notice=notice))
+        return tuple(completed)
+
+    def results(self, link: int) -> tuple[OnChangeResult, ...]:
+        """Return the notices that were not reported over `link` yet, and mark them as reported."""
+        news = []
+        for service_id in sorted({*self._reported, *self._of_starts, *self._on_change.owed}):
+            service = self._table.get_mounted(service_id)
+            if service is None:
+                self._reported.pop(service_id, None)
+                continue
+            mounted = tuple(sorted({version_key(file) for file in service.files}, key=str))
+            result = OnChangeResult(service_id, mounted, self._get_notice(service_id))
+            report = (link, service.spec_number, result)
+            # Released managers would show what is under way as a failure.
+            if self._reported.get(service_id) != report and result.error not in UNDER_WAY:
+                news.append(result)
+            self._reported[service_id] = report
+        return tuple(news)
+
+    def _get_notice(self, service_id: str) -> str:
+        return self._of_starts.get(service_id) or self._on_change.get_notice(service_id)
+
+
+def _describe_starts(
+    starts: list[Start], stamps: Mapping[str, str], versions: Mapping[str, str]
+) -> str:
+    restarted = [start for start in starts if start.state != "fixed"]
+    if any(start.stamps != stamps or start.state == "starting" for start in restarted):
+        return RESTARTING
+    if any(start.state == "failed" for start in restarted):
+        return RESTART_FAILED
+    stale = [start.program for start in starts if _has_old_value(start, stamps, versions)]
+    if not stale:
+        return ""
+    return (
+        f"the old value is still in the environment of {', '.join(stale)}; restart it, or use "
+        "`exec --restart-on-change`"
+    )
+
+
+def _has_old_value(start: Start, stamps: Mapping[str, str], versions: Mapping[str, str]) -> bool:
+    same_version = {target for target, _ in start.versions.items() & versions.items()}
+    same_file = {target for target, _ in start.stamps.items() & stamps.items()}
+    return bool(start.stamps.keys() - same_version - same_file)

@@ -1,0 +1,79 @@
+"""The files that a program started with: `exec` records them, and the agent reads the record.
+
+Only programs that cannot take new files while they run have a record: those with secrets in their
+environment, and those that `exec` restarts. A record has no value and no digest of one. It counts
+while its `exec` runs, so it survives the agent. Standard library only, because `exec` uses it.
+Source: docs/design/internals.md#notifications.
+"""
+
+import json
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+from strongroom.agent import linux
+from strongroom.agent.programs.processes import identify
+
+_DIRECTORY: Final = "programs"
+
+State = Literal["fixed", "starting", "running", "failed"]
+"""`fixed`: `exec` does not restart the program. The others are those of `programs.restart`."""
+
+
+class Start(NamedTuple):
+    """One start of a program."""
+
+    service_id: str
+    program: str
+    """Its name and the pid of its `exec`, for operators."""
+    state: State
+    stamps: Mapping[str, str]
+    """The result of `load_stamps`."""
+    versions: Mapping[str, str]
+    """As in `ServiceDescription`. After a rollback a file has a new stamp, but its old version."""
+
+
+def load_stamps(generation: Path | int) -> dict[str, str]:
+    """Return what identifies each file of a generation, by target. Raises OSError.
+
+    A file that a change does not affect stays the same file, see `agent.mounts.generations`.
+    """
+    with os.scandir(generation) as entries:
+        return {
+            entry.name: f"{entry.inode()}:{entry.stat().st_mtime_ns}"
+            for entry in entries
+            if not entry.name.startswith(".")
+        }
+
+
+class StartRecord:
+    """The record of this process. Create it before the process leaves its mount namespace."""
+
+    def __init__(self, run_dir: Path) -> None:
+        (run_dir / _DIRECTORY).mkdir(mode=0o700, exist_ok=True)
+        self._directory = os.open(run_dir / _DIRECTORY, os.O_PATH | os.O_DIRECTORY)
+        self._name = identify(os.getpid())
+
+    def save(self, start: Start) -> None:
+        """Replace the record. Raises OSError."""
+        draft, flags = f"{self._name}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC
+        with linux.opened(draft, flags, 0o600, dir_fd=self._directory) as fd:
+            os.write(fd, json.dumps(start._asdict()).encode())
+        os.rename(draft, self._name, src_dir_fd=self._directory, dst_dir_fd=self._directory)
+
+    def close(self) -> None:
+        """Close the descriptor. The record stays."""
+        os.close(self._directory)
+
+
+def load_starts(run_dir: Path) -> Iterator[Start]:
+    """Yield the records of running processes, and delete the others."""
+    for record in sorted((run_dir / _DIRECTORY).glob("*")):
+        with suppress(OSError, ValueError, LookupError, TypeError):  # damage stays local
+            if identify(int(record.stem.partition("-")[0])) != record.stem:
+                record.unlink()
+            elif not record.suffix:
+                fields = json.loads(record.read_bytes())
+                yield Start(*(fields[name] for name in Start._fields))

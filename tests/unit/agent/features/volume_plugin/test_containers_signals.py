@@ -1,0 +1,39 @@
+"""A volume's signal is owed to a container until it handles it."""
+
+import asyncio
+import signal
+import subprocess
+from pathlib import Path
+from types import SimpleNamespace
+
+from strongroom.agent import linux
+from strongroom.agent.features.volume_plugin import containers
+from strongroom.agent.features.volume_plugin.volumes import Volume
+from strongroom.agent.programs.processes import Container
+from strongroom.cluster.protocol.system_calls import open_pidfd
+
+
+async def test_next_agent_signals_a_container_that_was_still_starting(tmp_path, monkeypatch):
+    monkeypatch.setattr(containers, "AGAIN_S", 0.0)
+    volume = Volume(name="shop_red", service="red", signal="USR1")
+    program = await asyncio.create_subprocess_exec("cat", stdin=subprocess.PIPE)
+    volumes = SimpleNamespace(
+        containers=lambda _: [Container(pidfd, "a", handled, (), Path("/proc/7/root"))],
+        in_use=lambda: [(volume, SimpleNamespace(service_id="id-red"))],
+        path=lambda _: None,
+        held=lambda _: [],
+        faults={},
+    )
+
+    def new_agent(group=None):
+        return containers.Containers(volumes, None, group, lambda: 0.0, None, tmp_path / "owed")
+
+    with linux.closing(open_pidfd(program.pid)) as pidfd:
+        handled = 0
+        async with asyncio.TaskGroup() as group:
+            new_agent(group).notify([volume])
+        assert new_agent().reports(1)[0].volumes[0].error == "container a does not handle SIGUSR1"
+        handled = ~0
+        assert new_agent().reports(1)[0].volumes[0].error == ""
+    program.stdin.close()
+    assert await program.wait() == -signal.SIGUSR1
