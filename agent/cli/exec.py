@@ -12,6 +12,7 @@ import re
 import select
 import signal
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -48,6 +49,7 @@ class Arguments(NamedTuple):
     timeout: float = _DEFAULT_TIMEOUT_S
     env: Sequence[str] = ()
     job: bool = False
+    secrets_as_env: bool = False
 
 
 def add_arguments(parser: "ArgumentParser") -> None:
@@ -80,6 +82,14 @@ def add_arguments(parser: "ArgumentParser") -> None:
         metavar="NAME[=VALUE]",
         help="also pass this variable to the program, or set it (repeatable; never for secrets: "
         "other users see arguments); default: TERM, locale and TZ",
+    )
+    parser.add_argument(
+        "--secrets-as-env",
+        action="store_true",
+        help="also pass each of the service's files as a variable (db-password as DB_PASSWORD), "
+        "unless --env sets it. Variables are visible to child processes, in /proc/PID/environ and "
+        "often in crash reports, and change only with a restart. The program is ended when a "
+        "lease wipes a file",
     )
     parser.add_argument(
         "--job",
@@ -118,9 +128,19 @@ def execute(arguments: Arguments) -> int:
     except (OSError, ValueError) as error:
         return fail(f"{error}; is the agent running with --run-dir {arguments.run_dir}?")
     try:
-        return exec_program(launch, is_unisolated=answer.get("unisolated") is True)
+        return _run_program(launch, arguments, is_unisolated=answer.get("unisolated") is True)
     except (OSError, ValueError, Refused) as error:
         return fail(f"exec: {error}", FAILED_BEFORE_EXEC)
+
+
+def _run_program(launch: Launch, arguments: Arguments, *, is_unisolated: bool) -> int:
+    run_launch = partial(exec_program, is_unisolated=is_unisolated)
+    if not arguments.secrets_as_env:
+        return run_launch(launch)
+    from strongroom.agent.programs.variables import run_with_variables  # on use only: a fast start
+
+    given = {word.partition("=")[0] for word in arguments.env if "=" in word or word in os.environ}
+    return run_with_variables(launch, given, run_launch)
 
 
 def _end_with(parent: int) -> bool:

@@ -49,6 +49,7 @@ MODULES = (
     "agent/programs/seccomp.py",
     "agent/programs/standard_streams.py",
     "agent/programs/supervision.py",
+    "agent/programs/variables.py",
     "agent/workload/__init__.py",
     "agent/workload/call.py",
     "agent/workload/demands.py",

@@ -3,15 +3,19 @@
 Standard library only.
 """
 
+import errno
 import os
 import signal
 import stat
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 
 from strongroom.agent import linux
 from strongroom.agent.programs.launch import (
     CANNOT_EXECUTE,
+    FAILED_BEFORE_EXEC,
     PROGRAM_NOT_FOUND,
+    SECRETS_DIRECTORY,
     Launch,
     complain,
 )
@@ -40,21 +44,48 @@ def run_program(launch: Launch, cwd: str, mask: set[int | signal.Signals]) -> in
     environment = dict(launch.environment or default_environment(os.environ))
     if launch.sockets:
         environment |= {"LISTEN_FDS": str(launch.sockets), "LISTEN_PID": str(os.getpid())}
-    return replace_process(launch.argv, environment)
+    return replace_process(launch, environment, Path(SECRETS_DIRECTORY))
 
 
-def replace_process(argv: tuple[str, ...], environment: Mapping[str, str]) -> int:
-    """Become the program; return an exit code only if that fails."""
+def replace_process(launch: Launch, environment: Mapping[str, str], files: Path) -> int:
+    """Become the program; return an exit code only if that fails. `files`: its secrets."""
+    argv = launch.argv
+    try:
+        secrets = launch.read_variables(files)
+    except ValueError as error:
+        complain(str(error))
+        return FAILED_BEFORE_EXEC
+    settings = {os.fsencode(name): os.fsencode(value) for name, value in environment.items()}
     for ignored in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(ignored, signal.SIG_DFL)
     try:
-        os.execvpe(argv[0], argv, environment)  # noqa: S606  # the very purpose
+        # A secret named PATH is for the program, and must not choose it.
+        program = _find_program(argv[0], environment) if b"PATH" in secrets else argv[0]
+        os.execvpe(program, argv, {**settings, **secrets})  # noqa: S606  # the very purpose
     except FileNotFoundError:
         complain(f"{argv[0]}: not found")
         return PROGRAM_NOT_FOUND
     except OSError as error:
+        if secrets and error.errno == errno.E2BIG:
+            name = max(secrets, key=lambda name: len(secrets[name])).decode()
+            complain(
+                "together, the files are too large for an environment; to pass the largest only as "
+                f"a file, add --env {name}="
+            )
+            return FAILED_BEFORE_EXEC
         complain(f"{argv[0]}: {error.strerror}")
         return CANNOT_EXECUTE
+
+
+def _find_program(name: str, environment: Mapping[str, str]) -> str:
+    """Return the path of a program on the environment's PATH. Raises FileNotFoundError."""
+    if "/" in name:
+        return name
+    for directory in os.get_exec_path(environment):
+        path = Path(directory, name).absolute()
+        if os.access(path, os.X_OK) and path.is_file():
+            return str(path)
+    raise FileNotFoundError
 
 
 def default_environment(inherited: Mapping[str, str], passed: Sequence[str] = ()) -> dict[str, str]:

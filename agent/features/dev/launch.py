@@ -14,6 +14,7 @@ from strongroom.agent.features.dev.namespaces import (
     enter_user_namespace,
     make_run_private,
 )
+from strongroom.agent.features.dev.supervised import run_supervised
 from strongroom.agent.output import note
 from strongroom.agent.programs.final_program import replace_process
 from strongroom.agent.programs.launch import RUNTIME_DIRECTORY, SECRETS_DIRECTORY, Launch
@@ -27,6 +28,8 @@ def exec_in_dev(launch: Launch, *, is_unisolated: bool) -> int:
     installed = Path(dev_paths.get_dev_directory(), dev_paths.PROGRAMS, "strongroom-agent")
     environment["PATH"] += f":{installed.resolve().parent}"
     launch = launch._replace(environment=environment, prepare_run=make_run_private)
+    if is_unisolated and launch.watches:
+        return run_supervised(lambda: _exec_unisolated(launch), launch.watches)
     return _exec_unisolated(launch) if is_unisolated else exec_service(launch)
 
 
@@ -46,4 +49,4 @@ def _exec_unisolated(launch: Launch) -> int:
         environment[dev_paths.SERVICE_VARIABLE] = launch.mount_path.name
     if launch.sockets:
         environment |= {"LISTEN_FDS": str(launch.sockets), "LISTEN_PID": str(os.getpid())}
-    return replace_process(launch.argv, environment)
+    return replace_process(launch, environment, launch.mount_path)

@@ -317,6 +317,15 @@ async def test_account_gives_its_home_and_groups_but_not_to_the_agents_commands(
     assert exec_._account(account.pw_uid, 60, Namespace(ends_with=1, env=[])) == ({}, ())
 
 
+async def test_missing_service_is_reported_while_exec_still_waits(node):
+    uid = node.uids.pop("red")
+    words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "true")
+    process = await start_agent_command(*words)
+    assert b"'red' is not placed on this node; waiting" in await process.stderr.readline()
+    node.uids["red"] = uid
+    assert await finished(process) == Done(0, "", "")
+
+
 async def test_unknown_or_unmounted_service_times_out(node: Node) -> None:
     """Exit 4 and what was missing."""
     arguments = ["exec", "--run-dir", str(node.run_directory), "--timeout", "1s"]

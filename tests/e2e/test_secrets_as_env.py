@@ -1,0 +1,50 @@
+"""From a `.env` file to a program's variables, in each mode of `strongroom dev`."""
+
+import pytest
+
+from tests.support.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, new_user
+
+pytestmark = pytest.mark.slow
+
+PRELUDE = """
+import() { printf '%s\\n' "$@" | strongroom secret import - --service shop --rotate >&2; }
+run() { strongroom-agent exec --service shop --secrets-as-env "$@"; }
+"""
+MODES = [
+    pytest.param((), id="root", marks=pytest.mark.needs_root),
+    pytest.param(ORDINARY, id="ordinary"),
+    pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
+]
+
+
+def words_of(home, rights, script):
+    with new_user(home) as user:
+        process = user.start(*rights, STRONGROOM, "dev", "--", "bash", "-ec", PRELUDE + script)
+        stdout, stderr = process.communicate(timeout=120)
+        assert process.returncode == 0, stderr.decode()
+    return stdout.decode().split()
+
+
+@pytest.mark.parametrize("rights", MODES)
+def test_program_gets_what_was_just_imported_and_ends_with_its_files(tmp_path, rights):
+    """`cat` ends only when the shell's child has ended too."""
+    script = """
+import A=first
+run printenv A
+import A=second b=new
+{ run -- sh -c 'echo $A $b; sleep 600; echo late' || echo $?; } |
+    { head -n 1; strongroom service rm shop >&2; cat; }
+"""
+    assert words_of(tmp_path, rights, script) == ["first", "second", "new", "75"]
+
+
+@pytest.mark.extended
+def test_import_waits_for_rollouts_in_steps(tmp_path):
+    script = """
+import A=1 B=1
+strongroom service update shop --update-parallelism 1 --update-monitor 1s \
+    --health-command '["/bin/true"]' >&2
+import A=2 B=2 C=2
+run printenv A B C
+"""
+    assert words_of(tmp_path, (), script) == ["2", "2", "2"]
