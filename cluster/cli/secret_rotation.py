@@ -10,6 +10,7 @@ from argparse import Namespace
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from strongroom.cluster.client import cautions
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.output import (
     ExitCode,
@@ -58,6 +59,8 @@ def start(
     `created`: the response to the creation by the same command, for its JSON output.
     """
     started = connection.send(api.start_rotation(args.name, body=body))
+    for caution in cautions.of_read_once(started):
+        warn(caution)
     output = {**(created or {}), **started}
     is_queued = started.get("queued") is True
     if is_queued:

@@ -235,8 +235,8 @@ def warn_if_exposed(response: api.PrimarySet) -> None:
 
 
 def warn_of_hook(response: api.SecretRotated) -> None:
-    """Warn if a version was set by hand, which does not call the secret's hook."""
-    for line in cautions.of_skipped_hook(response):
+    """Warn if a version was set by hand, which no hook passes on to the third party."""
+    for line in (*cautions.of_skipped_hook(response), *cautions.of_read_once(response)):
         warn(line)
 
 

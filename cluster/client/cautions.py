@@ -6,7 +6,9 @@ Each function yields nothing if there is nothing to warn of.
 from collections.abc import Iterator
 
 from strongroom.cluster.client.output import cell
+from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api.exposure import EvictionReport, NodeExposure, Receipt
+from strongroom.cluster.protocol.api.rotations import RotationStarted
 from strongroom.cluster.protocol.api.secrets import PrimarySet, SecretRolledBack, SecretRotated
 from strongroom.cluster.protocol.ids import FORMER_MANAGER
 
@@ -29,6 +31,22 @@ def of_skipped_hook(response: SecretRotated) -> Iterator[str]:
         yield (
             f"hook {hook} was not called: check that the third party accepts this version; the "
             "one that it replaced is not revoked"
+        )
+
+
+def of_read_once(response: SecretRotated | RotationStarted) -> Iterator[str]:
+    """Warn if the application will not follow the rotation by itself."""
+    name = response.get("name")
+    undo = f"run `strongroom secret rollback {name}`; see docs/how-to/adopt.md#change-a-credential"
+    if response.get("read_once") == read_once.PASSWORD:
+        yield (
+            f"a database or account reads {name} only once, when it is created: unless you set "
+            f"the new value there too, logins fail after the next restart; to undo this, {undo}"
+        )
+    elif response.get("read_once") == read_once.KEY:
+        yield (
+            f"stored data may depend on the old value of {name}, and be unreadable after the next "
+            f"restart: unless you are following the application's own procedure, {undo}"
         )
 
 

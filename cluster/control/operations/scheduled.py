@@ -46,6 +46,7 @@ from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDra
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import Conflict, HookFailed, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import SecretId, check_name
+from strongroom.cluster.protocol.read_once import add_read_once_warning
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.indexes import Use
@@ -409,6 +410,7 @@ class Scheduled:
             "requested_at": iso_time(now_s),
             "urgent": is_urgent,
         }
+        add_read_once_warning(response, secret.labels, hook_of(secret))
         return Decision(admitted.steps, response)
 
 

@@ -77,6 +77,7 @@ from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import SecretInUse, SecretNotFound
 from strongroom.cluster.protocol.ids import SecretId, check_name
 from strongroom.cluster.protocol.labels import check_labels
+from strongroom.cluster.protocol.read_once import add_read_once_warning
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.kinds import Kind
@@ -426,6 +427,7 @@ class Secrets(Contents[SecretRecord, api.Secret]):
             "hook_not_called": hook_of(stored.record),
         }
         add_exposure_warning(response, after)
+        add_read_once_warning(response, after.labels, hook_of(after))
         return Decision([*change.steps, *values, *digests], response)
 
     async def remove(self, context: RequestContext, name: str) -> Result[api.SecretRemoved]:

@@ -25,6 +25,13 @@ class LabelsChanged(Written):
     """Labels that could not be removed, because they were not there."""
 
 
+class ReadOnceWarning(TypedDict):
+    """Present if a rotated secret has the label `read-once` and no hook."""
+
+    read_once: NotRequired[str]
+    """`password` or `key`."""
+
+
 class SignedBy(TypedDict):
     """The signing policy of a secret or service; lists do not have it."""
 

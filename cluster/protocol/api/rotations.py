@@ -3,6 +3,7 @@
 from typing import Annotated, NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body, Bounds, Written, operation
+from strongroom.cluster.protocol.api.labels import ReadOnceWarning
 from strongroom.cluster.protocol.api.rollouts import WAIT_LIMIT_S, FailureActionName
 
 
@@ -75,7 +76,7 @@ class Rotation(TypedDict):
     finished_at: NotRequired[str | None]
 
 
-class RotationStarted(Written):
+class RotationStarted(Written, ReadOnceWarning):
     """A rotation that was requested."""
 
     name: str

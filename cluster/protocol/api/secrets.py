@@ -4,7 +4,12 @@ from collections.abc import Mapping, Sequence
 from typing import NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body, Page, Written, operation
-from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged, SignedBy
+from strongroom.cluster.protocol.api.labels import (
+    LabelChange,
+    LabelsChanged,
+    ReadOnceWarning,
+    SignedBy,
+)
 from strongroom.cluster.protocol.api.rollouts import FailureActionName
 from strongroom.cluster.protocol.api.rotations import Rotation, Schedule
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -139,7 +144,7 @@ class SecretCreated(PrimarySet):
     id: str
 
 
-class SecretRotated(PrimarySet):
+class SecretRotated(PrimarySet, ReadOnceWarning):
     """A primary version that was set by hand, and its rollout."""
 
     rollout: str

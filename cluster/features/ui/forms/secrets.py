@@ -111,6 +111,7 @@ def _rotate(submission: Submission) -> Outcome:
         warnings=[
             *warnings,
             *cautions.of_skipped_hook(response),
+            *cautions.of_read_once(response),
             *cautions.of_exposed_value(response),
         ],
         notes=notes,
@@ -126,7 +127,8 @@ def _rotate_to_generated(submission: Submission, name: str, overlap_s: float | N
         body = rotations.RotationDraft(length=length).over(body)
     with beside("kind" if length is None else "length", InvalidRequest):
         started = submission.change(rotations.start_rotation(name, body=body.without_nulls()))
-    return Outcome(f"Rotation of secret {name}", secret=name, rotation=started)
+    warnings = list(cautions.of_read_once(started))
+    return Outcome(f"Rotation of secret {name}", secret=name, warnings=warnings, rotation=started)
 
 
 def _roll_back_view(client: PageClient, offers: Offers, entries: Entries) -> dict[str, object]:
