@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from strongroom.agent import linux
 from strongroom.agent.cli.features import exec_program
 from strongroom.agent.output import TIMED_OUT, USAGE, code_of, fail, note
+from strongroom.agent.programs.account import choose_user_name
 from strongroom.agent.programs.final_program import default_environment, passed_sockets
 from strongroom.agent.programs.launch import FAILED_BEFORE_EXEC, Launch
 from strongroom.agent.programs.privileges import restriction
@@ -238,6 +239,9 @@ def _launch(answer: dict[str, object], arguments: Arguments) -> Launch:
             "hidden": list(hidden),
         }:
             home, groups = _account(uid, gid, arguments)
+            has_account = bool(home) or answer.get("has_account") is True
+            user_name = "" if has_account else choose_user_name(arguments.service, uid)
+            names = {"USER": user_name, "LOGNAME": user_name} if user_name else {}
             return Launch(
                 mount_path=Path(mount_path),
                 workload_socket=Path(workload_socket),
@@ -245,7 +249,8 @@ def _launch(answer: dict[str, object], arguments: Arguments) -> Launch:
                 gid=gid,
                 argv=tuple(arguments.command),
                 hidden=(arguments.run_dir, *(Path(directory) for directory in hidden)),
-                environment=_environment(arguments.env) | home,
+                environment=names | _environment(arguments.env) | home,
+                user_name=user_name,
                 groups=groups,
                 sockets=passed_sockets(os.environ),
                 log_socket=_log_socket(answer, arguments),

@@ -37,6 +37,7 @@ MODULES = (
     "agent/mounts/__init__.py",
     "agent/mounts/proof.py",
     "agent/programs/__init__.py",
+    "agent/programs/account.py",
     "agent/programs/final_program.py",
     "agent/programs/id_owners.py",
     "agent/programs/launch.py",

@@ -8,6 +8,8 @@ from typing import NamedTuple, Protocol
 
 SECRETS_DIRECTORY = "/run/secrets"
 RUNTIME_DIRECTORY = "/run/strongroom"
+PRIVATE_DIRECTORY = "/run/strongroom-exec"
+"""A tmpfs for one run of one program."""
 FAILED_BEFORE_EXEC = 125
 CANNOT_EXECUTE = 126
 PROGRAM_NOT_FOUND = 127
@@ -20,7 +22,7 @@ class Watch(Protocol):
     def period_s(self) -> float:
         """The time between two calls of `look`."""
 
-    def look(self, child: int) -> None:
+    def look(self, child: int, /) -> None:
         """Check once. SIGTERM to `child` stops the program in order, and SIGKILL at once."""
 
     def note_signal(self, number: int) -> None:
@@ -57,6 +59,8 @@ class Launch(NamedTuple):
     """Called in the new mount namespace, before the mount points in /run are created."""
     groups: tuple[int, ...] = ()
     """Supplementary groups; root's own are always dropped."""
+    user_name: str = ""
+    """The name to give the uid; "" if it has one."""
     sockets: int = 0
     """The number of listening sockets, from descriptor 3 on, that the program gets
     (sd_listen_fds(3))."""

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from strongroom.agent import linux
 from strongroom.agent.programs.launch import (
+    PRIVATE_DIRECTORY,
     RUNTIME_DIRECTORY,
     SECRETS_DIRECTORY,
     Launch,
@@ -35,6 +36,23 @@ def arrange_mounts(launch: Launch) -> None:
     launch.prepare_run()
     _place(secrets, SECRETS_DIRECTORY)
     _place(runtime, RUNTIME_DIRECTORY)
+
+
+def mount_private_directory() -> None:
+    """Mount an empty tmpfs that ends with this namespace. Only root can write at its top."""
+    options: dict[str, str | None] = {"size": "64m", "nr_inodes": "16k", "mode": "0755"}
+    # Not noexec: runtimes unpack native libraries into their home.
+    attributes = linux.MOUNT_ATTR_NOSUID | linux.MOUNT_ATTR_NODEV
+    try:
+        private = linux.new_tmpfs("tmpfs", options | {"noswap": None}, attributes)
+    except OSError:  # before Linux 6.4
+        private = linux.new_tmpfs("tmpfs", options, attributes)
+    _place(private, PRIVATE_DIRECTORY)
+
+
+def cover_file(original: Path, replacement: Path) -> None:
+    """Show another file in the place of one."""
+    linux.mount(str(replacement), str(original), "", linux.MS_BIND)
 
 
 def _private_copy(path: Path) -> int:

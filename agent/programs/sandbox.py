@@ -30,13 +30,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 from strongroom.agent import linux
+from strongroom.agent.programs.account import AccountEntries
 from strongroom.agent.programs.final_program import run_program
 from strongroom.agent.programs.launch import (
     FAILED_BEFORE_EXEC,
     Launch,
     complain,
 )
-from strongroom.agent.programs.mount_namespace import arrange_mounts, mount_proc
+from strongroom.agent.programs.mount_namespace import (
+    arrange_mounts,
+    mount_private_directory,
+    mount_proc,
+)
 from strongroom.agent.programs.mount_watch import REPLACED, MountWatch
 from strongroom.agent.programs.privileges import drop_rights
 from strongroom.agent.programs.standard_streams import give_pipes, opened_by_name
@@ -79,7 +84,6 @@ def _captured(launch: Launch) -> "Captured | None":
 def _run(launch: Launch, cwd: str) -> int:
     alive_read, alive_write = os.pipe()
     watch = MountWatch(launch.mount_path)
-    watches = (watch, *launch.watches)
     linux.unshare(linux.CLONE_NEWNS | linux.CLONE_NEWIPC)
     start = _run_init
     if launch.beside is not None and _entered(launch.beside):
@@ -87,6 +91,7 @@ def _run(launch: Launch, cwd: str) -> int:
     else:
         linux.unshare(linux.CLONE_NEWPID)
     arrange_mounts(launch)
+    watches = (watch, *launch.watches, *_add_account(launch))
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, WAITED)
     init = os.fork()
     if init == 0:
@@ -102,6 +107,18 @@ def _run(launch: Launch, cwd: str) -> int:
         watch.close()
         os.close(alive_write)
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _add_account(launch: Launch) -> list[AccountEntries]:
+    """Name the uid if it has no name. Most programs run without one, so a failure is a warning."""
+    if not launch.user_name:
+        return []
+    try:
+        mount_private_directory()
+        return [AccountEntries(launch)]
+    except OSError as error:
+        complain(f"the service's uid gets no name ({error}); let the unit write to /run")
+        return []
 
 
 def _entered(program: int) -> bool:

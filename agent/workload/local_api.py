@@ -40,6 +40,8 @@ class ServiceDescription:
     """Distinguishes it from earlier and later services with the same name."""
     complete: bool = True
     """Whether a program may start: no file is left out because its lease has ended."""
+    has_account: bool = False
+    """Whether its uid is that of an account of this machine."""
     unisolated: bool = False
     """Whether this is a node of `strongroom dev` that may not mount."""
     labels: tuple[str, ...] = ()
@@ -123,6 +125,7 @@ class LocalApi:
                     mounted=True,
                     hidden=(str(self.config.data_dir), str(self.config.mount_root)),
                     logs=found.logs,
+                    has_account=bool(found.account),
                     service_id=service_id,
                     complete=self.table.mount_of(service_id).is_complete
                     and all(map(self.may_serve, found.files)),

@@ -12,7 +12,6 @@ from typing import Final
 from strongroom.agent import linux
 
 _CLONE_NEWUSER: Final = 0x10000000
-_MS_BIND: Final = 0x1000
 _RUN: Final = Path("/run")
 _REPLACED: Final = frozenset({"secrets", "strongroom"})
 
@@ -67,4 +66,4 @@ def bind(source: Path, target: Path) -> None:
         target.mkdir()
     else:
         target.touch()
-    linux.mount(str(source), str(target), "", _MS_BIND | linux.MS_REC)
+    linux.mount(str(source), str(target), "", linux.MS_BIND | linux.MS_REC)

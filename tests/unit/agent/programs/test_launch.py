@@ -232,7 +232,9 @@ async def test_environment_of_root_is_not_inherited(node: Node) -> None:
     """Root's environment may hold credentials; what is passed is named."""
     done = await node.run_python("red", "import json, os; print(json.dumps(dict(os.environ)))")
     assert set(json.loads(done.stdout)) <= {"PATH", "HOME", "TERM", "LANG", "LC_ALL", "TZ"} | {
-        "LC_CTYPE"
+        "LC_CTYPE",
+        "USER",
+        "LOGNAME",
     }
     assert default_environment({"A": "1", "B": "2"}, ["A"])["A"] == "1"
     assert "B" not in default_environment({"A": "1", "B": "2"}, ["A"])
