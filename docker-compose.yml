@@ -243,7 +243,7 @@ networks:
   class: {}
 
 # `down --volumes` deletes these, and a small cluster can have the same project name: no name may be one of
-# docs/examples/compose/strongroom.yml. Services mount them in the short syntax, because with the long one
+# packaging/small-cluster/strongroom.yml. Services mount them in the short syntax, because with the long one
 # docker-compose 1.29 gives a container the volumes of the one that it replaces, whatever this file says.
 # A volume whose options change needs a new name: compose refuses the existing one, or keeps its old options.
 volumes:

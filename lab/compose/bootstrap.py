@@ -1,5 +1,5 @@
 """Founds a cluster in containers once: the first manager, others, nodes. Run by docker-compose.yml
-for the lab, and by docs/examples/compose/strongroom.yml for one manager and one node.
+for the lab, and by packaging/small-cluster/strongroom.yml for one manager and one node.
 
 It stands in for the operator of docs/how-to/install.md#one-machine, and types what they would
 type. Tokens go to the nodes over volumes in memory, the unlock key to one of its own: neither is
@@ -95,7 +95,7 @@ class Cluster:
     engine: str
     patience_s: float
     is_small: bool
-    """Whether the file is docs/examples/compose/strongroom.yml."""
+    """Whether the file is packaging/small-cluster/strongroom.yml."""
 
     @property
     def compose(self) -> str:

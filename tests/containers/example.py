@@ -16,6 +16,8 @@ from tests.containers.machine import Machine
 from tests.e2e.how_to_pages import commands_of
 
 EXAMPLE = "docs/examples/compose"
+"""The application, the reader's settings, and the small cluster's released paths."""
+SMALL_CLUSTER = "packaging/small-cluster"
 ROOT = Path(os.environ.get("STRONGROOM_ENGINE_ROOT", ""))
 LAB = Path(os.environ.get("STRONGROOM_LAB", ""))
 IMAGE = "application"
@@ -54,13 +56,13 @@ def command_line(
     """Return what runs lines in a shell. No project is renamed: that would hide a shared name."""
     for typed_as, here in (
         ("docker compose", "docker-compose"),
-        ("cd docs/", "# cd docs/"),
         (" /mnt/", f" {HOME}/mnt/"),
     ):
         script = script.replace(typed_as, here)
+    reads_env_file = directory in {LAB / EXAMPLE, LAB / SMALL_CLUSTER}
     settings = (
         f"HOME={HOME}",
-        *(() if directory == LAB / EXAMPLE else engine_settings()),  # the example has them in .env
+        *(() if reads_env_file else engine_settings()),
         *("DOCKER_BUILDKIT=0", "COMPOSE_DOCKER_CLI_BUILD=0"),  # the lab's layers are reused
     )
     path = "" if as_root else f"PATH=$PWD:{HOME}/bin:/usr/sbin:/usr/bin:/sbin:/bin\n"
@@ -118,9 +120,9 @@ def typed(section: str) -> list[str]:
     return [re.sub(r"backups/FILE\b", "backups/*", command) for command in commands]
 
 
-def follow(section: str) -> str:
+def follow(section: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
     """Type a section; return what it prints."""
-    return ok("\n".join(typed(section)))
+    return ok("\n".join(typed(section)), directory=directory)
 
 
 def logs() -> str:
@@ -154,8 +156,8 @@ def begin() -> None:
     base = os.environ["DATABASE_IMAGE"]
     context = "../../../tests/containers/database"
     ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t {IMAGE} {context}\n")
-    follow("start-a-small-cluster")
-    follow("example-nextcloud")
+    ok("\n".join(["cd ../../..", *typed("start-a-small-cluster")]))
+    follow("example-nextcloud", LAB / EXAMPLE)
 
 
 def remove_cluster() -> None:

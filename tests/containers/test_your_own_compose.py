@@ -28,6 +28,7 @@ from tests.containers.example import (
     READER,
     ROOT,
     SECRET,
+    SMALL_CLUSTER,
     begin,
     command_line,
     connected,
@@ -381,7 +382,8 @@ def test_upgrade_replaces_the_manager_only_with_a_key_that_unlocks_it() -> None:
         for wrong in ("~/emptied.key", "~/absent.key"):
             assert "Nothing was changed" in refused(f"{START} {wrong}")
         assert container("m1", CLUSTER) == manager
-        ok("\n".join(commands_of("upgrade#upgrade-the-small-cluster")))
+        commands = commands_of("upgrade#upgrade-the-small-cluster")
+        ok("\n".join(commands), directory=LAB / SMALL_CLUSTER)
     finally:
         dockerfile.write_text(released)
     assert container("m1", CLUSTER) not in {manager, ""}
@@ -404,7 +406,8 @@ def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
     ok("./small-cluster compose down --volumes")
     key = KEY.read_text()
     assert "never overwritten" in refused(f"{START} /mnt/usb/unlock.key --own-project")
-    said = ok("{\n" + "\n".join(typed("restore")[:2]) + "\n} 2>&1")
+    said = ok(f"{typed('restore')[0]} 2>&1", directory=LAB / SMALL_CLUSTER)
+    ok("docker compose up -d")
     (admit_key,) = re.findall(r"(?m)^  (strongroom backup rights admit recovery-key/.*)$", said)
     ok(admit_key)
     wait_until(connected, "the application logs in")
@@ -419,7 +422,7 @@ def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files() -> 
     ok("rm /mnt/backups/*; strongroom backup create /mnt/backups")  # with the new machine's node
     ok("printf newer | strongroom secret rotate admin-password")
     ok(f"docker rm -f {container('m1', CLUSTER)}; docker volume rm {CLUSTER}_m1-data")
-    assert "strongroom node admit node1" in ok(typed("restore")[2])
+    assert "strongroom node admit node1" in ok(typed("restore")[1])
     assert owner_and_mode(KEY.with_name("new.key")) == (READER, 0o600)
     assert inside("web", admin) == "newer"
     wait_until(lambda: enter("strongroom node admit node1").returncode == 0, "the node has called")
@@ -517,7 +520,7 @@ def test_cluster_that_compose_alone_founded_gets_its_key_saved_and_an_agent_on_t
     operator = f"{compose} exec -T operator strongroom"
     ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")
     *as_reader, join = typed("the-agent-on-the-host")
-    ok("\n".join(as_reader))
+    ok("\n".join(as_reader), directory=LAB / SMALL_CLUSTER)
     assert (KEY.read_text(), owner_and_mode(KEY)) == (key, (READER, 0o600))
     assert container("agent", SHARED) == ""
     read = f"docker run --rm -v old:/run/secrets --entrypoint cat {IMAGE} /run/secrets/old"

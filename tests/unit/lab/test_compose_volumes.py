@@ -12,7 +12,7 @@ def load(name):
 
 
 def test_lab_declares_no_volume_of_the_small_cluster():
-    lab, small = load("docker-compose.yml"), load("docs/examples/compose/strongroom.yml")
+    lab, small = load("docker-compose.yml"), load("packaging/small-cluster/strongroom.yml")
     assert lab["volumes"].keys() & small["volumes"].keys() == set()
 
 

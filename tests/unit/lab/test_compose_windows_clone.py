@@ -9,7 +9,7 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parents[3]
 SAMPLES = (
     "Makefile",
-    "docs/examples/compose/small-cluster",
+    "packaging/small-cluster/small-cluster",
     "lab/compose/when_ready.sh",
     "tests/vectors/backup_v1.bin",
 )
