@@ -17,6 +17,7 @@
 # `on-host PROGRAM...` runs a program of this checkout or machine there too, as if it were installed beside the engine:
 # they share processes, network, /run, /tmp, /srv and /dev/shm. It writes to /var/lib, which is /var/lib/host in the
 # engine's root, and reads the rest of this machine. /etc/on-boot in the engine's root runs before each start of it.
+# While /etc/containerd-store exists there, a new engine starts with containerd's image store, which has its own images.
 set -euo pipefail
 
 suite=${SUITE:-bookworm}
@@ -198,8 +199,9 @@ write_start() { # what process 1 of the engine does: after a power cut it starts
 while :; do
     mount --rbind /run /host/run
     [[ ! -x /etc/on-boot ]] || /etc/on-boot >>/var/log/on-boot.log 2>&1
-    status=0 places=()
-    dockerd --host unix:///run/docker.sock --cgroup-parent "/$1" --storage-driver overlay2 \
+    status=0 places=() store=(--storage-driver overlay2)
+    [[ ! -e /etc/containerd-store ]] || store=(--storage-driver overlayfs --feature containerd-snapshotter)
+    dockerd --host unix:///run/docker.sock --cgroup-parent "/$1" "${store[@]}" \
         --userland-proxy=false --log-level warn >>/var/log/dockerd.log 2>&1 || status=$?
     [[ -e /run/power-cut ]] || exit "$status"
     while read -r _ _ _ _ place _; do

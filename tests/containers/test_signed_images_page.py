@@ -107,4 +107,6 @@ def test_the_page_signs_updates_and_withdraws(machine):
     assert machine.run(f"strongroom image check {name} --service db").returncode == 1
     sign = "strongroom --context rita image sign --ssh-key release-key"
     machine.ok(f"{sign} {pushed}; strongroom image check {name} --service db")
-    assert pushed in machine.ok(f"{sign} {name}")
+    signed = machine.run(f"{sign} {name}")
+    assert (pushed in signed.stdout, "docker push" in signed.stderr) == (True, False)
+    assert "docker push" in machine.run(f"docker tag {name} unpushed; {sign} unpushed").stderr

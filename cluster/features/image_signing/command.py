@@ -142,7 +142,10 @@ def _sign(args: Namespace) -> int:
     from strongroom.cluster.features.image_signing.programs import resolve_image, sign_with_ssh_key
 
     connection = connect(args)
-    references = list(resolve_image(args.image).values())
+    image = resolve_image(args.image)
+    if image.warning:
+        warn(image.warning)
+    references = list(image.references.values())
     return _submit(args, connection, sign_with_ssh_key(references, args.ssh_key))
 
 
@@ -173,7 +176,7 @@ def _find_digests(images: Sequence[str]) -> list[str]:
         raise InvalidRequest("give one image: its name, or all its digests")
     from strongroom.cluster.features.image_signing.programs import resolve_image
 
-    return list(resolve_image(images[0]))
+    return list(resolve_image(images[0]).references)
 
 
 def _list(args: Namespace) -> None:

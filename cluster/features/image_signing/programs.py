@@ -7,8 +7,11 @@ import subprocess
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
+import msgspec
+
+from strongroom.cluster.features.image_signing.local_image import LocalImage
 from strongroom.cluster.pki.ssh_signature import NAMESPACE, is_reference
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.image_digests import digest_of
@@ -16,22 +19,29 @@ from strongroom.cluster.protocol.image_digests import digest_of
 DOCKER_TIMEOUT_S: Final = 60.0
 SIGNING_TIMEOUT_S: Final = 300.0
 """Includes the time to type a passphrase."""
-_DIGESTS_TEMPLATE: Final = "{{.Id}}{{range .RepoDigests}} {{.}}{{end}}"
 _WITHOUT_PROGRAMS: Final = "docs/how-to/signed-images.md#without-docker-or-ssh-keygen"
 
 
-def resolve_image(image: str) -> dict[str, str]:
-    """Return the digests of an image, each with its `[NAME@]DIGEST` for a signature.
+class ResolvedImage(NamedTuple):
+    """What to sign for an image."""
+
+    references: dict[str, str]
+    """Its digests, each with its `[NAME@]DIGEST` for a signature."""
+    warning: str = ""
+
+
+def resolve_image(image: str) -> ResolvedImage:
+    """Return the digests of an image, and what its signer should know.
 
     A digest stands for itself. Any other name is looked up in the local engine, and gives the
     image's id and repository digests: engines differ in which of them they know after a pull.
     """
     if digest := digest_of(image):
-        return {digest: image if is_reference(image) else digest}
+        return ResolvedImage({digest: image if is_reference(image) else digest})
     if "@" in image:
         raise InvalidRequest("a digest is sha256: and 64 lower-case hex digits; copy it whole")
     done = _run_program(
-        ["docker", "image", "inspect", "--format", _DIGESTS_TEMPLATE, "--", image],
+        ["docker", "image", "inspect", "--", image],
         DOCKER_TIMEOUT_S,
         if_missing=f"give the image's whole digest instead of its name; see {_WITHOUT_PROGRAMS}",
     )
@@ -40,14 +50,11 @@ def resolve_image(image: str) -> dict[str, str]:
             f"docker cannot inspect the image ({_last_line(done.stderr)}); pull or build it on "
             "this machine, or give its whole digest"
         )
-    references: dict[str, str] = {}
-    for word in done.stdout.split() or [""]:
-        digest = digest_of(word)
-        if digest is None:
-            raise InvalidRequest("docker printed no SHA-256 digest; give the image's digest")
-        named = word if "@" in word else f"{image}@{word}"
-        references.setdefault(digest, named if is_reference(named) else digest)
-    return references
+    try:
+        (local,) = msgspec.json.decode(done.stdout, type=tuple[LocalImage])
+    except msgspec.DecodeError:
+        raise InvalidRequest("docker did not describe one image; give the image's digest") from None
+    return ResolvedImage(local.references(image), local.signing_warning(image))
 
 
 def sign_with_ssh_key(references: Sequence[str], key_file: str) -> str:

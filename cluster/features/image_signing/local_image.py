@@ -1,0 +1,69 @@
+"""An image as the local engine describes it, and where its signature will not match. Pure.
+
+Docker's two image stores identify an image differently. The classic store's id is the digest of the
+configuration. Containerd's is that of the manifest or index, which the classic store learns only by
+a push or pull. Source: ADR 0026.
+"""
+
+from typing import Final
+
+import msgspec
+
+from strongroom.cluster.pki.ssh_signature import is_reference
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.image_digests import digest_of
+
+_INDEX: Final = "application/vnd.oci.image.index.v1+json"
+_REBUILD_WARNING: Final = (
+    "if you build this image yourself: on Docker's containerd image store, even an unchanged "
+    "rebuild gets a new, unsigned id; set BUILDX_NO_DEFAULT_ATTESTATIONS=1 for every build, then "
+    "build and sign again"
+)
+_PULL_WARNING: Final = (
+    "this image was not pushed under this name, so a node that pulls it into Docker's containerd "
+    "image store may refuse it; for such nodes, run `docker push`, then sign again"
+)
+
+
+class _Descriptor(msgspec.Struct, frozen=True, rename="camel"):
+    media_type: str = ""
+
+
+class LocalImage(msgspec.Struct, frozen=True, rename="pascal"):
+    """The part of `docker image inspect` that signatures depend on."""
+
+    id: str
+    repo_tags: list[str] | None = None
+    repo_digests: list[str] | None = None
+    descriptor: _Descriptor | None = None
+    """Only on the containerd store, since Docker 28."""
+
+    def references(self, name: str) -> dict[str, str]:
+        """Return the id and repository digests, each with its `[NAME@]DIGEST` for a signature."""
+        references: dict[str, str] = {}
+        for word in (self.id, *(self.repo_digests or ())):
+            digest = digest_of(word)
+            if digest is None:
+                raise InvalidRequest("docker printed no SHA-256 digest; give the image's digest")
+            named = word if "@" in word else f"{name}@{word}"
+            references.setdefault(digest, named if is_reference(named) else digest)
+        return references
+
+    def signing_warning(self, name: str) -> str:
+        """Return when the same image would get a digest that is not signed, or ""."""
+        repo_digests = self.repo_digests or ()
+        if self.descriptor is not None:
+            # A build's index includes an attestation with the time of the build.
+            return _REBUILD_WARNING if self.descriptor.media_type == _INDEX else ""
+        if self.id in map(digest_of, repo_digests):  # the containerd store of an older Docker
+            return _REBUILD_WARNING
+        pushed = {reference.partition("@")[0] for reference in repo_digests}
+        # Docker shows the names of its default registry without the host.
+        spellings = (f"/{name}", f"/{name}:latest")
+        tags = [
+            tag for tag in self.repo_tags or () if any(one.endswith(f"/{tag}") for one in spellings)
+        ]
+        if not tags:  # named by a short id
+            return "" if pushed else _PULL_WARNING
+        repository = max(tags, key=len).rpartition(":")[0]
+        return "" if repository in pushed else _PULL_WARNING

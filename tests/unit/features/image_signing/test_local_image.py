@@ -1,0 +1,35 @@
+"""Which images get a warning; `tests/containers/test_image_stores.py` shows that it is true."""
+
+import msgspec
+import pytest
+
+from strongroom.cluster.features.image_signing.local_image import LocalImage
+
+ID, MANIFEST = "sha256:" + "a" * 64, "sha256:" + "b" * 64
+PULLED = {"RepoTags": ["db:latest", "mirror:5000/db:latest"], "RepoDigests": [f"db@{MANIFEST}"]}
+CONTAINERD = {"RepoTags": ["db:latest"], "RepoDigests": [f"db@{ID}"]}
+PUSH, REBUILD = "docker push", "BUILDX_NO_DEFAULT_ATTESTATIONS=1"
+
+
+def described(kind):
+    return CONTAINERD | {"Descriptor": {"mediaType": f"application/vnd.oci.image.{kind}.v1+json"}}
+
+
+@pytest.mark.parametrize(
+    ("name", "fields", "remedy"),
+    [
+        ("db", {"RepoTags": ["db:latest"], "RepoDigests": []}, PUSH),
+        ("aaaa", {"RepoTags": None, "RepoDigests": None}, PUSH),
+        ("mirror:5000/db", PULLED, PUSH),
+        ("db", PULLED, ""),
+        ("library/db:latest", PULLED, ""),
+        ("aaaa", PULLED, ""),
+        ("db", CONTAINERD, REBUILD),
+        ("db", described("index"), REBUILD),
+        ("db", described("manifest"), ""),
+    ],
+)
+def test_warning_names_the_remedy(name, fields, remedy):
+    warning = msgspec.convert({"Id": ID} | fields, LocalImage).signing_warning(name)
+    assert remedy in warning
+    assert bool(warning) == bool(remedy)
