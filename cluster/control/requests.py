@@ -30,6 +30,7 @@ from strongroom.cluster.control.policy import (
     authorize,
     refusal,
 )
+from strongroom.cluster.control.rules.attachments import describe_attachments
 from strongroom.cluster.control.rules.right_changes import describe_changes
 from strongroom.cluster.control.rules.writes import check_write
 from strongroom.cluster.protocol.errors import (
@@ -409,7 +410,11 @@ class _Attempt:
         record = self._record(decision, expires_at)
         touched = {_target(step) for step in steps}
         still = [step for step in standing if _target(step) not in touched]
-        details = (decision.detail, describe_changes(decision.steps, entries[0].resource))
+        details = (
+            decision.detail,
+            describe_attachments(decision.steps),
+            describe_changes(decision.steps, entries[0].resource),
+        )
         texts = ("; ".join(filter(None, details)), *decision.further_details)
         audit = tuple(
             msgspec.structs.replace(entry, request_id=self._context.request_id, detail=text)

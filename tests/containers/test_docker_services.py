@@ -68,6 +68,11 @@ def test_a_deployer_swaps_scales_rolls_back_and_removes(cluster, deployer):
     deployer("service update --detach --label-add team=red web")  # no change, so no new spec
     deployer("service rollback web")
     assert files(cluster, "web", "old") == [b"old\r\n", None]
+    audit = cluster.ok("GET", "/v1/audit?resource=secret/new&caller=operator/dev")
+    assert [entry["detail"] for entry in audit["entries"]] == [
+        "attached: secret/new; detached: secret/old",
+        "attached: secret/old; detached: secret/new",
+    ]
 
     assert "wait for a node" in deployer("service scale web=2", code=1)
     deployer("service update --constraint-rm node.name==n1 --config-add site --label-add a=b web")

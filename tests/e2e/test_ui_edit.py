@@ -110,6 +110,9 @@ def test_an_upload_is_attached_detached_and_restored(
     assert_usable(person)
     person.follow("Roll back")
     assert_file(cluster, "keys", "server.key", content)
+    entries = cluster.ok("GET", "/v1/audit?resource=secret/uploaded&action=service")["entries"]
+    verbs = [entry["detail"].partition(":")[0] for entry in entries]
+    assert verbs == ["attached", "detached", "attached"]
 
 
 def test_a_rotation_is_watched_and_rolled_back(cluster: RunningCluster, person: Person) -> None:

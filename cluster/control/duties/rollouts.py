@@ -15,6 +15,7 @@ import structlog
 
 from strongroom.cluster.control.duties.reconcile_loop import RecordClocks
 from strongroom.cluster.control.policy import Action
+from strongroom.cluster.control.rules.attachments import describe_attachments
 from strongroom.cluster.control.rules.damage import check_sessions_possible
 from strongroom.cluster.control.rules.rollout_steps import due_s, newest_s, rollback_steps, step
 from strongroom.cluster.control.rules.rollout_window import Changed, RolloutWindow
@@ -176,6 +177,8 @@ class RolloutDuty:
         try:
             steps = rollback_steps(view, stored, after.reason, now_s)
             detail = f"{after.name} rolled back"
+            if attachments := describe_attachments(steps):
+                detail += f"; {attachments}"
         except StaleVersion:
             raise
         except (Conflict, InvalidReference) as error:

@@ -23,6 +23,7 @@ from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.control.rules.attachments import described_resources
 from strongroom.cluster.control.rules.value_marks import compared_names
 from strongroom.cluster.features.audit_reports.deliveries import Delivery, DeliveryNames
 from strongroom.cluster.features.audit_reports.former_authorities import (
@@ -93,7 +94,8 @@ class AuditFilter:
     """An action, or its noun: `secret`. Deliveries of configs also match `config`."""
     resource: str = ""
     """A resource, or its kind: `secret/db`, `secret`. A delivery matches its service, and each
-    secret and config in it. A comparison matches each secret in it."""
+    secret and config in it. A comparison matches each secret in it, and a change of a service
+    what it attaches or detaches."""
     request_id: str = ""
     refused: bool = False
 
@@ -112,6 +114,8 @@ class AuditFilter:
             resources += delivery.resources
         elif entry.action == Action.SECRET_COMPARE and entry.allowed:
             resources += (f"secret/{name}" for name in compared_names(entry.detail))
+        elif self.resource:
+            resources += described_resources(entry)
         return (
             (self.since is None or entry.at >= self.since)
             and (self.until is None or entry.at < self.until)

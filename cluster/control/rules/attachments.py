@@ -1,0 +1,79 @@
+"""Describes for the audit which secrets and configs a write gives to a service or takes. Pure.
+
+Attaching a secret amounts to reading it. The description comes from the write's steps, so it covers
+every operation and client. It is stored in an entry's `detail`, where searches find the names:
+
+    attached: secret/db config/app; detached: secret/old
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.services import SecretReference, ServiceRecord, ServiceSpec
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step
+
+_VERBS: Final = ("attached", "detached", "changed", "rollback dropped")
+_ACTIONS: Final = ("service.", "rollout.", "secret.remove", "config.remove")
+"""The beginnings of the actions that write services. Other details may contain any text."""
+
+
+def describe_attachments(steps: Iterable[Step]) -> str:
+    """Return what the steps change in the references and commands of services, or ""."""
+    parts: list[str] = []
+    for step in steps:
+        match step:
+            case Create(ServiceRecord() as service):
+                parts += _differences(ServiceSpec(), service.spec)
+            case Remove(stored) if isinstance(stored.record, ServiceRecord):
+                parts += _differences(stored.record.spec, ServiceSpec())
+            case Replace(stored, ServiceRecord() as service) if isinstance(
+                stored.record, ServiceRecord
+            ):
+                parts += _differences(stored.record.spec, service.spec)
+                if stored.record.previous_spec is not None and service.previous_spec is None:
+                    parts.append(f"rollback dropped: service/{service.name}")
+            case _:
+                pass
+    return "; ".join(parts)
+
+
+def described_resources(entry: AuditEntry) -> Iterator[str]:
+    """Yield the resources that `describe_attachments` named in an entry, such as `secret/db`."""
+    if not entry.allowed or not entry.action.startswith(_ACTIONS):
+        return
+    for part in entry.detail.split("; "):
+        verb, _, names = part.partition(": ")
+        if verb in _VERBS:
+            yield from names.split()
+
+
+def _differences(before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
+    old, new = _references_by_resource(before), _references_by_resource(after)
+    changes = {
+        "attached": new.keys() - old.keys(),
+        "detached": old.keys() - new.keys(),
+        "changed": {name for name in old.keys() & new.keys() if old[name] != new[name]},
+    }
+    for verb, names in changes.items():
+        if names:
+            yield f"{verb}: {' '.join(sorted(names))}"
+    # These commands can read the files. Their words are left out: they may contain a password.
+    for purpose, command in _commands(after).items():
+        if command and command != _commands(before)[purpose]:
+            yield f"new {purpose} command"
+
+
+def _references_by_resource(spec: ServiceSpec) -> dict[str, set[SecretReference]]:
+    references: dict[str, set[SecretReference]] = {}
+    for reference in spec.references:
+        kind = "config" if reference.config else "secret"
+        references.setdefault(f"{kind}/{reference.source}", set()).add(reference)
+    return references
+
+
+def _commands(spec: ServiceSpec) -> dict[str, tuple[str, ...]]:
+    return {
+        "on-change": spec.on_change.command if spec.on_change else (),
+        "health": spec.health.command if spec.health else (),
+    }
