@@ -21,6 +21,7 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
+from strongroom.cluster.protocol.api.usage import Usage
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     TooManyRequests,
@@ -135,6 +136,16 @@ def change_labels(
     return ExitCode.DONE
 
 
+def add_removal(parser: Parser, noun: str) -> None:
+    """Add the arguments of `secret rm` or `config rm`."""
+    parser.add_argument("names", metavar="NAME", nargs="+", help=f"one or more {noun} names")
+    parser.add_switch(
+        "--drop-rollback",
+        help=f"also remove a {noun} that services need only for a rollback; their last update can "
+        "then no longer be rolled back",
+    )
+
+
 def remove_each(
     args: Namespace,
     noun: str,
@@ -158,6 +169,16 @@ def remove_each(
     finally:
         if removed:  # also after a failure: these objects are gone
             print_json(removed)
+
+
+def usage_cell(usage: Usage) -> str:
+    """Return the services of a secret or config for a table; marks those that no longer get it."""
+    former, former_others = usage.get("rollback_only", []), usage.get("rollback_only_others", 0)
+    current = [name for name in usage.get("used_by", ()) if name not in former]
+    text = names_cell(current, usage.get("used_by_others", 0) - former_others)
+    if former or former_others:
+        text += f" (rollback only: {names_cell(former, former_others)})"
+    return text.lstrip()
 
 
 def names_cell(names: Sequence[str] | None, others: int | None) -> str:

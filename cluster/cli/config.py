@@ -4,6 +4,7 @@ import sys
 from argparse import Namespace
 from base64 import b64decode
 from binascii import Error as NotBase64
+from functools import partial
 
 from strongroom.cluster.cli.arguments import (
     Parser,
@@ -14,13 +15,14 @@ from strongroom.cluster.cli.arguments import (
 )
 from strongroom.cluster.cli.bulk import (
     add_filter,
+    add_removal,
     change_labels,
     for_each,
     inspect_each,
     label_filters,
     matches,
-    names_cell,
     remove_each,
+    usage_cell,
 )
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.credentials import read_value
@@ -38,7 +40,7 @@ from strongroom.cluster.protocol.printable import printable
 _COLUMNS: Columns[api.Config] = (
     ("NAME", lambda config: config.get("name")),
     ("SIZE", lambda config: config.get("size")),
-    ("USED BY", lambda config: names_cell(config.get("used_by"), config.get("used_by_others"))),
+    ("USED BY", usage_cell),
     ("LABELS", lambda config: config.get("labels")),
     ("CREATED", lambda config: config.get("created_at")),
     ("UPDATED", lambda config: config.get("updated_at")),
@@ -99,7 +101,7 @@ def add_commands(parser: Parser) -> None:
     label.set_defaults(run=_label)
 
     rm = verbs.add_parser("rm", help="remove configs that no service refers to")
-    rm.add_argument("names", metavar="NAME", nargs="+", help="one or more config names")
+    add_removal(rm, "config")
     rm.set_defaults(run=_remove)
     for verb in (create, ls, looked, label, rm):
         add_connection(verb)
@@ -156,7 +158,8 @@ def _label(args: Namespace) -> int:
 
 
 def _remove(args: Namespace) -> int:
-    return remove_each(args, "config", api.remove_config)
+    request_for = partial(api.remove_config, drop_rollback=args.drop_rollback)
+    return remove_each(args, "config", request_for)
 
 
 def _content(response: api.ConfigContent) -> bytes:

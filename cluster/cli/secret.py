@@ -2,6 +2,7 @@
 command prints them."""
 
 from argparse import Namespace
+from functools import partial
 
 from strongroom.cluster.cli.arguments import (
     Parser,
@@ -11,13 +12,14 @@ from strongroom.cluster.cli.arguments import (
 )
 from strongroom.cluster.cli.bulk import (
     add_filter,
+    add_removal,
     change_labels,
     for_each,
     inspect_each,
     label_filters,
     matches,
-    names_cell,
     remove_each,
+    usage_cell,
 )
 from strongroom.cluster.cli.features import add_feature_verbs
 from strongroom.cluster.client.connection import connect
@@ -44,7 +46,7 @@ _COLUMNS: Columns[api.Secret] = (
     ("NAME", lambda secret: secret.get("name")),
     ("VERSION", lambda secret: (primary := _primary(secret)) and primary.get("number")),
     ("SIZE", lambda secret: (primary := _primary(secret)) and primary.get("size")),
-    ("USED BY", lambda secret: names_cell(secret.get("used_by"), secret.get("used_by_others"))),
+    ("USED BY", usage_cell),
     ("LABELS", lambda secret: secret.get("labels")),
     ("EXPIRES", lambda secret: secret.get("expires_at")),
     ("UPDATED", lambda secret: secret.get("updated_at")),
@@ -94,7 +96,7 @@ def _add_all(verbs: Verbs) -> None:
     set_api_handler(label, _label)
 
     rm = verbs.add_parser("rm", help="remove secrets that no service refers to")
-    rm.add_argument("names", metavar="NAME", nargs="+", help="one or more secret names")
+    add_removal(rm, "secret")
     set_api_handler(rm, _remove)
 
 
@@ -154,7 +156,8 @@ def _label(args: Namespace) -> int:
 
 
 def _remove(args: Namespace) -> int:
-    return remove_each(args, "secret", api.remove_secret, _warn_of_unrevoked)
+    request_for = partial(api.remove_secret, drop_rollback=args.drop_rollback)
+    return remove_each(args, "secret", request_for, _warn_of_unrevoked)
 
 
 def _warn_of_unrevoked(removed: api.SecretRemoved) -> None:

@@ -42,6 +42,7 @@ from strongroom.cluster.client.rotation_report import (
 from strongroom.cluster.protocol.api import rotations as api
 from strongroom.cluster.protocol.api.rollouts import RolloutProgress, inspect_rollout
 from strongroom.cluster.protocol.api.secrets import inspect_secret
+from strongroom.cluster.protocol.api.usage import is_in_use
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 
 POLL_S: Final = 10.0
@@ -294,9 +295,9 @@ def _describe_delivery(connection: Connection, name: str, rollout: RolloutProgre
 
 
 def _is_used(connection: Connection, name: str) -> bool:
-    """Return whether a service refers to the secret, as far as this operator may know."""
+    """Return whether a service gets the secret, as far as this operator may know."""
     try:
         secret = connection.send(inspect_secret(name))
     except ClusterError:
         return True
-    return bool(secret.get("used_by") or secret.get("used_by_others"))
+    return is_in_use(secret)

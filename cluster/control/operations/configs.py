@@ -47,7 +47,6 @@ _NEW_FORMATS: Final = (
 def _config_response(view: View, principal: Principal, stored: Stored[ConfigRecord]) -> api.Config:
     """Return a config's metadata; `index` increases with every write of its record."""
     config = stored.record
-    names, others = referring_services(view, principal, SecretId(config.id))
     return {
         "id": config.id,
         "name": config.name,
@@ -60,8 +59,7 @@ def _config_response(view: View, principal: Principal, stored: Stored[ConfigReco
         "template": config.template is not None,
         "inserts": list(config.template or ()),
         "inserts_configs": list(config.template_configs),
-        "used_by": names,
-        "used_by_others": others,
+        **referring_services(view, principal, SecretId(config.id)),
     }
 
 
@@ -128,12 +126,14 @@ class Configs(Contents[ConfigRecord, api.Config]):
         resource = Resource(Kind.CONFIG.value, name, wanted)
         return await self._requests.run_once(context, Action.CONFIG_CREATE, resource, decide)
 
-    async def remove(self, context: RequestContext, name: str) -> Result[api.ConfigWritten]:
+    async def remove(
+        self, context: RequestContext, name: str, *, drop_rollback: bool = False
+    ) -> Result[api.ConfigWritten]:
         """Remove a config and its content. Raises ConfigInUse, which names what still uses it."""
 
         def decide(view: View) -> Decision[api.ConfigWritten]:
             stored = CONFIGS.get(view, name)
-            steps = self._removal(view, context.principal, stored)
+            steps = self._removal(view, context.principal, stored, drop_rollback=drop_rollback)
             return Decision(steps, {"id": stored.record.id, "name": name})
 
         return await self._requests.run_once(

@@ -20,8 +20,11 @@ from strongroom.cluster.control.requests import (
 )
 from strongroom.cluster.control.rules.holders import (
     check_label_change,
+    drop_rollbacks,
     is_handed_back,
+    name_services,
     removal_obstacle,
+    rollback_only_services,
 )
 from strongroom.cluster.control.rules.retention import value_removals
 from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
@@ -188,12 +191,19 @@ class Contents(Generic[R, Metadata]):
         return self._kind.metadata(view, principal, self._kind.get(view, name))
 
     def _removal(
-        self, view: View, principal: Principal, stored: Stored[R], more: Sequence[str] = ()
+        self,
+        view: View,
+        principal: Principal,
+        stored: Stored[R],
+        more: Sequence[str] = (),
+        *,
+        drop_rollback: bool,
     ) -> Sequence[Step]:
         """Return the steps that remove a record with its name and values.
 
         Raises SecretInUse or ConfigInUse, which names what still needs it: current and previous
-        specs, running tasks of removed services, and `more`.
+        specs, running tasks of removed services, and `more`. `drop_rollback`: previous specs are
+        discarded instead.
         """
         kind, name = self._kind.record_kind, stored.record.name
         content_id = SecretId(stored.record.id)
@@ -203,10 +213,19 @@ class Contents(Generic[R, Metadata]):
                 f"{kind.value} {name!r} is in use by {holds}; update or remove these first"
                 + _advise_handing_back(view, principal, stored.record)
             )
+        former = rollback_only_services(view, content_id)
+        if former and not drop_rollback:
+            raise self._kind.in_use(
+                f"{kind.value} {name!r} is in use by the previous spec of "
+                f"{name_services(principal, former)}, only for a rollback; drop that rollback with "
+                f"`strongroom {kind.value} rm {name} --drop-rollback`"
+                + _advise_handing_back(view, principal, stored.record)
+            )
+        dropped = drop_rollbacks(principal, former)
         numbers = [version.number for version in stored.record.versions]
         claim = view.names.get(name_id(kind, name))
         claims = [Remove(claim)] if claim is not None else []
-        return [Remove(stored), *value_removals(view, content_id, numbers), *claims]
+        return [Remove(stored), *value_removals(view, content_id, numbers), *claims, *dropped]
 
 
 def _advise_handing_back(view: View, principal: Principal, record: VersionedRecord) -> str:

@@ -430,7 +430,9 @@ class Secrets(Contents[SecretRecord, api.Secret]):
         add_read_once_warning(response, after.labels, hook_of(after))
         return Decision([*change.steps, *values, *digests], response)
 
-    async def remove(self, context: RequestContext, name: str) -> Result[api.SecretRemoved]:
+    async def remove(
+        self, context: RequestContext, name: str, *, drop_rollback: bool = False
+    ) -> Result[api.SecretRemoved]:
         """Remove a secret and its values.
 
         Raises SecretInUse, which names what still uses it: a current or previous spec (a rollback
@@ -443,7 +445,7 @@ class Secrets(Contents[SecretRecord, api.Secret]):
             secret_id = SecretId(stored.record.id)
             running = open_rotation(view, secret_id)
             own = [_describe_rotation(running.record)] if running is not None else []
-            steps = self._removal(view, context.principal, stored, own)
+            steps = self._removal(view, context.principal, stored, own, drop_rollback=drop_rollback)
             check_nothing_owed(stored.record)
             digests = self._exposed.missing_records(stored.record)
             response: api.SecretRemoved = {"name": name}

@@ -8,16 +8,22 @@ Services outside the caller's labels are counted, not named.
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+import msgspec
+
 from strongroom.cluster.control.callers import TEAM_ROLES, granted, teams_of
 from strongroom.cluster.control.policy import Principal, Role, in_reach
-from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.protocol.api.usage import Usage
+from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
 from strongroom.cluster.store.indexes import label_of
 from strongroom.cluster.store.records.members import Level, TeamRecord
 from strongroom.cluster.store.records.secrets import ConfigRecord, VersionedRecord
 from strongroom.cluster.store.records.services import ServiceRecord, inserted_reference
-from strongroom.cluster.store.view import View
+from strongroom.cluster.store.steps import Replace, Step
+from strongroom.cluster.store.view import Stored, View
 
+MAX_DROPPED_ROLLBACKS: Final = 64
+"""They share one transaction with the removal of the secret's values."""
 _NAMED: Final = 5
 
 
@@ -30,16 +36,27 @@ def services_in_reach(
     return sorted(visible, key=lambda service: service.name), len(found) - len(visible)
 
 
-def referring_services(
-    view: View, principal: Principal, secret_id: SecretId
-) -> tuple[list[str], int]:
-    """Return the names of the services that refer to a secret or config, and the number of those
-    outside the caller's reach."""
+def referring_services(view: View, principal: Principal, secret_id: SecretId) -> Usage:
+    """Return the services that refer to a secret or config; those out of reach are counted."""
     referring = view.services_referring_to(secret_id)
     if not referring:  # the usual case in a long list
-        return [], 0
+        return {"used_by": [], "used_by_others": 0}
     told, others = services_in_reach(principal, (stored.record for stored in referring))
-    return [service.name for service in told], others
+    usage: Usage = {"used_by": [service.name for service in told], "used_by_others": others}
+    former = (stored.record for stored in rollback_only_services(view, secret_id))
+    told, others = services_in_reach(principal, former)
+    if told:
+        usage["rollback_only"] = [service.name for service in told]
+    if others:
+        usage["rollback_only_others"] = others
+    return usage
+
+
+def rollback_only_services(view: View, secret_id: SecretId) -> list[Stored[ServiceRecord]]:
+    """Return the services that have a secret or config only in their previous spec."""
+    holding = {service.id for service in holding_services(view, secret_id)}
+    referring = view.services_referring_to(secret_id)
+    return [stored for stored in referring if stored.record.id not in holding]
 
 
 def removal_obstacle(
@@ -47,13 +64,42 @@ def removal_obstacle(
 ) -> str:
     """Return what prevents the removal of a secret or config, as text, or "".
 
-    That is: current and previous specs, specs that a rollout keeps, tasks of removed services, and
-    `more`.
+    That is: current specs, specs that a rollout keeps, tasks of removed services, and `more`.
     """
-    referring = (stored.record for stored in view.services_referring_to(secret_id))
-    told, others = services_in_reach(principal, referring)
+    told, others = services_in_reach(principal, holding_services(view, secret_id))
     uses = [_use(service, secret_id) for service in told]
     return _listed([*uses, *_orphan_tasks(view, secret_id), *more], others)
+
+
+def name_services(principal: Principal, services: Iterable[Stored[ServiceRecord]]) -> str:
+    """Return services for a message; those out of reach are counted."""
+    told, others = services_in_reach(principal, (stored.record for stored in services))
+    return _listed([f"service {service.name!r}" for service in told], others)
+
+
+def drop_rollbacks(principal: Principal, services: Sequence[Stored[ServiceRecord]]) -> list[Step]:
+    """Return the steps that discard the previous specs of services.
+
+    Raises PermissionDenied unless the caller controls them all, and Conflict for too many.
+    """
+    foreign = [
+        stored
+        for stored in services
+        if not in_reach(principal, stored.record.spec.labels, Level.CONTROL)
+    ]
+    if foreign:
+        raise PermissionDenied(
+            f"you may not drop the rollback of {name_services(principal, foreign)}; ask an admin"
+        )
+    if len(services) > MAX_DROPPED_ROLLBACKS:
+        raise Conflict(
+            f"one removal drops at most {MAX_DROPPED_ROLLBACKS} rollbacks; first update or remove "
+            f"{len(services) - MAX_DROPPED_ROLLBACKS} of the services"
+        )
+    return [
+        Replace(stored, msgspec.structs.replace(stored.record, previous_spec=None))
+        for stored in services
+    ]
 
 
 def check_label_change(
@@ -236,7 +282,7 @@ def _listed(words: Sequence[str], others: int) -> str:
 def _use(service: ServiceRecord, secret_id: SecretId) -> str:
     if _refers(service, secret_id):
         return f"service {service.name!r}"
-    return f"the previous spec of service {service.name!r} (a rollback needs it)"
+    return f"an unfinished update of service {service.name!r} (see `strongroom rollout ls`)"
 
 
 def _orphan_tasks(view: View, secret_id: SecretId) -> list[str]:

@@ -20,6 +20,7 @@ from strongroom.cluster.protocol.api import rollouts, service_specs
 from strongroom.cluster.protocol.api.rotations import Rotation, RotationStatus, Schedule
 from strongroom.cluster.protocol.api.secrets import Secret, Version, VersionUse
 from strongroom.cluster.protocol.api.services import Service, Task, TaskFile, TaskHealth
+from strongroom.cluster.protocol.api.usage import Usage
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.protocol.notices import failure_in
 from strongroom.cluster.protocol.wire import NOT_ASKED
@@ -120,7 +121,7 @@ def is_failing(rotation: RotationRecord) -> bool:
 
 REMEMBERED: Final = 10_000
 """Secrets whose JSON is kept, less than 1 KB each; a whole list has no more."""
-_Sources = tuple[SecretRecord, RotationRecord | None, tuple[list[str], int]]
+_Sources = tuple[SecretRecord, RotationRecord | None, Usage]
 _NOBODY: Final[tuple[list[str], int]] = ([], 0)
 
 
@@ -160,10 +161,7 @@ class ListedSecrets:
         return text
 
 
-def _secret(
-    secret: SecretRecord, rotation: RotationRecord | None, used_by: tuple[list[str], int]
-) -> Secret:
-    names, others = used_by
+def _secret(secret: SecretRecord, rotation: RotationRecord | None, usage: Usage) -> Secret:
     response: Secret = {
         "id": secret.id,
         "name": secret.name,
@@ -178,8 +176,7 @@ def _secret(
         "rotation": _rotation(rotation),
         "created_at": iso_time(secret.created_at),
         "updated_at": iso_time(secret.updated_at),
-        "used_by": names,
-        "used_by_others": others,
+        **usage,  # type: ignore[typeddict-item]  # the other optional fields are added later
     }
     if secret.confined_to:
         response["confined_to"] = list(secret.confined_to)

@@ -37,6 +37,7 @@ from strongroom.cluster.features.ui.views import (
     teams,
 )
 from strongroom.cluster.protocol.api.checked import is_undeclared
+from strongroom.cluster.protocol.api.usage import is_in_use
 from strongroom.cluster.protocol.errors import (
     ClusterError,
     InvariantViolation,
@@ -171,6 +172,7 @@ class Pages:
             lstrip_blocks=True,
         )
         self._templates.filters |= filters.FILTERS
+        self._templates.tests["in_use"] = is_in_use
         self._templates.globals |= {
             "command": self._commands.command,
             "named_in": self._commands.named_in,

@@ -1,14 +1,15 @@
 """Configs: files that are delivered like secrets, and whose content operators can read."""
 
 from collections.abc import Sequence
-from typing import NotRequired, TypedDict
+from typing import NotRequired
 
 from strongroom.cluster.protocol.api.declaration import Page, Written, operation
 from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
+from strongroom.cluster.protocol.api.usage import Usage
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
-class Config(TypedDict):
+class Config(Usage):
     """The metadata of a config."""
 
     id: str
@@ -24,9 +25,6 @@ class Config(TypedDict):
     inserts: NotRequired[list[str]]
     """The secrets that a template inserts."""
     inserts_configs: NotRequired[list[str]]
-    used_by: list[str]
-    used_by_others: NotRequired[int]
-    """The number of further services, which the caller may not see."""
 
 
 class ConfigContent(Config):
@@ -80,5 +78,6 @@ def label_config(name: str, *, body: LabelChange) -> LabelsChanged:
 
 
 @operation("DELETE", "/v1/configs/{name}")
-def remove_config(name: str) -> ConfigWritten:
-    """Remove a config that nothing refers to."""
+def remove_config(name: str, *, drop_rollback: bool = False) -> ConfigWritten:
+    """Remove a config that nothing refers to; `drop_rollback` discards the previous specs that
+    do."""

@@ -12,6 +12,7 @@ from strongroom.cluster.protocol.api.labels import (
 )
 from strongroom.cluster.protocol.api.rollouts import FailureActionName
 from strongroom.cluster.protocol.api.rotations import Rotation, Schedule
+from strongroom.cluster.protocol.api.usage import Usage
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
@@ -94,7 +95,7 @@ class VersionList(TypedDict):
     versions: list[VersionUse]
 
 
-class Secret(SignedBy):
+class Secret(SignedBy, Usage):
     """The metadata of a secret."""
 
     id: str
@@ -113,9 +114,6 @@ class Secret(SignedBy):
     rotation: Rotation | None
     created_at: str
     updated_at: str
-    used_by: list[str]
-    used_by_others: NotRequired[int]
-    """The number of further services, which the caller may not see."""
 
 
 class SecretList(Page):
@@ -242,8 +240,9 @@ def label_secret(name: str, *, body: LabelChange) -> LabelsChanged:
 
 
 @operation("DELETE", "/v1/secrets/{name}")
-def remove_secret(name: str) -> SecretRemoved:
-    """Remove a secret that nothing refers to."""
+def remove_secret(name: str, *, drop_rollback: bool = False) -> SecretRemoved:
+    """Remove a secret that nothing refers to; `drop_rollback` discards the previous specs that
+    do."""
 
 
 @operation("GET", "/v1/secrets/{name}/versions")

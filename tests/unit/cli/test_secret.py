@@ -211,6 +211,8 @@ def test_services_that_are_not_named_are_counted(
         {"name": "a", "versions": [], "used_by": ["web"], "used_by_others": 2},
         {"name": "b", "versions": [], "used_by": [], "used_by_others": 1},
         {"name": "c", "versions": [], "used_by": [], "used_by_others": 0},
+        {"name": "d", "versions": [], "used_by": ["api", "web"], "rollback_only": ["web"]},
+        {"name": "e", "versions": [], "used_by_others": 1, "rollback_only_others": 1},
     ]
     manager.on("GET /v1/secrets", (200, {"secrets": rows}))
     lines = run("secret", "ls").out.splitlines()[1:]
@@ -218,4 +220,6 @@ def test_services_that_are_not_named_are_counted(
         "web and 2 more",
         "1 of others",
         "-",
+        "api (rollback only: web)",
+        "(rollback only: 1 of others)",
     ]

@@ -13,6 +13,7 @@ from typing import Final
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.control.rules.holders import holding_services
 from strongroom.cluster.control.rules.placement import short_of_tasks
 from strongroom.cluster.control.rules.receipts import EVICTED, node_state
 from strongroom.cluster.control.rules.responses import failure_of, notification_failure_of
@@ -241,8 +242,8 @@ def _change(
         secret_id, name, version = last.secret_id, last.name, last.version
     wanted = {
         task.record.node_id
-        for service in view.services_referring_to(secret_id)
-        for task in view.tasks_of_service(ServiceId(service.record.id))
+        for service in holding_services(view, secret_id)
+        for task in view.tasks_of_service(ServiceId(service.id))
     }
     reached = wanted & {
         one.record.node_id

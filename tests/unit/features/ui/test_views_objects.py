@@ -137,3 +137,14 @@ def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
         seen = page.get(path)
         assert (seen.status, "&lt;script" in seen.text) == (200, True), path
         assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", seen.text), path
+
+
+@pytest.mark.parametrize("others", [0, 1])
+def test_a_secret_that_only_a_rollback_needs_is_not_in_use(page, manager, others):
+    usage = {"used_by": ["web"], "rollback_only": ["web"], "used_by_others": others}
+    assert ("rm db --drop-rollback" in suggested(page, manager, **usage)) == (not others)
+    manager.on("GET /v1/search", (200, {"found": 1, "attention": {}, "secrets": [SECRET | usage]}))
+    for path in ("/secrets", "/secrets/db"):
+        text = " ".join(re.sub("<.*?>", " ", page.get(path).text).split())
+        assert "Only for a rollback of: web" in text
+        assert ("in use" in text, "rollback only" in text) == (bool(others), not others)

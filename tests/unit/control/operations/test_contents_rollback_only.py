@@ -1,0 +1,93 @@
+"""A secret or config that only a service's previous spec refers to."""
+
+import pytest
+
+from strongroom.cluster.control.rules import holders
+from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
+from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, SecretInUse
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
+from tests.unit.control.rollout_lab import CANARY
+from tests.unit.control.rules.test_attachments import found_by
+
+RED = {"team": "red"}
+
+
+async def detach(lab, service, labels=RED, *, config=False):
+    await lab.service(
+        service, references=[ReferenceDraft(source="db", config=config)], labels=labels
+    )
+    await lab.services.update(lab.context(), service, drafted(service, labels=labels))
+
+
+@pytest.mark.parametrize("kind", ["secret", "config"])
+async def test_it_is_shown_as_such_and_removed_on_request(lab, kind):
+    await lab.secret("db", **RED)
+    await lab.configs.create(lab.context(), "db", RED, SecretBytes(b"text"))
+    await detach(lab, "web", config=kind == "config")
+    contents = getattr(lab, f"{kind}s")
+    shown, before = contents.inspect(DEPLOYER, "db"), lab.services.inspect(ADMIN, "web")
+    assert shown["used_by"] == shown["rollback_only"] == ["web"]
+    with pytest.raises(Conflict, match=f"`strongroom {kind} rm db --drop-rollback`"):
+        await contents.remove(lab.context(DEPLOYER), "db")
+
+    await contents.remove(lab.context(DEPLOYER), "db", drop_rollback=True)
+    assert contents.list(ADMIN).entries == []
+    assert lab.services.inspect(ADMIN, "web") == before | {"previous_spec": None}
+    assert await found_by(lab, "service/web", kind) == [
+        (DEPLOYER.name, f"{kind}.remove", f"{kind}/db", "rollback dropped: service/web")
+    ]
+
+
+async def test_no_rollback_is_dropped_while_another_service_gets_it(lab):
+    await lab.secret("db")
+    await detach(lab, "web")
+    await lab.service("api", "db")
+    assert lab.secrets.inspect(ADMIN, "db")["rollback_only"] == ["web"]
+    with pytest.raises(SecretInUse, match="in use by service 'api';"):
+        await lab.secrets.remove(lab.context(), "db", drop_rollback=True)
+    await lab.services.rollback(lab.context(), "web")
+    assert "rollback_only" not in lab.secrets.inspect(ADMIN, "db")
+
+
+async def test_tasks_that_wait_for_an_update_still_use_it(fleet):
+    lab = fleet.lab
+    await fleet.set_up()
+    await lab.services.update(lab.context(), "app", drafted("app", is_global=True, update=CANARY))
+    await fleet.settle()
+    assert "rollback_only" not in lab.secrets.inspect(ADMIN, "db")
+    with pytest.raises(SecretInUse, match="unfinished update of service 'app'"):
+        await lab.secrets.remove(lab.context(), "db", drop_rollback=True)
+
+
+async def test_the_most_rollbacks_fit_into_one_removal(lab):
+    await lab.secret("db")
+    for number in range(holders.MAX_DROPPED_ROLLBACKS + 1):
+        await detach(lab, f"web-{number}")
+    with pytest.raises(Conflict, match="first update or remove 1 of"):
+        await lab.secrets.remove(lab.context(), "db", drop_rollback=True)
+    await lab.services.remove(lab.context(), "web-0")
+    await lab.secrets.remove(lab.context(), "db", drop_rollback=True)
+
+
+@pytest.mark.threat("T-188")
+async def test_rollback_of_another_team_is_neither_dropped_nor_named(lab):
+    await lab.secret("db", **RED)
+    await detach(lab, "blues", {"team": "blue"})
+    shown = lab.secrets.inspect(DEPLOYER, "db")
+    assert (shown["used_by_others"], shown["rollback_only_others"]) == (1, 1)
+    with pytest.raises(SecretInUse) as in_use:
+        await lab.secrets.remove(lab.context(DEPLOYER), "db")
+    with pytest.raises(PermissionDenied) as denied:
+        await lab.secrets.remove(lab.context(DEPLOYER), "db", drop_rollback=True)
+    assert "blues" not in f"{shown} {in_use.value.message} {denied.value.message}"
+    await lab.services.rollback(lab.context(), "blues")
+
+
+@pytest.mark.control("T-188", without="cluster/control/rules/holders.py::drop_rollbacks")
+async def test_without_the_check_another_team_loses_its_rollback(lab, monkeypatch):
+    await lab.secret("db", **RED)
+    await detach(lab, "blues", {"team": "blue"})
+    monkeypatch.setattr(holders, "in_reach", lambda *_: True)
+    await lab.secrets.remove(lab.context(DEPLOYER), "db", drop_rollback=True)
+    assert lab.services.inspect(ADMIN, "blues")["previous_spec"] is None
