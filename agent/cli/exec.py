@@ -12,6 +12,7 @@ import re
 import select
 import signal
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -51,6 +52,7 @@ class Arguments(NamedTuple):
     env: Sequence[str] = ()
     job: bool = False
     secrets_as_env: bool = False
+    restart_on_change: bool = False
 
 
 def add_arguments(parser: "ArgumentParser") -> None:
@@ -93,6 +95,12 @@ def add_arguments(parser: "ArgumentParser") -> None:
         "lease wipes a file",
     )
     parser.add_argument(
+        "--restart-on-change",
+        action="store_true",
+        help="when the service's files change, stop the program (SIGTERM, and SIGKILL after 30 s) "
+        "and start it again",
+    )
+    parser.add_argument(
         "--job",
         action="store_true",
         help="runs beside the service, like a backup: on-change and health checks ignore it",
@@ -129,19 +137,34 @@ def execute(arguments: Arguments) -> int:
     except (OSError, ValueError) as error:
         return fail(f"{error}; is the agent running with --run-dir {arguments.run_dir}?")
     try:
-        return _run_program(launch, arguments, is_unisolated=answer.get("unisolated") is True)
+        return _run_program(launch, answer, arguments)
     except (OSError, ValueError, Refused) as error:
         return fail(f"exec: {error}", FAILED_BEFORE_EXEC)
 
 
-def _run_program(launch: Launch, arguments: Arguments, *, is_unisolated: bool) -> int:
-    run_launch = partial(exec_program, is_unisolated=is_unisolated)
-    if not arguments.secrets_as_env:
-        return run_launch(launch)
-    from strongroom.agent.programs.variables import run_with_variables  # on use only: a fast start
+def _run_program(launch: Launch, answer: dict[str, object], arguments: Arguments) -> int:
+    is_unisolated = answer.get("unisolated") is True
+    run_once = partial(exec_program, is_unisolated=is_unisolated)
+    if not (arguments.secrets_as_env or arguments.restart_on_change):
+        return run_once(launch)
+    # On use only: `exec` starts fast.
+    from strongroom.agent.programs.starts import StartRecord, load_stamps
+    from strongroom.agent.programs.variables import run_with_variables, variable_name
 
     given = {word.partition("=")[0] for word in arguments.env if "=" in word or word in os.environ}
-    return run_with_variables(launch, given, run_launch)
+    if arguments.secrets_as_env:
+        run_once = partial(run_with_variables, overridden=given, run=run_once)
+    record = None if arguments.job else StartRecord(arguments.run_dir, answer, launch.argv[0])
+    if arguments.restart_on_change:
+        from strongroom.agent.programs.restart import run_restarting
+
+        return run_restarting(launch, run_once, record, is_unisolated=is_unisolated)
+    if record is not None:
+        with closing(record):
+            stamps = load_stamps(launch.mount_path / "..data")
+            passed = [target for target in stamps if variable_name(target) not in given]
+            record.save("fixed", {target: stamps[target] for target in passed})
+    return run_once(launch)
 
 
 def _end_with(parent: int) -> bool:

@@ -68,6 +68,8 @@ class Launch(NamedTuple):
     """A pidfd of the program whose pid namespace is shared; None: a new namespace."""
     watches: tuple[Watch, ...] = ()
     """In addition to the watch on the mount. The caller closes them."""
+    is_restartable: bool = False
+    """Whether `exec` may go on after the program's end."""
     read_variables: Callable[[Path], Mapping[bytes, bytes]] = lambda _directory: {}
     """Called without privileges, with the directory of the files; returns the secret variables."""
 

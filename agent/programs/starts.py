@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from strongroom.agent import linux
+from strongroom.agent.programs.launch import complain
 from strongroom.agent.programs.processes import identify
+from strongroom.cluster.protocol.printable import printable
 
 _DIRECTORY: Final = "programs"
 
@@ -51,21 +53,35 @@ def load_stamps(generation: Path | int) -> dict[str, str]:
 class StartRecord:
     """The record of this process. Create it before the process leaves its mount namespace."""
 
-    def __init__(self, run_dir: Path) -> None:
-        (run_dir / _DIRECTORY).mkdir(mode=0o700, exist_ok=True)
-        self._directory = os.open(run_dir / _DIRECTORY, os.O_PATH | os.O_DIRECTORY)
-        self._name = identify(os.getpid())
+    def __init__(self, run_dir: Path, service: Mapping[str, object], command: str) -> None:
+        """`service`: the agent's `ServiceDescription`."""
+        self._run_dir = os.open(run_dir, os.O_PATH | os.O_DIRECTORY)
+        self._path = f"{_DIRECTORY}/{identify(os.getpid())}"
+        self._fields = {
+            "service_id": service.get("service_id", ""),
+            "program": f"{printable(Path(command).name)} (process {os.getpid()})",
+            "versions": service.get("versions") or {},
+        }
 
-    def save(self, start: Start) -> None:
-        """Replace the record. Raises OSError."""
-        draft, flags = f"{self._name}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC
-        with linux.opened(draft, flags, 0o600, dir_fd=self._directory) as fd:
-            os.write(fd, json.dumps(start._asdict()).encode())
-        os.rename(draft, self._name, src_dir_fd=self._directory, dst_dir_fd=self._directory)
+    def save(self, state: State, stamps: Mapping[str, str]) -> None:
+        """Replace the record, or say why that fails: the program can run without it."""
+        content = json.dumps({**self._fields, "state": state, "stamps": stamps}).encode()
+        draft, flags = f"{self._path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC
+        try:
+            with suppress(FileExistsError):
+                os.mkdir(_DIRECTORY, 0o700, dir_fd=self._run_dir)
+            with linux.opened(draft, flags, 0o600, dir_fd=self._run_dir) as fd:
+                os.write(fd, content)
+            os.rename(draft, self._path, src_dir_fd=self._run_dir, dst_dir_fd=self._run_dir)
+        except OSError as error:
+            complain(
+                f"rotations cannot tell which values this program has ({error.strerror}); let "
+                "`exec` write to the agent's run directory"
+            )
 
     def close(self) -> None:
         """Close the descriptor. The record stays."""
-        os.close(self._directory)
+        os.close(self._run_dir)
 
 
 def load_starts(run_dir: Path) -> Iterator[Start]:

@@ -74,7 +74,7 @@ class WipeWatch:
         os.close(self._parent)
 
 
-def _variable_name(target: str) -> str:
+def variable_name(target: str) -> str:
     """Return a file's variable: `http_proxy` stays, and `db-password` becomes `DB_PASSWORD`."""
     name = target.replace("-", "_").replace(".", "_")
     return name if name == target else name.upper()
@@ -113,7 +113,7 @@ def _list_targets(generation: Path, overridden: Collection[str]) -> Mapping[str,
     """Return the files by their variables."""
     targets: dict[str, Path] = {}
     for path in sorted(generation.iterdir()):
-        name = _variable_name(path.name)
+        name = variable_name(path.name)
         if path.name.startswith("."):
             continue
         if name in overridden:

@@ -179,7 +179,7 @@ declare -gA _strongroom_words=(
     ["strongroom-agent get"]="--newline --socket"
     ["strongroom-agent ls"]="--format --quiet --socket"
     ["strongroom-agent export"]="--label --run-dir --given-root"
-    ["strongroom-agent exec"]="--service --label --run-dir --timeout --env --secrets-as-env --job"
+    ["strongroom-agent exec"]="--service --label --run-dir --timeout --env --secrets-as-env --restart-on-change --job"
     ["strongroom-agent spiffe"]="--service --files --label --run-dir --socket"
     ["strongroom-agent doctor"]="--format --volume --service-ids"
 )

@@ -360,7 +360,7 @@ function __strongroom_words
         case 'strongroom-agent export'
             string split -- ' ' '--label --run-dir --given-root'
         case 'strongroom-agent exec'
-            string split -- ' ' '--service --label --run-dir --timeout --env --secrets-as-env --job'
+            string split -- ' ' '--service --label --run-dir --timeout --env --secrets-as-env --restart-on-change --job'
         case 'strongroom-agent spiffe'
             string split -- ' ' '--service --files --label --run-dir --socket'
         case 'strongroom-agent doctor'

@@ -144,6 +144,24 @@ while [ -e "$STRONGROOM_DEV/secrets/web" ]; do sleep 0.1; done
     assert done.stderr.count("No isolation") == 1
 
 
+@pytest.mark.parametrize("account", [ORDINARY, ()], ids=["ordinary", "caller"])
+def test_program_is_restarted_with_each_new_value(user, account):
+    script = """
+printf first | strongroom secret create KEY >&2
+strongroom service create web --secret KEY >&2
+strongroom-agent exec --service web --secrets-as-env --restart-on-change -- \
+    sh -c 'echo $KEY; [ $KEY = third ] || sleep 600' >seen &
+until grep -qs first seen; do sleep 0.1; done
+printf second | strongroom secret rotate KEY --canary 1 --monitor 0s >&2
+until grep -qs second seen; do sleep 0.1; done
+printf third | strongroom secret rotate KEY >&2
+wait $!
+cat seen
+"""
+    done = run_script(user, script, account)
+    assert (done.returncode, done.stdout) == (0, b"first\nsecond\nthird\n"), done.stderr
+
+
 @pytest.mark.needs_root
 @pytest.mark.threat("T-128")
 def test_script_of_root_has_its_streams_isolated_services_and_only_loopback(user):

@@ -1,7 +1,11 @@
 """Running programs get a rotated value, and `secret rotate` names those that lack it."""
 
 import json
+import os
+import shlex
+import signal
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
@@ -12,6 +16,8 @@ from tests.support.running import running_cluster, wait_until
 pytestmark = [pytest.mark.slow, pytest.mark.needs_root]
 
 IDLE = "while :; do sleep 0.1; done"
+RESTART = ("--secrets-as-env", "--restart-on-change")
+SERVER = f"trap 'sleep 0.3; echo stopped; exit' TERM; echo $TOKEN; {IDLE}"
 
 
 class Application:
@@ -90,3 +96,72 @@ def test_warning_goes_when_a_newer_program_runs(create, way, how):
     new = app.start("echo new; exec sleep 600")
     wait_until(lambda: not app.error(), "the warning has gone")
     assert new.running
+
+
+def test_rotation_names_a_program_with_the_old_value_in_its_environment(create):
+    app = create("fixed")
+    program = app.start(SERVER, "--secrets-as-env")
+    named = f"still in the environment of sh (process {program.pid})"
+    assert named in app.rotate("two").stderr
+    assert app.shell.run("secret", "rollback", "fixed").stderr == ""
+    assert named in app.shell.run("secret", "rotate", "fixed", "--generate", "password").stderr
+    program.stop()
+    wait_until(lambda: not app.error(), "the warning has gone")
+
+
+def test_child_of_a_wrapper_is_restarted_in_order_and_only_for_a_change(create):
+    app = create("wrapped", "--certificate", "--logs")
+    program = app.start(f"sh -c {shlex.quote(SERVER)}; true", *RESTART)
+    certificate = app.agent.read("wrapped", "tls.crt")
+    app.restart_agent()
+    app.shell.ok("service", "update", "wrapped", "--label-add", "a=b")
+    for value in ("one", "two", "three"):
+        assert app.rotate(value, "--canary", "1", "--monitor", "0s").code == 0
+        wait_until(lambda value=value: app.log()[-1] == value, "it has the value")
+    assert app.log() == ["one", "stopped", "two", "stopped", "three"]
+    assert app.agent.read("wrapped", "tls.crt") == certificate
+    # Pid 1 has the service's uid, so it must hold nothing that leads out of its namespaces.
+    init = Path(f"/proc/{program.pid}/task/{program.pid}/children").read_text().split()[-1]
+    held = list(Path(f"/proc/{init}/fd").iterdir())
+    assert not [fd for fd in held if fd.is_dir() or str(fd.readlink()).startswith("mnt:")]
+    assert program.stop() == 128 + signal.SIGTERM
+
+
+def test_value_that_ends_the_new_program_is_rolled_back_and_the_program_returns(create):
+    app = create("fragile")
+    script = f"TOKEN=$(cat /run/secrets/TOKEN); [ $TOKEN = bad ] && exit 3; {SERVER}"
+    program = app.start(script, "--restart-on-change")
+    done = app.rotate("bad", "--on-failure", "rollback", "--monitor", "20s")
+    assert done.code == 6
+    assert "rolled back" in done.stderr
+    assert "the program failed after its restart" in done.stderr
+    wait_until(lambda: app.log() == ["one", "stopped", "one"], "it runs again")
+    assert program.stop() == 0
+
+
+def test_health_check_judges_the_new_program_and_not_the_one_that_is_stopping(create):
+    app = create("judged")
+    app.start(SERVER.replace("sleep 0.3", "[ $TOKEN = one ] && sleep 2"), *RESTART)
+    check = json.dumps(["/bin/sh", "-c", f"[ $(tail -n 1 {app.directory}/log) != bad ]"])
+    timing = ("--health-interval", "500ms", "--health-retries", "1", "--update-monitor", "0s")
+    app.shell.ok("service", "update", "judged", "--health-cmd", check, *timing)
+    done = app.rotate("bad", "--on-failure", "rollback")
+    assert (done.code, "unhealthy: exit status 1" in done.stderr) == (6, True), done.stderr
+    assert app.log() == ["one", "stopped", "bad", "stopped", "one"]
+
+
+def test_changes_during_a_stop_are_one_restart_and_the_callers_stop_is_final(create):
+    app = create("busy")
+    stop = "trap : TERM; echo stopping; until rm go; do sleep 0.1; done; exit 9"
+    program = app.start(f"trap '{stop}' TERM; echo $TOKEN; {IDLE}", *RESTART)
+    app.cluster.rotate("busy", b"two")
+    assert "has not finished its restart" in app.rotate("three").stderr
+    assert app.error() == ""
+    (app.directory / "go").touch()
+    wait_until(lambda: "three" in app.log(), "it has the newest value")
+    app.cluster.rotate("busy", b"four")
+    wait_until(lambda: app.log()[-1] == "stopping", "it stops")
+    os.kill(program.pid, signal.SIGTERM)
+    (app.directory / "go").touch()
+    assert program.wait() == 9
+    assert app.log() == ["one", "stopping", "three", "stopping"]

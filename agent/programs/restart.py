@@ -1,0 +1,236 @@
+"""`exec --restart-on-change`: runs a program again whenever the content of its files changes.
+
+    running  --change--> stopped --> starting --it runs for a second--> running
+    it fails soon after a restart --> failed --change--> starting
+                                      failed --a later attempt keeps running--> running
+
+`exec` outlives such a failure, because a rollback may follow. Any other end of the program ends
+`exec`. The agent reads the state from `agent.programs.starts`. The supervisor stays the same
+process, so systemd and shells see one program. Standard library only. Source:
+docs/design/internals.md#restarts.
+"""
+
+import hashlib
+import math
+import os
+import select
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from strongroom.agent import linux
+from strongroom.agent.programs.launch import Launch, complain
+from strongroom.agent.programs.mount_watch import REPLACED
+from strongroom.agent.programs.starts import StartRecord, State, load_stamps
+from strongroom.cluster.system import Entropy
+
+STOP_TIMEOUT_S: Final = 30.0
+"""From SIGTERM to SIGKILL: half of a rollout's default patience."""
+STARTING_S: Final = 1.0
+PROBATION_S: Final = 30.0
+"""A failure this soon after a restart is attributed to the new files."""
+RETRY_S: Final = 10.0
+_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY
+_NAMESPACES: Final = ("mnt", "ipc", "pid")
+
+
+def run_restarting(
+    launch: Launch, run: Callable[[Launch], int], record: StartRecord | None, *, is_unisolated: bool
+) -> int:
+    """Run a program until it ends for another reason than a change; return its exit code.
+
+    `run`: runs it once. `record`: None for a job, which the agent ignores.
+    """
+    with closing(_ChangeWatch(launch.mount_path, record)) as watch:
+        launch = launch._replace(watches=(*launch.watches, watch), is_restartable=True)
+        state: State | None = "running"
+        while state is not None:
+            watch.begin(state)
+            with ExitStack() as stack:
+                if not is_unisolated:
+                    stack.enter_context(_returning(watch.descriptors))
+                code = run(launch)
+            state = watch.decide(code)
+            if state is not None and not watch.wait_for_files():
+                complain("the service's files were removed; start the program again")
+                return REPLACED
+            # The same mount means the same service, so a restart needs no agent.
+            launch = launch._replace(confirm=watch.confirm)
+            if launch.log_socket is not None:
+                # The agent deletes the socket of a dead keeper by its name.
+                name = Entropy().token(16).hex()
+                launch = launch._replace(log_socket=launch.log_socket.with_stem(name))
+        return code
+
+
+@contextmanager
+def _returning(descriptors: ExitStack) -> Iterator[None]:
+    """Return to the present namespaces and directories at the end of the block."""
+    paths = ("/", ".", *(f"/proc/self/ns/{name}" for name in _NAMESPACES))
+    with descriptors:
+        root, cwd, *namespaces = (
+            descriptors.enter_context(linux.opened(path, os.O_RDONLY)) for path in paths
+        )
+        yield
+        for namespace in namespaces:
+            linux.enter_namespace(namespace, 0)
+        os.fchdir(root)
+        os.chroot(".")
+        os.fchdir(cwd)
+
+
+class _Files(NamedTuple):
+    """One complete set of a service's files, by target."""
+
+    stamps: dict[str, str]
+    digests: dict[str, bytes]
+
+
+class _ChangeWatch:
+    """Stops the program at a change. Its time is counted in looks, so a suspension adds none."""
+
+    period_s = 0.2
+
+    def __init__(self, mount_path: Path, record: StartRecord | None) -> None:
+        self.descriptors = ExitStack()
+        """Further ones that the supervisor's child must close."""
+        self._name = mount_path.name
+        # Paths below these descriptors lead through the namespace in which they were opened.
+        self._parent = os.open(mount_path.parent, _DIRECTORY)
+        self._mount = os.open(self._name, _DIRECTORY, dir_fd=self._parent)
+        self._record = record
+        self._files = _Files({}, {})
+
+    def begin(self, state: State) -> None:
+        """Note that the program starts now, with the present files."""
+        self._files = self._load_files() or self._files
+        self._is_restart = state != "running"
+        self._has_lost_files = False
+        self._age_s = 0.0
+        self._kill_at_s = math.inf
+        self._ending_until_s = -math.inf
+        """Until when an end of the program counts as the result of the caller's signal."""
+        self._signals: set[int] = set()
+        self._save(state)
+
+    @property
+    def is_restarting(self) -> bool:
+        """Whether the program was told to stop for a change."""
+        return self._kill_at_s < math.inf
+
+    def look(self, child: int) -> None:
+        """Stop the program if its files have changed, or record that it has started."""
+        self._age_s += self.period_s
+        if self.is_restarting:
+            if self._age_s >= self._kill_at_s:
+                complain(f"the program has not stopped in {STOP_TIMEOUT_S:g} s, and is killed")
+                os.kill(child, signal.SIGKILL)
+        elif self._age_s > self._ending_until_s and self._has_changed():
+            complain("the service's files have changed; restarting the program")
+            self._kill_at_s = self._age_s + STOP_TIMEOUT_S
+            os.kill(child, signal.SIGTERM)
+        elif self._state != "running":
+            needed_s = STARTING_S if self._state == "starting" else PROBATION_S
+            if self._age_s >= needed_s:
+                self._save("running")
+
+    def note_signal(self, number: int) -> None:
+        """Start nothing again after the caller has asked for the end."""
+        self._signals.add(number)
+        if number == signal.SIGTERM:
+            self._ending_until_s = math.inf
+        elif number in {signal.SIGINT, signal.SIGQUIT}:
+            # Some programs go on: a JVM prints its threads.
+            self._ending_until_s = max(self._ending_until_s, self._age_s + STOP_TIMEOUT_S)
+
+    def decide(self, code: int) -> State | None:
+        """Return the state of the next start, or None if there is none. Pauses after a failure."""
+        if self._age_s <= self._ending_until_s or code - 128 in self._signals:
+            return None
+        if self.is_restarting or self._has_changed():
+            return "starting"
+        if code == REPLACED and self._has_lost_files:
+            return "starting"  # it was ended with a lease
+        if code == 0 or not self._is_restart or self._age_s >= PROBATION_S:
+            return None
+        self._save("failed")
+        complain(
+            f"the program failed after its restart (exit status {code}); it starts again at the "
+            f"next change or in {RETRY_S:g} s"
+        )
+        for _ in range(round(RETRY_S / self.period_s)):
+            self._pause()
+            if self._has_changed():
+                return "starting"
+        return "failed"
+
+    def wait_for_files(self) -> bool:
+        """Wait until no file is missing; return False if the mount is removed."""
+        while self._is_mounted():
+            if self._load_files() is not None:
+                return True
+            self._pause()
+        return False
+
+    def confirm(self) -> None:
+        """Raise ValueError if another service may have the mount's path now."""
+        if not self._is_mounted():
+            raise ValueError(f"service {self._name!r} was replaced a moment ago; start it again")
+
+    def close(self) -> None:
+        """Close all descriptors."""
+        self.descriptors.close()
+        os.close(self._mount)
+        os.close(self._parent)
+        if self._record is not None:
+            self._record.close()
+
+    def _pause(self) -> None:
+        select.select((), (), (), self.period_s)
+
+    def _save(self, state: State) -> None:
+        self._state = state
+        if self._record is not None:
+            self._record.save(state, self._files.stamps)
+
+    def _is_mounted(self) -> bool:
+        with suppress(FileNotFoundError):
+            return os.path.samestat(os.stat(self._name, dir_fd=self._parent), os.fstat(self._mount))
+        return False
+
+    def _has_changed(self) -> bool:
+        files = self._load_files()
+        self._has_lost_files |= files is None
+        if files is None or files == self._files:
+            return False
+        if files.digests != self._files.digests:
+            return True
+        self._files = files  # written again with the same content
+        self._save(self._state)
+        return False
+
+    def _load_files(self) -> _Files | None:
+        """Return the published files; None if some are missing."""
+        with (
+            suppress(FileNotFoundError),
+            linux.opened("..data", _DIRECTORY, dir_fd=self._mount) as generation,
+        ):
+            if os.access("..incomplete", os.F_OK, dir_fd=generation):
+                return None
+            stamps = load_stamps(generation)
+            if stamps == self._files.stamps:
+                return self._files
+            return _Files(stamps, {target: _digest(generation, target) for target in stamps})
+        return None
+
+
+def _digest(generation: int, target: str) -> bytes:
+    with open(target, "rb", buffering=0, opener=partial(os.open, dir_fd=generation)) as file:
+        content = bytearray(os.fstat(file.fileno()).st_size)
+        file.readinto(content)
+    digest = hashlib.sha256(content).digest()
+    content[:] = bytes(len(content))  # the supervisor outlives leases
+    return digest
