@@ -1,0 +1,93 @@
+"""When `exec --restart-on-change` starts a program again."""
+
+import os
+import signal
+import subprocess
+import threading
+
+import pytest
+
+from strongroom.agent import linux
+from strongroom.agent.mounts.generations import Generations, PlainFile
+from strongroom.agent.programs import restart
+from strongroom.agent.programs.launch import Launch
+from strongroom.agent.programs.mount_watch import REPLACED
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+
+def publish(mount, value):
+    """None: the file's lease has ended."""
+    mount.mkdir(exist_ok=True)
+    files = [PlainFile("key", SecretBytes(value), None, os.getegid(), 0o400)] if value else []
+    with linux.opened(mount, os.O_RDONLY) as directory:
+        Generations(directory).publish(files, b"", os.getegid(), 0o700, complete=bool(files))
+
+
+def run_with(mount, first_run, *later_codes):
+    """Return the exit code, and the value that each run found. `first_run` gets the watch."""
+    found, codes = [], [*later_codes, 0]
+
+    def run(launch):
+        launch.confirm()
+        found.append((mount / "key").read_bytes())
+        return first_run(*launch.watches) if len(found) == 1 else codes.pop(0)
+
+    publish(mount, b"one")
+    launch = Launch(mount, mount, 1, 1, ("program",))
+    return restart.run_restarting(launch, run, None, is_unisolated=True), found
+
+
+def test_failure_without_a_change_of_content_ends_exec(tmp_path):
+    assert run_with(tmp_path, lambda _: publish(tmp_path, b"one") or 3) == (3, [b"one"])
+
+
+def test_program_that_fails_after_its_restart_is_tried_again(tmp_path, monkeypatch):
+    monkeypatch.setattr(restart, "RETRY_S", 0.0)
+    result = run_with(tmp_path, lambda _: publish(tmp_path, b"two") or 0, 3)
+    assert result == (0, [b"one", b"two", b"two"])
+
+
+def test_program_that_ignores_its_stop_is_killed(tmp_path):
+    def stubborn(watch):
+        command = ["sh", "-c", "trap '' TERM; echo; read line"]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+            program.stdout.readline()
+            publish(tmp_path, b"two")
+            for _ in range(round((restart.STOP_TIMEOUT_S + 1) / watch.period_s)):
+                watch.look(program.pid)
+        assert program.returncode == -signal.SIGKILL
+        return 137
+
+    assert run_with(tmp_path, stubborn) == (0, [b"one", b"two"])
+
+
+@pytest.mark.threat("T-189")
+def test_program_that_a_lease_ended_starts_when_its_files_are_back(tmp_path):
+    returning = threading.Timer(0.1, publish, (tmp_path, b"one"))
+
+    def lapse(watch):
+        publish(tmp_path, None)
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as program:
+            watch.look(program.pid)
+        assert program.returncode == 0, "missing files are no change"
+        returning.start()
+        return REPLACED
+
+    assert run_with(tmp_path, lapse) == (0, [b"one", b"one"])
+    returning.join()
+
+
+@pytest.mark.control("T-189", without="agent/programs/restart.py::_ChangeWatch._is_mounted")
+def test_restart_gets_a_later_services_files_without_the_check(tmp_path, monkeypatch):
+    def run_while_replaced(mount):
+        def replace(_):
+            publish(mount, b"two")
+            mount.rename(mount.with_suffix(".removed"))
+            publish(mount, b"of another service")
+            return 0
+
+        return run_with(mount, replace)
+
+    assert run_while_replaced(tmp_path / "a") == (REPLACED, [b"one"])
+    monkeypatch.setattr(f"{restart.__name__}._ChangeWatch._is_mounted", lambda _: True)
+    assert run_while_replaced(tmp_path / "b") == (0, [b"one", b"of another service"])
