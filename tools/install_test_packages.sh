@@ -20,6 +20,8 @@ command -v redis-server >/dev/null || missing+=(redis-server)
 command -v javac >/dev/null || missing+=(default-jdk-headless)
 command -v swtpm >/dev/null || missing+=(swtpm libtss2-esys-3.0.2-0 libtss2-rc0 libtss2-tcti-swtpm0)
 command -v systemd-creds >/dev/null || missing+=(systemd)
+command -v systemd-nspawn >/dev/null || missing+=(systemd-container)
+command -v sudo >/dev/null || missing+=(sudo)
 [[ -d /usr/lib/postgresql ]] || missing+=(postgresql)
 command -v ldapmodify >/dev/null || missing+=(ldap-utils)
 [[ -x /usr/sbin/slapd ]] || { missing+=(slapd); services+=(slapd); }

@@ -18,6 +18,7 @@ _COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "image_signing.command": ("image", "daily work"),
     "hook_checks.command": ("hook", "daily work"),
     "dev.command": ("dev", "getting started"),
+    "setup.command": ("setup", "getting started"),
     "lab.command": ("lab", "getting started"),
     "completion.command": ("completion", "getting started"),
     "doctor.command": ("doctor", "machines"),
@@ -29,6 +30,7 @@ _COMMANDS: Final[dict[str, tuple[str, str]]] = {
 _HELP_LINES: Final[dict[str, str]] = {
     # The same module: its line in the help.
     "dev.command": "start a temporary cluster on this machine, and a shell that uses it",
+    "setup.command": "install a lasting cluster on this machine under systemd, or join one",
     "ui.command": "open a web page that shows which node has which secret, and any problems",
     "doctor.command": "check how well this machine's manager protects its secrets",
     "image_signing.command": "sign container images; list, check and withdraw their signatures",

@@ -1,6 +1,6 @@
 # Completion for strongroom and strongroom-agent. Written by `make docs`; do not edit.
 declare -gA _strongroom_words=(
-    ["strongroom"]="--context --version secret config service rollout status ui compose image hook dev lab completion init join manager node token store upgrade doctor context operator team project sign-on audit events unlock key ca backup"
+    ["strongroom"]="--context --version secret config service rollout status ui compose image hook dev setup lab completion init join manager node token store upgrade doctor context operator team project sign-on audit events unlock key ca backup"
     ["strongroom-agent"]="run join trust get ls export exec spiffe doctor"
     ["strongroom secret"]="create import ls inspect where access rotate rotation versions rollback update prune label rm"
     ["strongroom secret create"]="--label --keep --overlap --expires --generate --length --rotate-every --hook --signed-by --confine --template-driver --timeout --detach --context --format --quiet --verbose"
@@ -59,6 +59,7 @@ declare -gA _strongroom_words=(
     ["strongroom hook ls"]="--context --format --quiet --verbose"
     ["strongroom hook test"]="--secret --context --format --quiet --verbose"
     ["strongroom dev"]="--quiet --keep-alive"
+    ["strongroom setup"]="--dry-run --unlock --unlock-key-file --docker --engine --name --advertise --manager --token-file --role --remove"
     ["strongroom lab"]="--list --scenario --auto --once --stay-up --keep --engine --page --no-page --directory --runtime --port shell task class reset bundle"
     ["strongroom lab shell"]="--directory --runtime --port"
     ["strongroom lab task"]="--list --check --hint --solution --text --student --engine --page --no-page --directory --runtime --port"
@@ -238,6 +239,9 @@ declare -gA _strongroom_choices=(
     ["strongroom image policies --format"]="table json"
     ["strongroom hook ls --format"]="table json"
     ["strongroom hook test --format"]="table json"
+    ["strongroom setup --unlock"]="person systemd"
+    ["strongroom setup --engine"]="sqlite etcd"
+    ["strongroom setup --role"]="worker manager"
     ["strongroom lab --engine"]="etcd sqlite"
     ["strongroom lab task --engine"]="etcd sqlite"
     ["strongroom init --engine"]="sqlite etcd"

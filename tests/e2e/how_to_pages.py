@@ -9,15 +9,15 @@ from tests.support.pages import section
 ROOT: Final = Path(__file__).parents[2]
 PAGES: Final = ROOT / "docs" / "how-to"
 FIRST: Final = "install"
+SETUP: Final = "sudo ~/strongroom/bin/strongroom setup"
 
 MACHINE_ONLY: Final = {
     "python3 -m venv": "tools/test_wheel.sh",
-    "/opt/strongroom/bin/pip": "tools/test_wheel.sh",
+    "~/strongroom/bin/pip": "tools/test_wheel.sh",
     "ln -s": "tests/e2e/test_systemd.py",
     "apt-get install": "tools/test_fresh.sh",
     "systemctl": "tests/e2e/test_systemd.py",
     "systemd-creds": "tests/e2e/test_systemd.py",
-    "systemd-sysusers": "tests/e2e/test_systemd.py",
     "install -": "tests/e2e/test_systemd.py",
 }
 """Commands that set up the machine itself, and what does the same where it may be changed."""

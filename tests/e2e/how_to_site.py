@@ -5,7 +5,7 @@ import json
 from pathlib import Path
 from typing import Final
 
-from tests.e2e.how_to_pages import FIRST, commands_of, typed_elsewhere
+from tests.e2e.how_to_pages import FIRST, SETUP, commands_of, typed_elsewhere
 from tests.support.machines import Machine, Site
 from tests.support.running import wait_until
 
@@ -18,21 +18,13 @@ RUN_ON: Final = (
 )
 FINDINGS: Final = ("strongroom doctor", "strongroom-agent doctor")
 """They end with 1 where this machine is weak, which is not their page's fault."""
-SETTINGS: Final = "/run/manager.toml"
-"""The machines share /etc, but each has its own /run."""
-WITHOUT_SYSTEMD: Final = {
-    "install -D -m 644 manager.toml /etc/strongroom/manager.toml": f"mv manager.toml {SETTINGS}",
-    "systemctl enable --now strongroom-manager": f"strongroom manager run --config {SETTINGS}",
-    "systemctl enable --now strongroom-agent": "strongroom-agent run",
-}
-"""What stands in for the units, which test_systemd.py runs under a real systemd."""
 
 
 def type_on(
     machine: Machine, command: str, codes: frozenset[int] = frozenset({0}), stdin: bytes = b""
 ) -> str:
     """Type a command of a page; one that runs on is left running."""
-    command = command.replace("/root/", "")
+    command = command.replace("/root/", "").removeprefix("sudo ")
     if command.startswith(RUN_ON):
         process = machine.start(command)
         if command.startswith(RUN_ON[:3]):
@@ -53,20 +45,22 @@ def _serves(machine: Machine, command: str) -> bool:
 
 
 def first_cluster(site: Site) -> None:
-    """Follow the page on installing: one machine, its reboot, two nodes and two more managers."""
+    """Follow the page on installing: one machine, its reboot, two nodes and two more managers.
+
+    These machines have no systemd, so the steps by hand stand in for setup (see test_setup.py).
+    """
     first, *managers = (site.add(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3))
     nodes = [site.add(f"n{number}", f"10.0.0.1{number}") for number in (1, 2)]
-    for command in _installing("one-machine"):
-        if command == "strongroom unlock":
-            _reboot_and_unlock(first, command)
-        else:
-            printed = type_on(first, command)
-            assert printed == "s3cret" or not command.startswith("strongroom-agent exec")
+    _first_machine(first)
     for command in _installing("more-nodes"):
-        for machine in nodes if command.startswith("strongroom-agent") else [first]:
-            type_on(machine, command.replace("--name n1", f"--name {machine.name}"))
+        if command.startswith(SETUP):
+            for node in nodes:
+                type_on(node, command.replace(SETUP, f"strongroom-agent join --name {node.name}"))
+                type_on(node, "strongroom-agent run")
+        else:
+            type_on(first, command)
     for command in _installing("two-more-managers"):
-        if command.startswith("strongroom join"):
+        if command.startswith(SETUP):
             for machine in managers:
                 _join_manager(machine, command)
         else:
@@ -79,11 +73,22 @@ def first_cluster(site: Site) -> None:
     # The other pages have no node on a manager's machine.
     first.ok("strongroom service rm web")
     first.end("strongroom-agent run")
-    first.ok("strongroom node rm m1-node")
+    first.ok("strongroom node rm m1")
+
+
+def _first_machine(first: Machine) -> None:
+    for command in _installing("by-hand"):
+        type_on(first, command)
+    for command in _installing("one-machine"):
+        if command == "sudo strongroom unlock":
+            _reboot_and_unlock(first, command)
+        elif command != SETUP:
+            printed = type_on(first, command)
+            assert printed == "s3cret" or "strongroom-agent exec" not in command
 
 
 def _installing(section: str) -> list[str]:
-    commands = (WITHOUT_SYSTEMD.get(one, one) for one in commands_of(f"{FIRST}#{section}"))
+    commands = commands_of(f"{FIRST}#{section}")
     return [command for command in commands if not typed_elsewhere(FIRST, command)]
 
 
@@ -99,12 +104,9 @@ def _reboot_and_unlock(machine: Machine, unlock: str) -> None:
     wait_until(lambda: _serves(machine, agent), agent)
 
 
-def _join_manager(machine: Machine, join: str) -> None:
-    for command in _installing("the-first-manager"):
-        if not command.startswith("strongroom init"):
-            type_on(
-                machine, command.replace("m1", machine.name).replace("10.0.0.1", machine.address)
-            )
+def _join_manager(machine: Machine, setup: str) -> None:
+    type_on(machine, f"strongroom manager run --name {machine.name} --advertise {machine.address}")
+    join = setup.replace(f"{SETUP} --role manager --name m2", "strongroom join")
     type_on(machine, join.replace("m2", machine.name))
 
 

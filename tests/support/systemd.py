@@ -152,10 +152,10 @@ def user_systemd(base: Path, variables: dict[str, str] | None = None) -> Iterato
         if child.poll() is None:
             child.kill()
             child.wait(30)
-        _remove_cgroups(group)
+        remove_cgroups(group)
 
 
-def _remove_cgroups(group: str) -> None:
+def remove_cgroups(group: str) -> None:
     """Remove what an instance leaves; a cgroup with a process stays."""
     for tree in (_CGROUPS, _CGROUPS / "systemd", _CGROUPS / "unified"):
         found = [path for path in (tree / group).rglob("*") if path.is_dir()]

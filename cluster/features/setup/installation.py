@@ -1,0 +1,148 @@
+"""Copies the running installation to /opt/strongroom, where only root can change it.
+
+The copy is a virtual environment with the files that pip recorded for Strongroom and its
+dependencies. It needs no network, and takes no other package of the user's environment.
+"""
+
+import filecmp
+import os
+import re
+import shutil
+import sys
+from importlib import metadata
+from pathlib import Path
+from typing import Final
+
+import strongroom
+from strongroom.cluster.features.setup import machine
+from strongroom.cluster.protocol.errors import Conflict
+
+PREFIX: Final = Path("/opt/strongroom")
+COMMANDS: Final = ("strongroom", "strongroom-agent")
+_STAGED: Final = Path("/opt/.strongroom.new")
+_REPLACED: Final = Path("/opt/.strongroom.old")
+_MARKER: Final = "copied-by-setup"
+"""A file with the version. Setup replaces only a directory that has it."""
+_PYTHON: Final = f"python{sys.version_info.major}.{sys.version_info.minor}"
+_PACKAGES: Final = Path("lib", _PYTHON, "site-packages")
+_PACKAGING: Final = Path("share/strongroom/packaging")
+
+
+class Installation:
+    """The installation that this command runs from."""
+
+    def __init__(self) -> None:
+        self._files = _list_files()
+        if _PACKAGES / "strongroom/__init__.py" not in self._files:
+            raise Conflict(
+                "setup needs an installed package, not a checkout; run `python3 -m venv "
+                "~/strongroom && ~/strongroom/bin/pip install .`, then "
+                "`sudo ~/strongroom/bin/strongroom setup`"
+            )
+
+    def read_packaged(self, name: str) -> bytes:
+        """Return a file of the checkout's `packaging` directory."""
+        return self._files[_PACKAGING / name].read_bytes()
+
+    def is_linked_from(self, path: Path) -> bool:
+        """Return whether a path is a symbolic link to a command of this installation."""
+        return path.is_symlink() and path.resolve().parent == Path(sys.prefix, "bin").resolve()
+
+    def needs_copy(self) -> bool:
+        """Return whether root's copy is missing or differs. Raises Conflict if it must stay."""
+        machine.require_only_root_writes(PREFIX, with_content=True)
+        if not PREFIX.exists():
+            return True
+        if Path(sys.prefix).resolve() == PREFIX.resolve():
+            for directory in sys.path:  # a .pth file can add any
+                machine.require_only_root_writes(Path(directory))
+            return False
+        if not (PREFIX / _MARKER).exists():
+            raise Conflict(
+                f"{PREFIX} was not installed by setup; upgrade it with its own pip and run "
+                f"`sudo {PREFIX}/bin/strongroom setup`, or move it away"
+            )
+        installed = (PREFIX / _MARKER).read_text().strip()
+        if _numbers(installed) > _numbers(strongroom.__version__):
+            raise Conflict(
+                f"{PREFIX} has the newer release {installed}; run `sudo strongroom setup`"
+            )
+        return not all(
+            (PREFIX / target).exists() and filecmp.cmp(source, PREFIX / target)
+            for target, source in self._files.items()
+            if target.suffix != ".pyc"
+        )
+
+    def copy(self, python: Path) -> None:
+        """Build the copy beside its place, try it, and move it there."""
+        for leftover in (_STAGED, _REPLACED):
+            shutil.rmtree(leftover, ignore_errors=True)
+        machine.run(python, "-I", "-m", "venv", "--without-pip", _STAGED)
+        for script in _STAGED.glob("bin/[Aa]ctivate*"):  # they name the staging directory
+            script.unlink()
+        for target, source in self._files.items():
+            _copy_file(source, _STAGED / target)
+        for name in COMMANDS:
+            (_STAGED / "bin" / name).write_bytes(self.read_packaged(f"bin/{name}"))
+            (_STAGED / "bin" / name).chmod(0o755)
+        # The manager cannot write bytecode, and some installers leave none.
+        machine.run(_STAGED / "bin/python", "-I", "-m", "compileall", "-q", _STAGED / _PACKAGES)
+        machine.run(_STAGED / "bin/python", "-I", "-m", "strongroom", "--version")
+        (_STAGED / _MARKER).write_text(f"{strongroom.__version__}\n")
+        machine.run("sync", "--file-system", _STAGED)
+        if PREFIX.exists():
+            PREFIX.rename(_REPLACED)
+        _STAGED.rename(PREFIX)
+        shutil.rmtree(_REPLACED, ignore_errors=True)
+
+
+def find_python() -> Path:
+    """Return a Python of this version that only root can change, and that the units can see."""
+    for python in (Path(sys.executable).resolve(), Path("/usr/bin", _PYTHON)):
+        # The manager's unit has ProtectHome.
+        if not python.exists() or python.parts[1] in {"root", "home"}:
+            continue
+        parts = (python, *python.parents[1].glob(f"lib*/{_PYTHON}"))
+        if not any(machine.find_writable_by_others(part, with_content=True) for part in parts):
+            return python
+    raise Conflict(
+        f"the units need a {_PYTHON} that only root can change, outside home directories; install "
+        "Strongroom in an environment from `/usr/bin/python3 -m venv`, and run setup from there"
+    )
+
+
+def _list_files() -> dict[Path, Path]:
+    """Return the files to copy, by their path below the prefix."""
+    files: dict[Path, Path] = {}
+    names = ["strongroom"]
+    for name in names:  # grows by the dependencies
+        try:
+            distribution = metadata.distribution(name)
+        except metadata.PackageNotFoundError:
+            continue  # for another platform or Python
+        for requirement in distribution.requires or ():
+            needed = re.split(r"[^\w.-]", requirement)[0]
+            if needed not in names and not re.search(r"\bextra\s*==", requirement):
+                names.append(needed)
+        for file in distribution.files or ():
+            source = Path(file.locate())
+            if file.suffix == ".pyc" and not source.exists():
+                continue
+            if ".." not in file.parts:
+                files[_PACKAGES / file] = source
+            elif (target := Path(*(p for p in file.parts if p != ".."))).parts[0] == "share":
+                files[target] = source
+    return files
+
+
+def _copy_file(source: Path, target: Path) -> None:
+    """Copy the content, and the time, which keeps bytecode valid; never the owner or an ACL."""
+    target.parent.mkdir(parents=True, exist_ok=True)
+    shutil.copyfile(source, target)
+    status = source.stat()
+    target.chmod(0o755 if status.st_mode & 0o100 else 0o644)
+    os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)[:3]]

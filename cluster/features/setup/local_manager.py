@@ -1,0 +1,235 @@
+"""Setup's steps for this machine's manager: its settings, its cluster, and its unlock key."""
+
+import os
+import sys
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster import durable
+from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.checkouts import warn_if_in_checkout
+from strongroom.cluster.client.credentials import credential_text, pinned_root, read_unlock_key
+from strongroom.cluster.features.setup import machine, units
+from strongroom.cluster.features.setup.choices import SETTINGS, Choices
+from strongroom.cluster.features.setup.record import SETTINGS_DIRECTORY, Record, write_public_file
+from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.pki.trust_bundle import ProvenCluster
+from strongroom.cluster.protocol.admin import State
+from strongroom.cluster.protocol.api import admin
+from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, Locked, PermissionDenied
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.written_files import read_settings_file
+
+FIRST_OPERATOR: Final = "admin"
+ACCOUNT_FILE: Final = Path("/etc/sysusers.d/strongroom.conf")
+CREDENTIAL: Final = SETTINGS_DIRECTORY / "unlock-key.cred"
+_UNLOCK_SETTINGS: Final = f"""\
+# docs/how-to/managers.md#unlock-without-a-person
+[Service]
+LoadCredentialEncrypted=unlock-key:{CREDENTIAL}
+LoadCredential=unlock-key.cred:{CREDENTIAL}
+""".encode()
+UNLOCK_FILES: Final = {units.UNLOCK_DROP_IN: _UNLOCK_SETTINGS}
+
+
+def fetch_status(choices: Choices) -> admin.LocalStatus:
+    """Return the state of this machine's manager."""
+    return admin_socket.send(str(choices.settings.admin_socket), admin.read_local_status())
+
+
+class LocalManager:
+    """The manager, as root reaches it through systemd and the admin socket."""
+
+    def __init__(self, choices: Choices, record: Record) -> None:
+        self._choices = choices
+        self._record = record
+        self._socket = str(choices.settings.admin_socket)
+
+    def check_machine(self) -> None:
+        """Raise Conflict if the manager could not run here."""
+        choices, settings = self._choices, self._choices.settings
+        listeners = {}
+        if not units.is_running(units.MANAGER):
+            if machine.is_listening(self._socket):
+                raise Conflict("a manager that systemd did not start runs here; stop it first")
+            listeners = {"api_listen": settings.api_listen, "join_listen": settings.join_listen}
+        if choices.engine == "etcd" and not settings.seal_file.exists():
+            listeners["peer_listen"] = settings.peer_listen
+            etcd = settings.etcd or machine.find_program("etcd")
+            if etcd is None:
+                raise Conflict(
+                    "etcd is not installed; see docs/how-to/install.md#two-more-managers"
+                )
+            machine.require_only_root_writes(etcd)
+        for setting, address in listeners.items():
+            machine.require_free(address, setting, SETTINGS)
+        if "advertise" in choices.missing_settings and not machine.can_resolve(settings.advertise):
+            raise Conflict(f"the host {settings.advertise} is not known here; correct --advertise")
+        if choices.unlock == "systemd" and not machine.find_program("systemd-creds"):
+            raise Conflict("--unlock systemd needs systemd 250 or later; use --unlock person")
+        if CREDENTIAL.exists() and not settings.seal_file.exists():
+            raise Conflict(f"{CREDENTIAL} has the key of an earlier cluster; move it away")
+
+    def check_new_key_file(self) -> None:
+        """Raise Conflict unless a new key can be saved, or an interrupted run has saved it."""
+        file, record = self._choices.unlock_key_file, self._record
+        is_ours = record.unfinished == "create" and record.unlock_key_file == str(file)
+        if os.path.lexists(file) and not (is_ours and file.lstat().st_uid == 0):
+            raise Conflict(
+                f"{file} exists and may be another cluster's key; name a new file with "
+                "--unlock-key-file"
+            )
+        if not (file.parent.is_dir() and os.access(file.parent, os.W_OK)):
+            raise Conflict(f"{file.parent} is no writable directory; correct --unlock-key-file")
+
+    def require_key(self) -> None:
+        """Get the unlock key before a change that needs it; an unlocked manager checks it."""
+        if self._choices.dry_run:
+            return
+        body = admin.UnlockRequest(unlock_key=self._key_text())
+        if self._is_up() and self._fetch_state() == State.SERVING:
+            list(admin_socket.steps(self._socket, admin.unlock_manager(body=body)))
+
+    def restart_would_lock(self) -> bool:
+        """Return whether the manager runs, and would need a person after a restart."""
+        return self._is_up() and not fetch_status(self._choices)["unlocks_by_itself"]
+
+    def write_settings(self) -> None:
+        """Add the required settings to manager.toml."""
+        added = (f'{key} = "{value}"\n' for key, value in self._choices.missing_settings.items())
+        written = read_settings_file(SETTINGS) if SETTINGS.exists() else ""
+        write_public_file(SETTINGS, "".join((*added, written)).encode())
+
+    def start(self) -> None:
+        """Start the unit, under its own account."""
+        machine.run("systemd-sysusers", ACCOUNT_FILE)
+        units.start(units.MANAGER, self._record)
+
+    def save_new_key(self) -> None:
+        """Write a new unlock key to its file, completely or not at all."""
+        request = admin.generate_unlock_key(engine=self._choices.engine)
+        key_text = admin_socket.send(self._socket, request)["unlock_key"]
+        self.check_new_key_file()
+        # Not `create`: a USB stick may have no hard links.
+        durable.replace(self._choices.unlock_key_file, f"{key_text}\n".encode())
+        warn_if_in_checkout(self._choices.unlock_key_file)
+
+    def create_cluster(self) -> None:
+        """Create the cluster with the key as it is read back from its file."""
+        body = admin.InitRequest(
+            unlock_key=self._key_text(),
+            engine=self._choices.engine,
+            trust_domain="strongroom.internal",
+            operator=FIRST_OPERATOR,
+            csr=make_csr(new_key()),  # unused: the context gets its own, in a repeatable step
+        )
+        try:
+            admin_socket.send(self._socket, admin.create_cluster(body=body))
+        except AlreadyExists:
+            if self._fetch_state() == State.EMPTY:  # otherwise by the request of a killed run
+                raise
+        self.wait_until_serving()
+
+    def join_cluster(self, join_token: SecretBytes) -> None:
+        """Join, or continue an interrupted join."""
+        if self._fetch_state() == State.LOCKED:
+            with suppress(Conflict):  # the join is not complete
+                self._unlock()
+        body = admin.JoinRequest(
+            managers=self._choices.join_addresses,
+            token=credential_text(join_token, "join token"),
+            unlock_key=self._key_text(),
+        )
+        if self._fetch_state() in {State.EMPTY, State.LOCKED}:
+            list(admin_socket.steps(self._socket, admin.join_cluster(body=body)))
+        self.wait_until_serving()
+
+    def wait_until_serving(self) -> None:
+        """Unlock the manager, unless it does that itself, and wait until it serves."""
+        machine.wait_until(self._is_serving, self._explain_state)
+        cluster = fetch_status(self._choices).get("cluster")
+        if cluster and self._choices.engine not in {"", cluster["engine"]["kind"]}:
+            raise Conflict(
+                "this cluster already runs on another engine; leave out --engine, and see "
+                "docs/how-to/managers.md#move-from-sqlite-to-etcd"
+            )
+
+    def require_cluster_of(self, join_token: SecretBytes) -> None:
+        """Raise Conflict if the token is from another cluster than the manager's."""
+        try:
+            ProvenCluster.prove([self._choices.settings.join_address], pinned_root(join_token))
+        except PermissionDenied:
+            raise Conflict(
+                "this machine is a manager of another cluster; to delete that one, see "
+                "docs/how-to/install.md#uninstall"
+            ) from None
+
+    def give_key_to_systemd(self) -> None:
+        """Store the key as a credential, and see a restarted manager unlock itself with it."""
+        if not CREDENTIAL.exists():
+            self.require_key()
+            words = ("systemd-creds", "encrypt", "--name=unlock-key", "-", "-")
+            sealed = machine.run(*words, stdin=self._key_text())
+            durable.create(CREDENTIAL, f"{sealed}\n".encode())
+        units.install(units.find_outdated(UNLOCK_FILES, self._record), self._record)
+        units.start(units.MANAGER, self._record)
+        self.wait_until_serving()
+
+    def stop_loading_credential(self) -> None:
+        """Remove the drop-in file; a unit whose credential cannot be decrypted does not start."""
+        units.require_restart(self._record, units.MANAGER)
+        units.remove_file(units.UNLOCK_DROP_IN, self._record)
+
+    def delete_credential(self) -> None:
+        """Delete systemd's copy of the key, once the person's copy is known to be right."""
+        if fetch_status(self._choices)["unlocks_by_itself"]:
+            raise Conflict(
+                "a setting of yours still unlocks the manager; see `systemctl cat "
+                f"{units.MANAGER}` and {SETTINGS}, remove it, and restart the manager"
+            )
+        self.require_key()
+        durable.remove(CREDENTIAL)
+
+    @cached_property
+    def _unlock_key(self) -> SecretBytes:
+        file = self._choices.unlock_key_file
+        if not file.exists() and not sys.stdin.isatty():
+            raise Locked(
+                f"setup needs the cluster's unlock key, and {file} does not exist; name its file "
+                "with --unlock-key-file"
+            )
+        return read_unlock_key(str(file) if file.exists() else None)
+
+    def _key_text(self) -> str:
+        return credential_text(self._unlock_key, "unlock key")
+
+    def _is_up(self) -> bool:
+        return machine.is_listening(self._socket)
+
+    def _fetch_state(self) -> str:
+        return fetch_status(self._choices)["state"]
+
+    def _unlock(self) -> None:
+        body = admin.UnlockRequest(unlock_key=self._key_text())
+        # The first line means that the key was right; later ones wait for other managers.
+        next(admin_socket.steps(self._socket, admin.unlock_manager(body=body)), None)
+
+    def _is_serving(self) -> bool:
+        status = fetch_status(self._choices)
+        if reason := status["not_unlocked_because"]:
+            raise Locked(
+                f"the manager cannot unlock itself: {reason}; run setup with --unlock person, and "
+                "then with --unlock systemd to store the current key"
+            )
+        if status["state"] == State.LOCKED and not status["unlocks_by_itself"]:
+            self._unlock()
+        return status["ready"]
+
+    def _explain_state(self) -> str:
+        status = fetch_status(self._choices)
+        return (
+            f"the manager does not serve: {status['step'] or status['reason']}; unlock any other "
+            f"managers, and see `sudo journalctl -u {units.MANAGER}`"
+        )

@@ -1,0 +1,88 @@
+"""Setup's steps for this machine's agent, which it runs as a program and never imports."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from strongroom.cluster.client import admin_socket
+from strongroom.cluster.client.credentials import credential_text
+from strongroom.cluster.features.setup import machine, units
+from strongroom.cluster.features.setup.choices import NODE_IDENTITY, Choices
+from strongroom.cluster.features.setup.installation import PREFIX
+from strongroom.cluster.features.setup.record import Record
+from strongroom.cluster.protocol.api import nodes, tokens
+from strongroom.cluster.protocol.api.checked import present
+from strongroom.cluster.protocol.errors import Conflict, NotFound
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+_IN_SESSION: Final = "in session with a manager"
+"""What the agent tells systemd once it has its assignments."""
+
+
+def check_machine(choices: Choices) -> None:
+    """Raise Conflict if another agent has the sockets."""
+    sockets = ["/run/strongroom-agent/control.sock"]
+    if choices.docker and not units.is_running(units.DOCKER_SOCKET):
+        sockets.append("/run/docker/plugins/strongroom.sock")
+    if not units.is_running(units.AGENT) and any(map(machine.is_listening, sockets)):
+        raise Conflict(
+            "an agent that systemd did not start runs here, perhaps that of the small cluster; "
+            "stop it first"
+        )
+
+
+def join_own_manager(choices: Choices) -> None:
+    """Join the cluster that setup has just created. The token never reaches a disk."""
+    socket_path = str(choices.settings.admin_socket)
+    with suppress(NotFound):
+        # A killed run may have taken the name, with a token that is lost now.
+        if not admin_socket.send(socket_path, nodes.inspect_node(choices.name))["agent_version"]:
+            admin_socket.send(socket_path, nodes.remove_node(choices.name))
+    draft = tokens.TokenDraft(role="worker", name=choices.name, ttl_s=600)
+    created = admin_socket.send(socket_path, tokens.create_token(body=draft))
+    join_token = SecretBytes(present(created["token"], "token").encode())
+    _join(choices.name, [choices.settings.join_address], join_token)
+
+
+def join_cluster(choices: Choices, join_token: SecretBytes) -> None:
+    """Join with the operator's token; on a node, check that it belongs to the token's cluster."""
+    try:
+        _join(choices.name, choices.join_addresses, join_token)
+    except Conflict as error:
+        if not NODE_IDENTITY.exists():
+            error.add_note("a manager's token needs --role manager")
+        raise
+
+
+def start(choices: Choices, record: Record) -> None:
+    """Start the agent, and the plugin's socket."""
+    if choices.docker:
+        if not units.is_running(units.DOCKER_SOCKET) or units.DOCKER_SOCKET in record.restarts:
+            # systemd opens no socket for a service that already runs.
+            machine.run("systemctl", "daemon-reload")
+            machine.run("systemctl", "stop", units.AGENT)
+        units.start(units.DOCKER_SOCKET, record)
+    units.start(units.AGENT, record)
+
+
+def wait_for_session() -> None:
+    """Wait until the agent has its assignments from a manager."""
+    machine.wait_until(
+        lambda: _read_status() == _IN_SESSION,
+        lambda: (
+            f"the node has no session: {_read_status()}; check that this machine reaches the "
+            "addresses that `strongroom manager ls` shows"
+        ),
+    )
+
+
+def _read_status() -> str:
+    if not units.is_running(units.AGENT):  # systemd retains the text of a process that has ended
+        return f"the agent has ended, see `sudo journalctl -u {units.AGENT}`"
+    return units.read_property(units.AGENT, "StatusText")
+
+
+def _join(name: str, managers: Sequence[str], join_token: SecretBytes) -> None:
+    flags = [f"--name={name}", *(f"--manager={address}" for address in managers)]
+    program = (PREFIX / "bin/python", "-I", PREFIX / "bin/strongroom-agent")
+    machine.run(*program, "join", *flags, stdin=credential_text(join_token, "join token"))

@@ -1,0 +1,167 @@
+"""Inspects this machine for setup, and runs its programs."""
+
+import fcntl
+import json
+import os
+import shlex
+import shutil
+import socket
+import stat
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster.client.output import warn
+from strongroom.cluster.protocol.addresses import Address
+from strongroom.cluster.protocol.dev_paths import get_dev_directory
+from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, Unavailable
+from strongroom.cluster.system import Clock
+
+WAIT_S: Final = 90.0
+_POLL_S: Final = 0.1
+_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+"""systemd's own. The caller's PATH may lead to their files."""
+_CONTAINER_BRIDGES: Final = ("docker", "br-", "virbr", "podman", "lxc", "lxd")
+
+
+def require_systemd_and_root() -> None:
+    """Raise an error with the way on, unless setup can work here."""
+    if get_dev_directory():
+        raise Conflict("this shell belongs to `strongroom dev`; exit it, then run setup")
+    if not Path("/run/systemd/system").is_dir():  # as sd_booted(3)
+        raise Conflict(
+            "setup needs systemd, which does not run here; see docs/how-to/install.md#by-hand, or "
+            "try a temporary cluster with `strongroom dev`"
+        )
+    if os.geteuid() != 0:
+        # With its path, because sudo does not search the caller's PATH.
+        script = Path(sys.argv[0]).absolute()
+        program = [sys.executable, "-m", "strongroom"] if script.suffix else [str(script)]
+        raise PermissionDenied(
+            f"setup needs root; run `sudo {shlex.join([*program, *sys.argv[1:]])}`, or try a "
+            "temporary cluster with `strongroom dev`"
+        )
+
+
+@contextmanager
+def only_one_setup() -> Iterator[None]:
+    """Wait for another setup, and for the programs that a killed one has left running."""
+    lock = os.open("/run/strongroom-setup.lock", os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        os.set_inheritable(lock, True)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            warn("waiting for another setup to end")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(lock)
+
+
+def find_program(name: str) -> Path | None:
+    """Return the program that a unit would find under this name."""
+    found = shutil.which(name, path=_PATH)
+    return Path(found) if found else None
+
+
+def run(*words: str | Path, stdin: str = "") -> str:
+    """Run a program and return its output. Raises Conflict with its complaint."""
+    done = subprocess.run(  # noqa: S603  # the system's programs, and root's installation
+        words,
+        input=stdin,
+        capture_output=True,
+        text=True,
+        errors="replace",
+        check=False,
+        cwd="/",
+        env={"PATH": _PATH, "LANG": "C.UTF-8"},
+        close_fds=False,  # for the lock of `only_one_setup`
+    )
+    if done.returncode != 0:
+        complaint = " ".join((done.stderr or done.stdout).split())
+        raise Conflict(complaint or f"{words[0]} ended with status {done.returncode}")
+    return done.stdout.strip()
+
+
+def wait_until(is_done: Callable[[], bool], explain: Callable[[], str]) -> None:
+    """Wait for a condition. Raises Unavailable with the explanation."""
+    clock = Clock()
+    deadline_s = clock.monotonic_s() + WAIT_S
+    while not is_done():
+        if clock.monotonic_s() > deadline_s:
+            raise Unavailable(f"{explain()}; then run setup again")
+        time.sleep(_POLL_S)
+
+
+def find_writable_by_others(path: Path, *, with_content: bool = False) -> Path | None:
+    """Return a file or directory through which another user than root could change `path`."""
+    for part in (*reversed(path.parents), path, *(path.rglob("*") if with_content else ())):
+        if part.is_symlink():
+            if found := find_writable_by_others(part.parent.resolve() / part.readlink()):
+                return found
+        elif part.exists():
+            status = part.stat()
+            if status.st_uid != 0 or status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+                return part
+    return None
+
+
+def require_only_root_writes(path: Path, *, with_content: bool = False) -> None:
+    """Raise Conflict if another user could change what the units run."""
+    if found := find_writable_by_others(path, with_content=with_content):
+        if not (found.is_relative_to(path) or path.is_relative_to(found)):
+            raise Conflict(
+                f"a link leads from {path} to {found}, where users other than root can write; "
+                "remove the link, or replace it with a copy"
+            )
+        raise Conflict(
+            f"users other than root can write to {found}, and so could change what the units run; "
+            f"if you trust its content, run `sudo chown root {found} && sudo chmod go-w {found}`"
+        )
+
+
+def require_free(address: Address, setting: str, file: Path) -> None:
+    """Raise Conflict if the manager could not listen there."""
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    try:
+        socket.create_server((address.host, address.port), family=family).close()
+    except OSError:
+        raise Conflict(
+            f"the manager cannot listen on {address}; stop the program that `sudo ss -ltnp` shows "
+            f'on that port, or set {setting} = "0.0.0.0:PORT" in {file}'
+        ) from None
+
+
+def is_listening(path: str) -> bool:
+    """Return whether a process listens on a unix socket."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.settimeout(1)
+        return probe.connect_ex(path) == 0
+
+
+def can_resolve(host: str) -> bool:
+    """Return whether this machine finds an address for a host."""
+    try:
+        return bool(socket.getaddrinfo(host, None))
+    except (OSError, UnicodeError):
+        return False
+
+
+def find_own_host(*, allow_leased: bool) -> str:
+    """Return the host to advertise. A leased address may be another one after a reboot."""
+    if find_program("ip"):
+        routes = json.loads(run("ip", "-json", "-4", "route", "show", "default") or "[]")
+        devices = json.loads(run("ip", "-json", "-4", "address", "show", "up") or "[]")
+        for device in devices:
+            name = device.get("ifname", "")
+            if name.startswith(_CONTAINER_BRIDGES) or (routes and name != routes[0].get("dev")):
+                continue
+            for address in device.get("addr_info", ()):
+                if address["scope"] == "global" and (allow_leased or not address.get("dynamic")):
+                    return str(address["local"])
+    return socket.gethostname() if can_resolve(socket.gethostname()) else "127.0.0.1"

@@ -1,0 +1,173 @@
+"""Lists the steps that this machine still needs. Planning only checks; it changes nothing."""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from strongroom.cluster.client.credentials import pinned_root
+from strongroom.cluster.features.setup import caller, local_node, machine, units
+from strongroom.cluster.features.setup.choices import NODE_IDENTITY, SETTINGS, Choices
+from strongroom.cluster.features.setup.installation import (
+    COMMANDS,
+    PREFIX,
+    Installation,
+    find_python,
+)
+from strongroom.cluster.features.setup.local_manager import (
+    ACCOUNT_FILE,
+    CREDENTIAL,
+    UNLOCK_FILES,
+    LocalManager,
+)
+from strongroom.cluster.features.setup.record import Record
+from strongroom.cluster.pki.trust_bundle import ProvenCluster
+
+
+class Step(NamedTuple):
+    """One line of the plan, and the work that it stands for."""
+
+    text: str
+    run: Callable[[], None]
+
+
+def plan_setup(choices: Choices, record: Record) -> list[Step]:
+    """Return the missing steps. Raises ClusterError if one of them could not succeed."""
+    manager = LocalManager(choices, record)
+    if choices.has_manager:
+        manager.check_machine()
+    if choices.has_node:
+        local_node.check_machine(choices)
+    if choices.join_token is not None and choices.goal and not record.unfinished:
+        ProvenCluster.prove(choices.join_addresses, pinned_root(choices.join_token))
+    steps = list(_plan_files(choices, record, manager))
+    if choices.has_manager:
+        steps += _plan_manager(choices, manager)
+    if choices.has_node:
+        steps += _plan_node(choices, record)
+    if choices.goal == "create":
+        user, socket_path = caller.find_caller(), str(choices.settings.admin_socket)
+        text = f"give {user.pw_name} a context as the cluster's admin"
+        steps.append(Step(text, partial(caller.give_context, user, socket_path, record)))
+    return steps
+
+
+def begin(choices: Choices, record: Record) -> None:
+    """Save the choices, so that a run without flags continues with them."""
+    record.unfinished, record.engine = choices.goal, choices.engine
+    record.unlock, record.docker = choices.unlock, choices.docker
+    if choices.goal in {"create", "manager"}:
+        record.unlock_key_file = str(choices.unlock_key_file)
+    record.save()
+
+
+def finish(record: Record) -> None:
+    """Forget what only an interrupted run needs."""
+    record.unfinished = record.engine = record.context = ""
+    if record.unlock == "person":  # a credential that is added by hand later must stay
+        record.unlock = ""
+    record.save()
+
+
+def _plan_files(choices: Choices, record: Record, manager: LocalManager) -> Iterator[Step]:
+    installation = Installation()
+    files = _list_system_files(choices, installation)
+    # Such links let sudo find the user's installation. The launchers take their place.
+    links = {path: files.pop(path) for path in list(files) if installation.is_linked_from(path)}
+    for path in (*files, *(link.parent for link in links), SETTINGS):
+        machine.require_only_root_writes(path)
+    needs_copy, outdated = installation.needs_copy(), links | units.find_outdated(files, record)
+    restarts = needs_copy or units.MANAGER in (*map(units.FILES.get, outdated), *record.restarts)
+    if restarts and choices.settings.seal_file.exists() and manager.restart_would_lock():
+        manager.require_key()
+    if needs_copy:
+        python = find_python()
+
+        def copy() -> None:
+            units.require_restart(record, units.MANAGER, units.AGENT)
+            installation.copy(python)
+
+        yield Step(f"copy this installation to {PREFIX}, where only root can change it", copy)
+    if outdated:
+        text = f"install {', '.join(path.name for path in outdated)}"
+        yield Step(text, partial(units.install, outdated, record))
+
+
+def _list_system_files(choices: Choices, installation: Installation) -> dict[Path, bytes]:
+    sources = {Path("/usr/local/bin", name): f"bin/{name}" for name in COMMANDS}
+    if choices.has_manager:
+        sources[ACCOUNT_FILE] = "systemd/strongroom.sysusers"
+        sources[units.DIRECTORY / units.MANAGER] = f"systemd/{units.MANAGER}"
+    if choices.has_node:
+        sources[units.DIRECTORY / units.AGENT] = f"systemd/{units.AGENT}"
+    if choices.has_node and choices.docker:
+        sources[units.DIRECTORY / units.DOCKER_SOCKET] = f"systemd/{units.DOCKER_SOCKET}"
+        sources[units.DOCKER_DROP_IN] = "systemd/strongroom-agent-docker.conf"
+    files = {path: installation.read_packaged(name) for path, name in sources.items()}
+    return files | (UNLOCK_FILES if choices.unlock == "systemd" and CREDENTIAL.exists() else {})
+
+
+def _plan_manager(choices: Choices, manager: LocalManager) -> Iterator[Step]:
+    settings = choices.settings
+    is_new_cluster = choices.goal == "create" and not settings.seal_file.exists()
+    adds_credential = choices.unlock == "systemd" and not CREDENTIAL.exists()
+    removes_credential = choices.unlock == "person" and CREDENTIAL.exists()
+    if is_new_cluster:
+        manager.check_new_key_file()
+    elif choices.goal == "manager" or adds_credential or removes_credential:
+        manager.require_key()
+
+    if choices.missing_settings:
+        yield Step(f"write {SETTINGS}", manager.write_settings)
+    if units.UNLOCK_DROP_IN.exists() and (removes_credential or not CREDENTIAL.exists()):
+        yield Step(f"remove {units.UNLOCK_DROP_IN}", manager.stop_loading_credential)
+    yield Step(f"run the manager {settings.name} at {settings.api_address}", manager.start)
+    yield from _plan_cluster(choices, manager, is_new=is_new_cluster)
+    if adds_credential:
+        text = "give the unlock key to systemd, and test it with a restart"
+        yield Step(text, manager.give_key_to_systemd)
+    if removes_credential:
+        yield Step(f"delete {CREDENTIAL}", manager.delete_credential)
+
+
+def _plan_cluster(choices: Choices, manager: LocalManager, *, is_new: bool) -> Iterator[Step]:
+    settings, join_token = choices.settings, choices.join_token
+    if is_new:
+        if not choices.unlock_key_file.exists():
+            yield Step(f"save a new unlock key in {choices.unlock_key_file}", manager.save_new_key)
+        text = f"create a cluster on {choices.engine} in {settings.data_dir}"
+        yield Step(text, manager.create_cluster)
+    elif choices.goal == "manager" and join_token is not None:
+        yield Step("join the cluster as a manager", partial(manager.join_cluster, join_token))
+    else:
+        yield Step("unlock the manager if it is locked", manager.wait_until_serving)
+        if join_token is not None:
+            text = "check that the manager belongs to the token's cluster"
+            yield Step(text, partial(manager.require_cluster_of, join_token))
+
+
+def _plan_node(choices: Choices, record: Record) -> Iterator[Step]:
+    text = f"join the cluster as the node {choices.name}"
+    if choices.goal == "worker" and choices.join_token is not None:
+        yield Step(text, partial(local_node.join_cluster, choices, choices.join_token))
+    elif not NODE_IDENTITY.exists():
+        yield Step(text, partial(local_node.join_own_manager, choices))
+    text = "run the agent, with the volume plugin for Docker" if choices.docker else "run the agent"
+    yield Step(text, partial(local_node.start, choices, record))
+    yield Step("wait for the node's session", local_node.wait_for_session)
+
+
+def plan_removal(record: Record) -> list[Step]:
+    """Return the steps of `--remove`."""
+
+    def reload() -> None:
+        machine.run("systemctl", "daemon-reload")
+        if record.unfinished in {"worker", "manager"}:
+            finish(record)
+
+    steps = [
+        Step(f"remove {path}", partial(units.remove_file, path, record))
+        for path in units.FILES
+        if path.exists()
+    ]
+    return [*steps, Step("reload systemd", reload)]

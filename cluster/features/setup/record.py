@@ -1,0 +1,59 @@
+"""What one run of setup leaves for the next: only what cannot be seen on the machine itself.
+
+An obligation is saved before the change that causes it, so a killed run loses none. No secret is
+in the file.
+"""
+
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+
+from strongroom.cluster import durable
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+SETTINGS_DIRECTORY: Final = Path("/etc/strongroom")
+_FILE: Final = SETTINGS_DIRECTORY / "setup.json"
+
+Goal = Literal["", "create", "worker", "manager"]
+"""To create a cluster, or to join one in this role; empty if the machine already belongs to one."""
+
+
+class Record(msgspec.Struct):
+    """The content of setup.json."""
+
+    unfinished: Goal = ""
+    engine: str = ""
+    unlock: str = ""
+    unlock_key_file: str = ""
+    docker: bool = False
+    context: str = ""
+    """The name of the first admin's context."""
+    restarts: set[str] = msgspec.field(default_factory=set)
+    """Units whose running process is older than its code or settings."""
+    digests: set[str] = msgspec.field(default_factory=set)
+    """SHA-256 of every file that setup has installed. A file with another digest was edited."""
+
+    @classmethod
+    def load(cls) -> "Record":
+        """Return the saved record, or an empty one."""
+        try:
+            return msgspec.json.decode(durable.read(_FILE) or b"{}", type=cls)
+        except (msgspec.MsgspecError, UnicodeDecodeError):
+            raise InvalidRequest(
+                f"{_FILE} is damaged; delete it, and run setup with the same flags as before"
+            ) from None
+
+    def save(self) -> None:
+        """Write the record durably."""
+        write_public_file(_FILE, msgspec.json.encode(self, order="deterministic"))
+
+
+def write_public_file(path: Path, content: bytes, mode: int = 0o644) -> None:
+    """Write a file that everybody may read; it appears with its content and mode at once."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    staged = path.with_name(f".{path.name}.new")
+    durable.replace(staged, content)
+    staged.chmod(mode)
+    staged.replace(path)
+    durable.flush_directory(path.parent)

@@ -1,0 +1,103 @@
+"""Installs, starts and removes the systemd units. A file that somebody has edited is never lost."""
+
+import hashlib
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from strongroom.cluster import durable
+from strongroom.cluster.client.output import warn
+from strongroom.cluster.features.setup import machine
+from strongroom.cluster.features.setup.record import Record, write_public_file
+from strongroom.cluster.protocol.errors import Conflict
+
+DIRECTORY: Final = Path("/etc/systemd/system")
+MANAGER: Final = "strongroom-manager.service"
+AGENT: Final = "strongroom-agent.service"
+DOCKER_SOCKET: Final = "strongroom-agent-docker.socket"
+DOCKER_DROP_IN: Final = DIRECTORY / f"{AGENT}.d/docker.conf"
+UNLOCK_DROP_IN: Final = DIRECTORY / f"{MANAGER}.d/unlock.conf"
+FILES: Final = {
+    # Each file, and the unit that it defines or changes. In the order of removal.
+    DIRECTORY / DOCKER_SOCKET: DOCKER_SOCKET,
+    DIRECTORY / AGENT: AGENT,
+    DIRECTORY / MANAGER: MANAGER,
+    DOCKER_DROP_IN: AGENT,
+    UNLOCK_DROP_IN: MANAGER,
+}
+
+
+def read_property(unit: str, name: str) -> str:
+    """Return one of a unit's properties."""
+    return machine.run("systemctl", "show", "--value", "--property", name, unit)
+
+
+def is_running(unit: str) -> bool:
+    """Return whether a service has a process, or a socket listens."""
+    return read_property(unit, "SubState") in {"start", "running", "listening"}
+
+
+def require_restart(record: Record, *units: str) -> None:
+    """Note that `start` must restart these units. Call it before changing what they run."""
+    record.restarts |= {unit for unit in units if is_running(unit)}
+    record.save()
+
+
+def find_outdated(files: Mapping[Path, bytes], record: Record) -> dict[Path, bytes]:
+    """Return the files that are missing or from another release; warn of edited ones."""
+    outdated = {}
+    for path, content in files.items():
+        if durable.read(path) == content:
+            record.digests.add(hashlib.sha256(content).hexdigest())  # perhaps installed by hand
+        elif _is_edited(path, record):
+            warn(f"{path} differs from this release's, and stays as it is")
+        else:
+            outdated[path] = content
+    return outdated
+
+
+def install(files: Mapping[Path, bytes], record: Record) -> None:
+    """Write the files, or bring back the edited ones that `remove_file` has put aside."""
+    record.digests |= {hashlib.sha256(content).hexdigest() for content in files.values()}
+    require_restart(record, *(FILES[path] for path in files if path in FILES))
+    for path, content in files.items():
+        if _aside(path).exists():
+            _aside(path).rename(path)
+        else:
+            write_public_file(path, content, 0o755 if content.startswith(b"#!") else 0o644)
+
+
+def start(unit: str, record: Record) -> None:
+    """Start a unit, now and at every boot."""
+    machine.run("systemctl", "enable", unit)  # which also reloads the unit files
+    with suppress(Conflict):  # a unit that is not loaded has no count of starts to reset
+        machine.run("systemctl", "reset-failed", unit)
+    try:
+        machine.run("systemctl", "restart" if unit in record.restarts else "start", unit)
+    except Conflict:
+        raise Conflict(
+            f"{unit} did not start; see `sudo journalctl -u {unit}`, then run setup again"
+        ) from None
+    record.restarts.discard(unit)
+    record.save()
+
+
+def remove_file(path: Path, record: Record) -> None:
+    """Remove a drop-in file, or stop a unit and remove its file."""
+    if path.name == FILES[path]:
+        machine.run("systemctl", "disable", "--now", path.name)
+    if _is_edited(path, record):
+        path.rename(_aside(path))
+        warn(f"{path} was edited; it is saved as {_aside(path).name}, which setup uses again")
+    else:
+        path.unlink(missing_ok=True)
+
+
+def _is_edited(path: Path, record: Record) -> bool:
+    content = durable.read(path)
+    return content is not None and hashlib.sha256(content).hexdigest() not in record.digests
+
+
+def _aside(path: Path) -> Path:
+    return path.with_name(f"{path.name}.edited")

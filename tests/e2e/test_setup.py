@@ -1,0 +1,279 @@
+"""`strongroom setup` from the wheel in a user's home directory, on machines that boot."""
+
+import json
+import re
+import shlex
+import shutil
+import subprocess
+
+import pytest
+
+from tests.e2e.how_to_pages import PAGES, SETUP, commands_of, typed_elsewhere
+from tests.support.booted import booted_machines
+from tests.support.installed import install_wheel
+from tests.support.pages import section
+from tests.support.running import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.needs_root]
+
+VALUE = b"\x00s3cret\xff\r\n."
+FILE = "/run/strongroom-agent/secrets/web/db-password"
+AGENT_UNIT = "/etc/systemd/system/strongroom-agent.service"
+PACKAGE = "strongroom/lib/python*/site-packages/strongroom"
+WITH_PORT_TAKEN = """
+import socket, subprocess, sys
+with socket.create_server(("127.0.0.1", 7444)):
+    sys.exit(subprocess.call(sys.argv[1:]))
+"""
+KILLS_ITSELF = """
+import os, runpy, sys
+left = int(sys.argv.pop(1))
+def count(event, arguments):
+    global left
+    is_change = event in {"os.rename", "os.link"} and "setup.json" not in str(arguments[1])
+    if is_change:
+        left -= 1
+        if left < 0:
+            os.kill(os.getpid(), 9)
+sys.addaudithook(count)
+runpy.run_module("strongroom", run_name="__main__")
+"""
+"""Runs the command, and is killed when it has put this many files in their places."""
+
+
+@pytest.fixture(scope="module")
+def venv(tmp_path_factory):
+    place = tmp_path_factory.mktemp("wheel")
+    yield install_wheel(place).parent
+    shutil.rmtree(place)
+
+
+@pytest.fixture
+def machine(venv):
+    with booted_machines(venv, m1="10.0.0.1") as (booted,):
+        yield booted
+
+
+def type_command(machine, command, answer="person"):
+    """Type a command of the page; setup gets a terminal, and the answer to its question."""
+    if not command.startswith(SETUP):
+        return machine.ok(command)
+    return machine.ok(f"script -qec {shlex.quote(command)} /dev/null", f"{answer}\n".encode())
+
+
+def refusal(machine, command):
+    done = machine.run(command)
+    assert done.returncode != 0, done.stdout
+    assert b"ready" not in done.stdout
+    return done.stderr.decode()
+
+
+def list_files(machine):
+    return machine.ok("sudo find /etc /opt /usr/local /root /var/lib/s*room* ~/.config -ls; true")
+
+
+def deliver(machine):
+    machine.ok("strongroom secret create db-password", VALUE)
+    machine.ok("strongroom service create web --secret db-password")
+    wait_for_file(machine)
+
+
+def wait_for_file(machine, value=VALUE, path=FILE):
+    wait_until(lambda: machine.run(f"sudo cat {path}").stdout == value, f"{path} has its bytes")
+
+
+def names(machine, kind):
+    return [
+        entry["name"] for entry in json.loads(machine.ok(f"strongroom {kind} ls --format json"))
+    ]
+
+
+def kill_at(machine, command, step, delay_s=0.0):
+    """Kill setup and its programs when it has announced a step."""
+    with subprocess.Popen(
+        machine.words(f"echo $$; exec setsid {command}"),
+        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True,
+    ) as process:  # fmt: skip
+        group = int(process.stdout.readline())
+        assert any(step in line for line in process.stdout), step
+        machine.run(f"sleep {delay_s}; sudo bash -c 'kill -KILL -- -{group}'")
+
+
+def test_what_cannot_work_changes_nothing(machine):
+    machine.ok("echo other > old.key; sudo chmod 1777 /opt")
+    setup = f"{SETUP} --unlock person"
+    assert "sudo chmod go-w /opt" in refusal(machine, setup)
+    machine.ok("sudo chmod 755 /opt")
+    before = list_files(machine)
+    no_systemd = """sudo unshare -m sh -c 'mount -t tmpfs none /run/systemd && exec "$@"' -"""
+    for command, way_on in {
+        setup.removeprefix("sudo "): "`sudo /home/ada/strongroom/bin/strongroom setup --unlock",
+        f"{no_systemd} {setup}": "install.md#by-hand",
+        f"~/strongroom/bin/python -c '{WITH_PORT_TAKEN}' {setup}": "set join_listen",
+        SETUP: "--unlock person or --unlock systemd",
+        f"{setup} --unlock-key-file old.key": "name a new file",
+        f"{setup} --unlock-key-file missing/key": "correct --unlock-key-file",
+        f"{SETUP} --manager 10.0.0.1": "--token-file",
+    }.items():
+        assert way_on in refusal(machine, command)
+    assert "create a cluster on sqlite" in machine.ok(f"{SETUP} --dry-run")
+    assert list_files(machine) == before
+
+
+@pytest.mark.threat("T-190")
+def test_one_machine_keeps_its_secret_through_reboots_and_removal(machine):
+    setup, *commands, unlock = (
+        command
+        for command in commands_of("install#one-machine")
+        if not typed_elsewhere("install", command)
+    )
+    assert "ready: " in type_command(machine, setup)
+    assert [machine.ok(command) for command in commands][-1] == "s3cret"
+    machine.ok("strongroom secret rotate db-password", VALUE)
+    assert machine.ok(r"find /opt /usr/local ! -type l \( ! -user root -o -perm /022 \)") == ""
+    assert machine.ok("find ~ ! -user ada") == ""
+    machine.ok("rm -r ~/strongroom")  # nothing may depend on it
+    unlock_key = machine.ok("sudo cat /root/unlock.key")
+
+    machine.reboot()
+    assert machine.run(f"sudo test -e {FILE}").returncode == 1
+    machine.ok(unlock, unlock_key.encode())
+    wait_for_file(machine)
+
+    edited = f"/etc/strongroom/manager.toml {AGENT_UNIT}"
+    machine.ok(f"echo '# mine' | sudo tee -a {edited}")
+    kept = f"sudo sha256sum {edited} /root/unlock.key ~/.config/strongroom/contexts/*"
+    before = machine.ok(kept)
+    machine.ok("sudo strongroom setup --remove")
+    assert machine.ok("systemctl list-units --no-legend 'strongroom*'") == ""
+    assert machine.ok("find /etc/systemd -name 'strongroom*.service'") == ""
+    assert "without a TPM" in machine.ok("sudo strongroom setup --unlock systemd --docker")
+    assert machine.ok(kept) == before
+
+    (unit,) = re.findall(r"```ini\n(.*?)```", section(PAGES, "install#one-machine"), re.DOTALL)
+    machine.ok("sudo tee /etc/systemd/system/web.service", unit.encode())
+    program = b"#!/bin/sh\nod -An -tx1 /run/secrets/db-password\nexec sleep infinity\n"
+    machine.ok("cat > web && sudo install web /usr/local/bin/", program)
+    machine.ok("sudo systemctl enable web && sudo rm /root/unlock.key")
+    machine.reboot()
+    wait_until(lambda: VALUE.hex(" ") in machine.ok("sudo journalctl"), "the program has read it")
+    plugin = "--unix-socket /run/docker/plugins/strongroom.sock http://plugin/Plugin.Activate"
+    assert "VolumeDriver" in machine.ok(f"sudo curl -sS -d '' {plugin}")
+    assert unlock_key.strip() not in machine.ok("sudo journalctl; sudo grep -r . /etc/strongroom")
+
+
+@pytest.mark.extended
+def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
+    machine.ok("sudo ln -s ~/strongroom/bin/strongroom /usr/local/bin/")
+    machine.ok("umask 077; sudo strongroom setup --unlock systemd --unlock-key-file key")
+    machine.ok("test ! -L /usr/local/bin/strongroom && mv key moved.key")
+    deliver(machine)
+    processes = "systemctl show -p MainPID strongroom-manager strongroom-agent"
+    before = machine.ok(processes)
+    machine.ok(SETUP)
+    assert machine.ok(processes) == before
+    assert "another engine" in refusal(machine, f"{SETUP} --engine etcd")
+    assert "changes no setting" in refusal(machine, f"{SETUP} --name other")
+
+    # The credential may be the last copy of the key.
+    assert "--unlock-key-file" in refusal(machine, f"{SETUP} --unlock person")
+    machine.ok("test -e /etc/strongroom/unlock-key.cred")
+    machine.ok(f"{SETUP} --unlock person --unlock-key-file moved.key --docker")
+    machine.ok("test ! -e /etc/strongroom/unlock-key.cred")
+
+    machine.ok(f"""echo '__version__ = "9.0.0"' >> {PACKAGE}/__init__.py""")
+    machine.ok("echo '# new' >> strongroom/share/strongroom/packaging/systemd/*agent.service")
+    assert "--unlock-key-file" in refusal(machine, SETUP)
+    assert "9.0.0" not in machine.ok("strongroom --version")
+    kill_at(machine, f"{SETUP} --unlock-key-file moved.key", "] install")
+    machine.ok(f"{SETUP} --unlock-key-file moved.key && grep '# new' {AGENT_UNIT}")
+    wait_until(lambda: "9.0.0" in machine.ok("strongroom node ls --format json"), "a new agent")
+    wait_for_file(machine)
+    machine.ok(f"sed -i '$d' {PACKAGE}/__init__.py")
+    assert "newer release" in refusal(machine, SETUP)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("cuts_power", [False, True])
+def test_a_kill_at_every_step_loses_nothing(machine, cuts_power):
+    setup = f"{SETUP} --unlock systemd --docker"
+    keys = set()
+    for step in re.findall(r"^  (.*)", machine.ok(f"{setup} --dry-run"), re.MULTILINE):
+        if step in machine.ok(f"{setup} --dry-run"):  # the last kill may have come after it
+            kill_at(machine, setup, step, delay_s=0.1 if cuts_power else 0)
+        if cuts_power:
+            machine.reboot()
+        keys.add(machine.run("sudo cat /root/unlock.key").stdout)
+    machine.ok(SETUP)
+    assert len(keys - {b""}) == 1
+    assert (names(machine, "node"), names(machine, "operator")) == (["m1"], ["admin"])
+    deliver(machine)
+    machine.reboot()
+    wait_for_file(machine)
+
+
+@pytest.mark.extended
+def test_a_kill_at_every_file_loses_nothing(machine):
+    setup = f"sudo ~/strongroom/bin/python -Bc '{KILLS_ITSELF}' COUNT setup --unlock systemd"
+    kills = 0
+    while (done := machine.run(setup.replace("COUNT", str(1 + kills % 2)))).returncode:
+        assert done.stderr == b""
+        kills += 1
+        assert kills < 40
+    assert kills > 8
+    deliver(machine)
+
+
+@pytest.mark.extended
+def test_a_join_whose_response_was_lost_and_a_misleading_link_are_recovered_from(machine):
+    machine.ok("mkdir .config && ln -s /etc/systemd .config/strongroom")
+    machine.ok("sudo mkdir -p -m 700 /var/lib/strongroom-agent")
+    obstacle = "/var/lib/strongroom-agent/.identity.json.tmp"
+    machine.ok(f"sudo mkdir {obstacle}")
+    assert obstacle in refusal(machine, f"{SETUP} --unlock person")
+    machine.ok(f"sudo rmdir {obstacle}")
+    assert "ada cannot write" in refusal(machine, SETUP)
+    machine.ok("test ! -e /etc/systemd/contexts && rm .config/strongroom")
+    machine.ok(SETUP)
+    deliver(machine)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("engine", ["sqlite", "etcd"])
+def test_three_managers_and_two_nodes_come_up_as_the_page_says(venv, engine):
+    addresses = {f"m{n}": f"10.0.0.{n}" for n in (1, 2, 3)} | {"n1": "10.0.0.11", "n2": "10.0.0.12"}
+    with booted_machines(venv, **addresses) as (m1, m2, m3, n1, n2):
+        for manager in (m1, m2, m3):
+            manager.install_etcd()
+        m1.ok(f"{SETUP} --engine {engine} --unlock systemd --unlock-key-file unlock.key")
+        deliver(m1)
+        for place, joining in (("more-nodes", (n1, n2)), ("two-more-managers", (m2, m3))):
+            for command in commands_of(f"install#{place}"):
+                is_needless = engine == "etcd" and "migrate" in command
+                if command.startswith(SETUP):
+                    for new in joining:
+                        join(m1, new, command.replace("m2", new.name), with_kills=engine == "etcd")
+                elif not (typed_elsewhere("install", command) or is_needless):
+                    m1.ok(command)
+        assert sorted(names(m1, "manager")) == ["m1", "m2", "m3"]
+        for joined in (m2, n1):
+            assert "create" not in joined.ok(SETUP)
+        assert names(m1, "node") == ["m1", "n1", "n2"]
+
+        for machine in (m1, m2, m3, n1):
+            machine.power_off()
+        for machine in (m2, m3, n1):
+            machine.boot()
+        wait_for_file(n1, path=FILE.replace("web", "red"))
+
+
+def join(first, machine, command, *, with_kills):
+    for file in re.findall(r"-file (\S+)", command):
+        machine.ok(f"umask 077; cat > {file}", first.run(f"sudo cat {file}").stdout)
+    if with_kills:
+        unlock = " --unlock systemd" if "--role" in command else ""
+        kill_at(machine, command + unlock, "copy this installation")
+        assert "has begun to join" in refusal(machine, f"{SETUP} --unlock person")
+        kill_at(machine, command, "join the cluster", delay_s=1 if machine.name == "m2" else 0.2)
+    assert "ready: " in type_command(machine, command, "systemd")
+    machine.ok(command)
