@@ -43,8 +43,31 @@ def test_import_waits_for_rollouts_in_steps(tmp_path):
     script = """
 import A=1 B=1
 strongroom service update shop --update-parallelism 1 --update-monitor 1s \
-    --health-command '["/bin/true"]' >&2
+    --health-cmd '["/bin/true"]' >&2
 import A=2 B=2 C=2
 run printenv A B C
 """
     assert words_of(tmp_path, (), script) == ["2", "2", "2"]
+
+
+@pytest.mark.extended
+@pytest.mark.threat("T-187")
+@pytest.mark.parametrize("rights", MODES[:2])
+def test_lease_that_is_added_after_the_start_ends_the_program(tmp_path, rights):
+    script = """
+import A=first
+{ run -- sh -c 'echo $A; sleep 600' || echo $?; } | {
+    head -n 1
+    strongroom service update shop \
+        --secret-add source=shop-a,target=A,on-lease-loss=wipe,lease=30s >&2
+    for pid in $(cat /proc/$PPID/task/$PPID/children); do
+        if grep -qzx manager /proc/$pid/cmdline; then manager=$pid; fi
+    done
+    kill -STOP $manager
+    cat
+    run --timeout 1s printenv A || echo $?
+    kill -CONT $manager
+}
+run printenv A
+"""
+    assert words_of(tmp_path, rights, script) == ["first", "75", "4", "first"]
