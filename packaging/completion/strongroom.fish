@@ -118,7 +118,7 @@ function __strongroom_words
         case 'strongroom hook test'
             string split -- ' ' '--secret --context --format --quiet --verbose'
         case 'strongroom dev'
-            string split -- ' ' '--quiet --keep-alive'
+            string split -- ' ' '--quiet --keep-alive --hook-directory'
         case 'strongroom setup'
             string split -- ' ' '--dry-run --unlock --unlock-key-file --docker --engine --name --advertise --manager --token-file --role --remove'
         case 'strongroom lab'

@@ -11,6 +11,7 @@ import subprocess
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -48,10 +49,19 @@ _NOT_INHERITED: Final = (
 """Beginnings of the names of variables that are meant for a real manager, agent or cluster."""
 
 
+@dataclass(frozen=True, slots=True)
+class DevSettings:
+    """What the flags of `strongroom dev` set for its agent and its manager."""
+
+    keep_alive: Sequence[str]
+    hook_directory: Path | None
+    """None: `hooks` in the cluster's directory."""
+
+
 class DevCluster:
     """The processes of one dev cluster."""
 
-    def __init__(self, directory: Path, keep_alive: Sequence[str]) -> None:
+    def __init__(self, directory: Path, settings: DevSettings) -> None:
         self.directory = directory
         self.page_address = ""
         self.isolation = ""
@@ -60,13 +70,14 @@ class DevCluster:
         """Whether the kernel may move the store and the keys to swap."""
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self._admin_socket = str(directory / "run/strongroom/admin.sock")
-        self._keep_alive = keep_alive
+        self._keep_alive = settings.keep_alive
+        self._hook_directory = settings.hook_directory or directory / "hooks"
         self._clock = Clock()
         self._deadline_s = self._clock.monotonic_s() + START_TIMEOUT_S
 
     def start(self) -> None:
         """Return when the node is ready and the page has an address. Raises ClusterError."""
-        for name in ("log", "run", "var"):
+        for name in ("hooks", "log", "run", "var"):
             (self.directory / name).mkdir(mode=0o700)
         self.is_swappable = not kernel.mount_unswappable_tmpfs(self.directory / "var")
         with ExitStack() as reserved:
@@ -76,6 +87,7 @@ class DevCluster:
             )
             manager = ["manager", "run", "--name", MANAGER, "--advertise", HOST]
             manager += ["--api-listen", api, "--join-listen", join, "--peer-listen", peer]
+            manager += ["--hook-directory", str(self._hook_directory)]
             self._spawn("manager", "strongroom", [*manager, "--log-format", "text"])
             self._spawn(
                 "agent", "strongroom.agent.features.dev.node", [NODE, join, *self._keep_alive]

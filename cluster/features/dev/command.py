@@ -33,7 +33,9 @@ examples:
 def add_commands(parser: Parser) -> None:
     """Add the flags of `strongroom dev`."""
     parser.description, parser.epilog = _DESCRIPTION, _EPILOG
-    parser.usage = "%(prog)s [-h] [-q] [--keep-alive SERVICE] [-- COMMAND ...]"
+    parser.usage = (
+        "%(prog)s [-h] [-q] [--keep-alive SERVICE] [--hook-directory DIR] [-- COMMAND ...]"
+    )
     parser.add_switch("-q", "--quiet", help="print only warnings and errors")
     parser.add_argument(
         "--keep-alive",
@@ -42,6 +44,13 @@ def add_commands(parser: Parser) -> None:
         metavar="SERVICE",
         help="keep HTTP connections to this service's socket open; repeatable; not for a program "
         "whose forked processes share a client",
+    )
+    parser.add_argument(
+        "--hook-directory",
+        type=str,
+        metavar="DIR",
+        help=f"directory of rotation hooks (default: ${dev_paths.VARIABLE}/hooks, which starts "
+        "empty)",
     )
     parser.add_argument(
         "words",
@@ -54,6 +63,9 @@ def add_commands(parser: Parser) -> None:
 
 
 def _run(args: Namespace) -> int:
+    from pathlib import Path
+
+    from strongroom.cluster.features.dev.cluster import DevSettings
     from strongroom.cluster.features.dev.supervisor import run_in_dev_cluster
 
     command = args.words[1:] if args.words[:1] == ["--"] else args.words
@@ -61,9 +73,13 @@ def _run(args: Namespace) -> int:
         return complain("a dev cluster has its own context; leave out --context", ExitCode.USAGE)
     if args.words and not (command and command[0]):
         return complain("give a command after --, or leave -- out for a shell", ExitCode.USAGE)
-    return run_in_dev_cluster(
-        command, lambda cluster: _announce(cluster, args), args.keep_alive or ()
-    )
+    hooks = None
+    if args.hook_directory is not None:
+        if not os.path.isdir(args.hook_directory):  # noqa: PTH112  # Path("") is a directory
+            return complain("--hook-directory takes a directory that exists", ExitCode.USAGE)
+        hooks = Path(args.hook_directory).resolve()
+    settings = DevSettings(args.keep_alive or (), hooks)
+    return run_in_dev_cluster(command, lambda cluster: _announce(cluster, args), settings)
 
 
 def _announce(cluster: "DevCluster", args: Namespace) -> None:

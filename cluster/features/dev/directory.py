@@ -3,6 +3,7 @@
     bin/        links to both commands         secrets/SERVICE/   a service's files
     log/        one file for each process      shell/             start files of the shell
     run/        sockets                        var/               the store, keys and contexts
+    hooks/      the user's hooks
 
 The kernel releases the lock however its holders end. So a directory that has the marker file and no
 lock is abandoned, and the next `strongroom dev` of the same user removes it.

@@ -21,7 +21,7 @@ from typing import Final, NoReturn
 from strongroom.cluster.client.failures import explain
 from strongroom.cluster.client.output import ExitCode, complain, warn
 from strongroom.cluster.features.dev import kernel
-from strongroom.cluster.features.dev.cluster import DevCluster
+from strongroom.cluster.features.dev.cluster import DevCluster, DevSettings
 from strongroom.cluster.features.dev.directory import create_directory, remove_directory
 from strongroom.cluster.features.dev.processes import STOP_TIMEOUT_S, end_descendants, prepare_child
 from strongroom.cluster.features.dev.shell import build_environment, link_programs, prepare_shell
@@ -44,12 +44,11 @@ class _Stopped(BaseException):
 
 
 def run_in_dev_cluster(
-    command: Sequence[str], announce: Callable[[DevCluster], None], keep_alive: Sequence[str]
+    command: Sequence[str], announce: Callable[[DevCluster], None], settings: DevSettings
 ) -> int:
     """Run a command, or without one the user's shell; return its exit code.
 
-    `announce` is called when the cluster is ready. `keep_alive`: the agent's setting. Call this
-    in a process without threads.
+    `announce` is called when the cluster is ready. Call this in a process without threads.
     """
     # A signal that the caller ignores, as nohup does, stays ignored.
     watched = {one for one in _ENDING | _FROM_KEYBOARD if signal.getsignal(one) != signal.SIG_IGN}
@@ -61,7 +60,7 @@ def run_in_dev_cluster(
     try:
         supervisor = os.fork()
         if supervisor == 0:
-            _run_supervisor(parent, DevCluster(directory, keep_alive), command, announce, watched)
+            _run_supervisor(parent, DevCluster(directory, settings), command, announce, watched)
         while (code := _reap_children().get(supervisor)) is None:
             received = signal.sigwaitinfo(watched)
             if _should_forward(received):
