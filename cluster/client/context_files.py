@@ -204,7 +204,8 @@ class ContextFiles:
             "several contexts exist; choose one with `strongroom context use NAME`"
             if names
             else "there is no context yet; run `strongroom operator enrol` with a token from "
-            "an admin, or `strongroom setup` or `strongroom init` for a new cluster"
+            "an admin, or `strongroom setup` or `strongroom init` for a new cluster; each user "
+            "has their own contexts, so sudo does not find yours"
         )
 
     def is_default(self, name: str) -> bool:

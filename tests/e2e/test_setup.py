@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from tests.e2e.how_to_pages import PAGES, SETUP, commands_of, typed_elsewhere
-from tests.support.booted import booted_machines
+from tests.support.booted import HOME, booted_machines
 from tests.support.installed import install_wheel
 from tests.support.pages import section
 from tests.support.running import wait_until
@@ -107,12 +107,13 @@ def test_what_cannot_work_changes_nothing(machine):
     before = list_files(machine)
     no_systemd = """sudo unshare -m sh -c 'mount -t tmpfs none /run/systemd && exec "$@"' -"""
     for command, way_on in {
-        setup.removeprefix("sudo "): "`sudo /home/ada/strongroom/bin/strongroom setup --unlock",
+        setup.removeprefix("sudo "): f"`sudo {HOME}/strongroom/bin/strongroom setup --unlock",
         f"{no_systemd} {setup}": "install.md#by-hand",
         f"~/strongroom/bin/python -c '{WITH_PORT_TAKEN}' {setup}": "set join_listen",
         SETUP: "--unlock person or --unlock systemd",
         f"{setup} --unlock-key-file old.key": "name a new file",
         f"{setup} --unlock-key-file missing/key": "correct --unlock-key-file",
+        f"{setup} --advertise 10.9.9.9": "this machine's address",
         f"{SETUP} --manager 10.0.0.1": "--token-file",
     }.items():
         assert way_on in refusal(machine, command)
@@ -182,6 +183,7 @@ def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
     machine.ok("test ! -e /etc/strongroom/unlock-key.cred")
 
     machine.ok(f"""echo '__version__ = "9.0.0"' >> {PACKAGE}/__init__.py""")
+    machine.ok(f"sed -i 's/^Version: .*/Version: 9.0.0/' {PACKAGE}-*/METADATA")
     machine.ok("echo '# new' >> strongroom/share/strongroom/packaging/systemd/*agent.service")
     assert "--unlock-key-file" in refusal(machine, SETUP)
     assert "9.0.0" not in machine.ok("strongroom --version")

@@ -63,6 +63,8 @@ def choose(args: Namespace, record: Record) -> Choices:
             "--unlock, --unlock-key-file, --advertise and --engine are for managers; leave them "
             "out, or join with --role manager"
         )
+    if args.name and not (goal or has_manager):
+        raise InvalidRequest("this node has joined and keeps its name; leave out --name")
     if args.docker and not has_node:
         raise InvalidRequest(
             "--docker is for nodes; set up the manager without it, then run setup again with "

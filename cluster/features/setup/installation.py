@@ -9,6 +9,7 @@ import os
 import re
 import shutil
 import sys
+from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
 from typing import Final
@@ -86,7 +87,8 @@ class Installation:
             (_STAGED / "bin" / name).write_bytes(self.read_packaged(f"bin/{name}"))
             (_STAGED / "bin" / name).chmod(0o755)
         # The manager cannot write bytecode, and some installers leave none.
-        machine.run(_STAGED / "bin/python", "-I", "-m", "compileall", "-q", _STAGED / _PACKAGES)
+        with suppress(Conflict):  # a dependency may have a module for another Python
+            machine.run(_STAGED / "bin/python", "-I", "-m", "compileall", "-q", _STAGED / _PACKAGES)
         machine.run(_STAGED / "bin/python", "-I", "-m", "strongroom", "--version")
         (_STAGED / _MARKER).write_text(f"{strongroom.__version__}\n")
         machine.run("sync", "--file-system", _STAGED)

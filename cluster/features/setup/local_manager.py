@@ -65,8 +65,8 @@ class LocalManager:
             machine.require_only_root_writes(etcd)
         for setting, address in listeners.items():
             machine.require_free(address, setting, SETTINGS)
-        if "advertise" in choices.missing_settings and not machine.can_resolve(settings.advertise):
-            raise Conflict(f"the host {settings.advertise} is not known here; correct --advertise")
+        if "advertise" in choices.missing_settings and "join_listen" in listeners:
+            machine.require_reachable(settings.advertise, settings.join_listen)
         if choices.unlock == "systemd" and not machine.find_program("systemd-creds"):
             raise Conflict("--unlock systemd needs systemd 250 or later; use --unlock person")
         if CREDENTIAL.exists() and not settings.seal_file.exists():

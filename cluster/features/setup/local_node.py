@@ -7,12 +7,12 @@ from typing import Final
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.credentials import credential_text
 from strongroom.cluster.features.setup import machine, units
-from strongroom.cluster.features.setup.choices import NODE_IDENTITY, Choices
+from strongroom.cluster.features.setup.choices import Choices
 from strongroom.cluster.features.setup.installation import PREFIX
 from strongroom.cluster.features.setup.record import Record
 from strongroom.cluster.protocol.api import nodes, tokens
 from strongroom.cluster.protocol.api.checked import present
-from strongroom.cluster.protocol.errors import Conflict, NotFound
+from strongroom.cluster.protocol.errors import Conflict, NotFound, TokenRefused
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _IN_SESSION: Final = "in session with a manager"
@@ -49,7 +49,7 @@ def join_cluster(choices: Choices, join_token: SecretBytes) -> None:
     try:
         _join(choices.name, choices.join_addresses, join_token)
     except Conflict as error:
-        if not NODE_IDENTITY.exists():
+        if TokenRefused().message in error.message:
             error.add_note("a manager's token needs --role manager")
         raise
 

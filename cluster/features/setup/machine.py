@@ -21,7 +21,9 @@ from strongroom.cluster.protocol.dev_paths import get_dev_directory
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, Unavailable
 from strongroom.cluster.system import Clock
 
-WAIT_S: Final = 90.0
+_WAIT_S: Final = 90.0
+_SILENT_S: Final = 10.0
+_CONNECT_S: Final = 5.0
 _POLL_S: Final = 0.1
 _PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """systemd's own. The caller's PATH may lead to their files."""
@@ -91,16 +93,21 @@ def run(*words: str | Path, stdin: str = "") -> str:
 def wait_until(is_done: Callable[[], bool], explain: Callable[[], str]) -> None:
     """Wait for a condition. Raises Unavailable with the explanation."""
     clock = Clock()
-    deadline_s = clock.monotonic_s() + WAIT_S
+    start_s, has_explained = clock.monotonic_s(), False
     while not is_done():
-        if clock.monotonic_s() > deadline_s:
+        waited_s = clock.monotonic_s() - start_s
+        if waited_s > _WAIT_S:
             raise Unavailable(f"{explain()}; then run setup again")
+        if waited_s > _SILENT_S and not has_explained:
+            warn(f"still waiting, because {explain()}")
+            has_explained = True
         time.sleep(_POLL_S)
 
 
 def find_writable_by_others(path: Path, *, with_content: bool = False) -> Path | None:
     """Return a file or directory through which another user than root could change `path`."""
-    for part in (*reversed(path.parents), path, *(path.rglob("*") if with_content else ())):
+    content = list(path.rglob("*")) if with_content else []
+    for part in (*reversed(path.parents), path, *content):
         if part.is_symlink():
             if found := find_writable_by_others(part.parent.resolve() / part.readlink()):
                 return found
@@ -127,14 +134,33 @@ def require_only_root_writes(path: Path, *, with_content: bool = False) -> None:
 
 def require_free(address: Address, setting: str, file: Path) -> None:
     """Raise Conflict if the manager could not listen there."""
-    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
     try:
-        socket.create_server((address.host, address.port), family=family).close()
+        _listen(address).close()
     except OSError:
         raise Conflict(
             f"the manager cannot listen on {address}; stop the program that `sudo ss -ltnp` shows "
             f'on that port, or set {setting} = "0.0.0.0:PORT" in {file}'
         ) from None
+
+
+def require_reachable(host: str, listener: Address) -> None:
+    """Raise Conflict unless a connection to the host would reach a listener on this machine."""
+    with _listen(listener) as server:
+        server.settimeout(_CONNECT_S)
+        try:
+            with socket.create_connection((host, listener.port), _CONNECT_S):
+                server.accept()[0].close()
+        except (OSError, UnicodeError):
+            raise Conflict(
+                f"{host} does not lead to {listener} on this machine; give this machine's address "
+                "with --advertise"
+            ) from None
+
+
+def _listen(address: Address) -> socket.socket:
+    is_ipv6 = ":" in address.host
+    family = socket.AF_INET6 if is_ipv6 else socket.AF_INET
+    return socket.create_server(tuple(address), family=family, dualstack_ipv6=is_ipv6)
 
 
 def is_listening(path: str) -> bool:
@@ -144,7 +170,7 @@ def is_listening(path: str) -> bool:
         return probe.connect_ex(path) == 0
 
 
-def can_resolve(host: str) -> bool:
+def _can_resolve(host: str) -> bool:
     """Return whether this machine finds an address for a host."""
     try:
         return bool(socket.getaddrinfo(host, None))
@@ -164,4 +190,4 @@ def find_own_host(*, allow_leased: bool) -> str:
             for address in device.get("addr_info", ()):
                 if address["scope"] == "global" and (allow_leased or not address.get("dynamic")):
                     return str(address["local"])
-    return socket.gethostname() if can_resolve(socket.gethostname()) else "127.0.0.1"
+    return socket.gethostname() if _can_resolve(socket.gethostname()) else "127.0.0.1"
