@@ -12,7 +12,7 @@ import errno
 import os
 import re
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -63,6 +63,7 @@ _LANDLOCK_CREATE_RULESET, _LANDLOCK_ADD_RULE, _LANDLOCK_RESTRICT_SELF = 444, 445
 _LANDLOCK_RULE_PATH_BENEATH = 1
 _LANDLOCK_REFER = 1 << 13
 _CAPABILITY_VERSION_3 = 0x20080522
+_SIGNAL_INFO = "=I4xiI112x"
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.syscall.restype = ctypes.c_long
@@ -191,6 +192,22 @@ def unshare(flags: int) -> None:
 def enter_namespace(pidfd: int, flags: int) -> None:
     """Call setns(2) with a process's descriptor; for CLONE_NEWPID it applies to later children."""
     _checked(_libc.setns(pidfd, flags), "setns")
+
+
+def open_signals(numbers: Iterable[int]) -> int:
+    """Return a descriptor from which these blocked signals can be read (signalfd(2))."""
+    mask = ctypes.create_string_buffer(128)
+    for number in numbers:
+        _libc.sigaddset(mask, number)
+    return _checked(_libc.signalfd(-1, mask, os.O_NONBLOCK | os.O_CLOEXEC), "signalfd")
+
+
+def read_signals(descriptor: int) -> list[tuple[int, int, int]]:
+    """Return pending signals, each as its number, `si_code` and the sender's pid."""
+    try:
+        return list(struct.iter_unpack(_SIGNAL_INFO, os.read(descriptor, 8192)))
+    except BlockingIOError:
+        return []
 
 
 def forbid_tracing() -> None:

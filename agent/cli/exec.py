@@ -26,9 +26,10 @@ from strongroom.agent.programs.launch import FAILED_BEFORE_EXEC, Launch
 from strongroom.agent.programs.privileges import restriction
 from strongroom.agent.programs.processes import mark_as_job, open_namespace
 from strongroom.agent.programs.standard_streams import open_closed
+from strongroom.agent.programs.supervision import Interrupted
 from strongroom.agent.workload.call import Refused, call
 from strongroom.agent.workload.demands import add_label_argument, check_description
-from strongroom.cluster.protocol import dev_paths
+from strongroom.cluster.protocol import dev_paths, job_control
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser, Namespace
@@ -115,7 +116,13 @@ def add_arguments(parser: "ArgumentParser") -> None:
 
 def run(arguments: "Namespace") -> int:
     """Run the command with its parsed flags."""
-    return execute(Arguments(*(getattr(arguments, name) for name in Arguments._fields)))
+    is_called_by_shell = job_control.is_called_by_shell()  # later, /proc is the program's
+    try:
+        return execute(Arguments(*(getattr(arguments, name) for name in Arguments._fields)))
+    except KeyboardInterrupt as interrupt:
+        if is_called_by_shell or not isinstance(interrupt, Interrupted):
+            job_control.die_of_interrupt()
+        return job_control.INTERRUPTED
 
 
 def execute(arguments: Arguments) -> int:

@@ -25,7 +25,7 @@ from typing import Final, NoReturn
 
 from strongroom.agent import linux
 from strongroom.agent.workload.call import MAX_LINE_BYTES, PROTOCOL_VERSION, short_address
-from strongroom.cluster.protocol import memory
+from strongroom.cluster.protocol import job_control, memory
 from strongroom.cluster.protocol.postgresql_login import split_login
 from strongroom.cluster.protocol.system_calls import open_pidfd
 from strongroom.cluster.system import Clock
@@ -124,15 +124,6 @@ FINISH_S: Final = 120.0
 _CHUNK: Final = 65_536
 _PROGRESS: Final = os.O_NONBLOCK | os.O_CLOEXEC
 _STREAMS: Final = ("stdout", "stderr")
-_IGNORED_SIGNALS: Final = (
-    signal.SIGHUP,
-    signal.SIGINT,
-    signal.SIGQUIT,
-    signal.SIGTERM,
-    signal.SIGPIPE,
-    signal.SIGUSR1,
-    signal.SIGUSR2,
-)
 _CLIENT_TIMEOUT_S: Final = 1.0
 """The time limit for a client of the socket: the program's output waits meanwhile."""
 
@@ -246,7 +237,7 @@ def _copy(pipe: int, target: int, moved: int) -> None:
 def _guarded(run: Callable[[], None]) -> NoReturn:
     """Run a keeper in a forked child, and exit without the parent's cleanup."""
     try:
-        for number in _IGNORED_SIGNALS:
+        for number in job_control.CATCHABLE:
             # The keeper must outlive the program, to pass on its last output.
             signal.signal(number, signal.SIG_IGN)
         linux.prctl(linux.PR_SET_DUMPABLE, 0)

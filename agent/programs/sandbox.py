@@ -17,8 +17,7 @@ signal it (`nginx -s reload`). There a warden replaces pid 1:
         command
 
 Everything is imported before privileges are dropped, because the service's uid may not be able to
-read Python's directory. Standard library only. Source:
-docs/explanation/architecture.md#kernel-mounts,
+read Python's directory. Standard library only. Source: docs/design/exec.md,
 pid_namespaces(7), mount_namespaces(7), capabilities(7).
 """
 
@@ -34,6 +33,7 @@ from strongroom.agent.programs.account import AccountEntries
 from strongroom.agent.programs.final_program import run_program
 from strongroom.agent.programs.launch import (
     FAILED_BEFORE_EXEC,
+    PRIVATE_DIRECTORY,
     Launch,
     complain,
 )
@@ -45,10 +45,18 @@ from strongroom.agent.programs.mount_namespace import (
 from strongroom.agent.programs.mount_watch import REPLACED, MountWatch
 from strongroom.agent.programs.privileges import drop_rights
 from strongroom.agent.programs.standard_streams import give_pipes, opened_by_name
-from strongroom.agent.programs.supervision import WAITED, exit_code, reap, supervise
+from strongroom.agent.programs.supervision import (
+    WAITED,
+    exit_code,
+    reap,
+    supervise,
+    supervise_as_init,
+)
+from strongroom.cluster.protocol.job_control import StopReports
 
 if TYPE_CHECKING:
     from strongroom.agent.programs.log_keeper import Captured
+    from strongroom.agent.programs.notify_relay import NotifyRelay
 
 
 def exec_service(launch: Launch) -> int:
@@ -56,7 +64,7 @@ def exec_service(launch: Launch) -> int:
 
     75: the program was ended because its service got a new mount; 125: this function failed; 126:
     the program is not executable; 127: it does not exist. Raises OSError or ValueError if it fails
-    before it starts a process.
+    before it starts a process, and Interrupted after Ctrl-C.
 
     Call it as root, in a single-threaded process of its own: it changes the caller's namespaces and
     signal mask.
@@ -85,40 +93,57 @@ def _run(launch: Launch, cwd: str) -> int:
     alive_read, alive_write = os.pipe()
     watch = MountWatch(launch.mount_path)
     linux.unshare(linux.CLONE_NEWNS | linux.CLONE_NEWIPC)
-    start = _run_init
-    if launch.beside is not None and _entered(launch.beside):
-        start = _run_warden
-    else:
+    is_beside = launch.beside is not None and _entered(launch.beside)
+    if not is_beside:
         linux.unshare(linux.CLONE_NEWPID)
     arrange_mounts(launch)
-    watches = (watch, *launch.watches, *_add_account(launch))
+    entries, relay = _fill_private_directory(launch)
+    watches = (watch, *launch.watches, *entries)
+    stops = StopReports()
+    readers = {stops.reader: stops.follow}
+    if relay is not None:
+        launch = launch._replace(environment={**relay.variables, **(launch.environment or {})})
+        readers[relay.socket.fileno()] = relay.relay
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if the caller ignores it, no child has a status
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, WAITED)
     init = os.fork()
     if init == 0:
         os.close(alive_write)
         for inherited in watches:
             inherited.close()
-        _guarded(lambda: start(launch, cwd, mask, alive_read))
+        if is_beside:
+            _guarded(lambda: _run_warden(launch, cwd, mask, alive_read))
+        _guarded(lambda: _run_init(launch, cwd, mask, alive_read, stops))
     os.close(alive_read)
+    os.close(stops.writer)
     try:
-        code = supervise(init, watches)
+        code = supervise(init, watches, readers)
         return REPLACED if watch.has_terminated_program else code
     finally:
         watch.close()
+        if relay is not None:
+            relay.socket.close()
+        os.close(stops.reader)
         os.close(alive_write)
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
-def _add_account(launch: Launch) -> list[AccountEntries]:
-    """Name the uid if it has no name. Most programs run without one, so a failure is a warning."""
-    if not launch.user_name:
-        return []
+def _fill_private_directory(launch: Launch) -> tuple[list[AccountEntries], "NotifyRelay | None"]:
+    """Add what the program needs of it. Most run without it, so a failure is only a warning."""
+    # With `--env NOTIFY_SOCKET`, the program talks to systemd itself.
+    is_relayed = "NOTIFY_SOCKET" in os.environ and "NOTIFY_SOCKET" not in (launch.environment or {})
+    relay = None
     try:
-        mount_private_directory()
-        return [AccountEntries(launch)]
+        if launch.user_name or is_relayed:
+            mount_private_directory()
+        if is_relayed:
+            from strongroom.agent.programs.notify_relay import NotifyRelay  # noqa: PLC0415  # on use only
+
+            relay = NotifyRelay(launch, os.environ)
+        return [AccountEntries(launch)] if launch.user_name else [], relay
     except OSError as error:
-        complain(f"the service's uid gets no name ({error}); let the unit write to /run")
-        return []
+        complain(f"{error}; a user name and Type=notify need the directory {PRIVATE_DIRECTORY}")
+        return [], relay
 
 
 def _entered(program: int) -> bool:
@@ -141,7 +166,9 @@ def _guarded(body: Callable[[], int]) -> NoReturn:
         os._exit(code)
 
 
-def _run_init(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: int) -> int:
+def _run_init(
+    launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: int, stops: StopReports
+) -> int:
     mount_proc()
     launch.restrict()
     give_pipes(launch.uid)
@@ -151,7 +178,7 @@ def _run_init(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: 
     service = os.fork()
     if service == 0:
         _guarded(lambda: run_program(launch, cwd, mask))
-    code = supervise(service)
+    code = supervise_as_init(service, stops.send)
     if code == 0 and _has_company():
         complain(
             f"{launch.argv[0]} went to the background, and its processes end now; run it in the "

@@ -1,56 +1,129 @@
-"""Waits for a child and forwards signals to it. Standard library only."""
+"""Waits for a child, forwards signals to it, and runs the watches meanwhile.
+
+Signals are read from a descriptor. `signal.sigtimedwait` is no alternative: it returns
+uninitialised memory if the process was stopped beyond the timeout. Standard library only.
+"""
 
 import os
+import select
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from typing import Final
 
-from strongroom.agent.programs.launch import (
-    Watch,
-)
+from strongroom.agent import linux
+from strongroom.agent.programs.launch import Watch
+from strongroom.cluster.protocol import job_control
 
-_FORWARDED = {
-    signal.SIGHUP,
-    signal.SIGINT,
-    signal.SIGQUIT,
-    signal.SIGTERM,
-    signal.SIGUSR1,
-    signal.SIGUSR2,
-    signal.SIGWINCH,
-    signal.SIGCONT,
-}
-WAITED = _FORWARDED | {signal.SIGCHLD}
-_SENT_BY_KERNEL = 0x80
+WAITED: Final = job_control.CATCHABLE
+GRACE_S: Final = 10.0
+"""How long the processes that a program leaves have between SIGTERM and SIGKILL."""
+
+Readers = Mapping[int, Callable[[], None]]
+"""Descriptors, each with a function that reads it without blocking."""
 
 
-def supervise(child: int, watches: Sequence[Watch] = ()) -> int:
-    """Forward signals to `child` and reap children until it ends; return a shell's exit code.
+class Interrupted(KeyboardInterrupt):
+    """Ctrl-C has ended the program."""
+
+
+def supervise(child: int, watches: Sequence[Watch] = (), readers: Readers | None = None) -> int:
+    """Stand in for `child` until it ends; return a shell's exit code, or raise Interrupted.
 
     Block `WAITED` before the fork.
     """
-    due_s = {watch: _now_s() + watch.period_s for watch in watches}
-    while True:
-        for watch in watches:
-            if due_s[watch] <= _now_s():
-                watch.look(child)
-                due_s[watch] = _now_s() + watch.period_s
-        if watches:
-            received = signal.sigtimedwait(WAITED, max(0, min(due_s.values()) - _now_s()))
-        else:
-            received = signal.sigwaitinfo(WAITED)
-        if received is None or received.si_signo not in WAITED:
-            continue
-        for watch in watches:
-            watch.note_signal(received.si_signo)
-        if received.si_signo == signal.SIGCHLD:
-            status = reap(child)
-            if status is not None:
-                return exit_code(status)
-        elif received.si_code != _SENT_BY_KERNEL:
-            # The terminal has already sent its signals to the whole process group.
+    supervisor = _Supervisor(child, watches, job_control.suspend)
+    code = supervisor.run(readers or {})
+    if code == job_control.INTERRUPTED and signal.SIGINT in supervisor.not_forwarded:
+        raise Interrupted
+    return code
+
+
+def supervise_as_init(child: int, report_stop: Callable[[int], None]) -> int:
+    """Do the same as pid 1 of a namespace, which cannot stop, and whose end kills all others."""
+    supervisor = _Supervisor(child, (), report_stop)
+    code = supervisor.run({})
+    if signal.SIGTERM in supervisor.forwarded and os.getpid() == 1:
+        report_stop(0)
+        _terminate_namespace()
+    return code
+
+
+def _terminate_namespace() -> None:
+    """Let the remaining processes stop in order: npm and shells end without telling them."""
+    deadline_s = _now_s() + GRACE_S
+    with suppress(ProcessLookupError, ChildProcessError):
+        os.kill(-1, signal.SIGTERM)
+        while (left_s := deadline_s - _now_s()) > 0:
+            if os.waitpid(-1, os.WNOHANG)[0] == 0:
+                signal.sigtimedwait({signal.SIGCHLD}, left_s)
+
+
+class _Supervisor:
+    """The loop for one child. `on_stop` gets the signal that stopped it, and 0 when it runs."""
+
+    def __init__(
+        self, child: int, watches: Sequence[Watch], on_stop: Callable[[int], None]
+    ) -> None:
+        self.forwarded: set[int] = set()
+        self.not_forwarded: set[int] = set()
+        self._child = child
+        self._on_stop = on_stop
+        self._due_s = {watch: _now_s() + watch.period_s for watch in watches}
+
+    def run(self, readers: Readers) -> int:
+        with linux.closing(linux.open_signals(WAITED)) as signals:
+            poller = select.poll()
+            for descriptor in (signals, *readers):
+                poller.register(descriptor, select.POLLIN)
+            code = None
+            while code is None:
+                for descriptor, events in poller.poll(self._run_watches()):
+                    if events & select.POLLHUP:
+                        poller.unregister(descriptor)
+                self._forward(signals)
+                code = self._check_child()
+                for read in readers.values():
+                    read()
+            self._receive(signals)  # the signal that ended the child may still be pending here
+            return code
+
+    def _run_watches(self) -> float | None:
+        """Run the watches that are due; return the milliseconds until the next one is."""
+        for watch, due_s in self._due_s.items():
+            if due_s <= _now_s():
+                watch.look(self._child)
+                self._due_s[watch] = _now_s() + watch.period_s
+        return max(0, min(self._due_s.values()) - _now_s()) * 1000 if self._due_s else None
+
+    def _forward(self, signals: int) -> None:
+        for number in self._receive(signals):
             with suppress(ProcessLookupError):
-                os.kill(child, received.si_signo)
+                os.kill(self._child, number)
+
+    def _receive(self, signals: int) -> list[int]:
+        """Note the pending signals, and return those that are to be forwarded."""
+        for_child = []
+        for number, code, sender in linux.read_signals(signals):
+            for watch in self._due_s:
+                watch.note_signal(number)
+            if job_control.should_forward(number, code, sender):
+                for_child.append(number)
+            else:
+                self.not_forwarded.add(number)
+        self.forwarded.update(for_child)
+        return for_child
+
+    def _check_child(self) -> int | None:
+        """Return the child's exit code if it has ended."""
+        status = reap(self._child, os.WUNTRACED | os.WCONTINUED)
+        if status is None:
+            return None
+        if os.WIFEXITED(status) or os.WIFSIGNALED(status):
+            return exit_code(status)
+        self._on_stop(os.WSTOPSIG(status) if os.WIFSTOPPED(status) else 0)
+        return None
 
 
 def exit_code(status: int) -> int:
@@ -59,12 +132,12 @@ def exit_code(status: int) -> int:
     return code if code >= 0 else 128 - code
 
 
-def reap(child: int) -> int | None:
-    """Reap all ended children (pid 1 inherits orphans); return the status of `child`, or None."""
+def reap(child: int, options: int = 0) -> int | None:
+    """Reap all ended children (pid 1 inherits orphans); return the last status of `child`."""
     result = None
     with suppress(ChildProcessError):
         while True:
-            pid, status = os.waitpid(-1, os.WNOHANG)
+            pid, status = os.waitpid(-1, os.WNOHANG | options)
             if pid == 0:
                 break
             if pid == child:

@@ -14,6 +14,7 @@ import pytest
 
 from tests.e2e.how_to_pages import ROOT, commands_of
 from tests.support.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
+from tests.support.job_control import Job
 from tests.support.processes import children_of
 from tests.support.running import wait_until
 
@@ -270,6 +271,23 @@ def test_callers_shell_has_its_terminal_after_dev_is_killed(user):
     terminal.type("echo status $?\n")
     terminal.read_until("status 137")
     terminal.close()
+
+
+@pytest.mark.parametrize("through_exec", [False, True])
+def test_command_gets_every_signal_and_is_a_job_of_the_callers_shell(user, through_exec):
+    before = [*ORDINARY, STRONGROOM, "dev", "-q", "--"]
+    if through_exec:
+        script = f'{CREATE}exec strongroom-agent exec --service web --secrets-as-env -- "$@"'
+        (user.home / "script").write_text(script)
+        before += ["sh", str(user.home / "script")]
+    job = Job(user, before)
+    job.check_signals(leaving_out=(signal.SIGTERM, signal.SIGHUP))
+    job.check_job_control()
+    job.check_interrupt()
+
+
+def test_ctrl_c_ends_a_loop_around_dev(user):
+    Job(user, [STRONGROOM, "dev", "-q", "--"], "for round in 1 2; do {}; done").check_interrupt()
 
 
 def test_ctrl_c_during_the_start_leaves_nothing(user):

@@ -2,10 +2,12 @@
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
+
+from anyio.from_thread import start_blocking_portal
 
 from strongroom.agent.features.vault_api import kv
 from strongroom.agent.mounts.mounts import File, ServiceMount
@@ -103,6 +105,11 @@ class Node:
             service, uid, uid, path, socket, mounted, logs=logged, service_id=self.ids[service]
         )
 
+    def exec_words(self, service: str, *flags: str) -> list[str]:
+        """Return the words that come before a service's program."""
+        command = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", *flags]
+        return [*command, "--run-dir", str(self.run_directory), "--service", service, "--"]
+
     async def start_exec(self, service: str, *command: str) -> asyncio.subprocess.Process:
         """Start `strongroom-agent exec`."""
         arguments = ["exec", "--run-dir", str(self.run_directory), "--service", service]
@@ -148,3 +155,18 @@ async def running_node(directory: Path) -> AsyncIterator[Node]:
             yield node
         finally:
             await node.stop()
+
+
+@contextmanager
+def node_in_thread(directory: Path) -> Iterator[Node]:
+    """Yield a started node to a test that blocks."""
+    with (
+        mounts_taken_away(directory / "mounts"),
+        start_blocking_portal() as portal,
+    ):
+        node = portal.call(Node, directory)
+        portal.call(node.start)
+        try:
+            yield node
+        finally:
+            portal.call(node.stop)

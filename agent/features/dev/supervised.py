@@ -14,10 +14,9 @@ from typing import Final
 
 from strongroom.agent import linux
 from strongroom.agent.programs.launch import FAILED_BEFORE_EXEC, Watch, complain
-from strongroom.agent.programs.supervision import WAITED, reap, supervise
+from strongroom.agent.programs.supervision import GRACE_S, WAITED, reap, supervise
 
 _POLL_S: Final = 0.05
-_GRACE_S: Final = 10.0
 
 
 def run_supervised(become_program: Callable[[], int], watches: Sequence[Watch]) -> int:
@@ -49,7 +48,7 @@ def _end_orphans(program: int) -> None:
     with suppress(PermissionError):  # a process of another user, such as sudo
         while orphans := set(map(int, children.read_text().split())):
             for orphan in orphans:
-                if waited_s >= _GRACE_S:
+                if waited_s >= GRACE_S:
                     os.kill(orphan, signal.SIGKILL)
                 elif orphan not in terminated:
                     os.kill(orphan, signal.SIGTERM)

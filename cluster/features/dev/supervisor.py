@@ -1,6 +1,6 @@
 """Runs a dev cluster for as long as one command or shell runs, and leaves nothing behind.
 
-    strongroom dev               waits, and forwards signals
+    strongroom dev               forwards signals, and stops while the command is stopped
       supervisor                 starts everything; gets SIGTERM if its parent is killed
         manager, agent, page     in sessions of their own; killed when the supervisor ends
         the command or shell     in the caller's process group, so the terminal treats it as usual
@@ -25,14 +25,15 @@ from strongroom.cluster.features.dev.cluster import DevCluster, DevSettings
 from strongroom.cluster.features.dev.directory import create_directory, remove_directory
 from strongroom.cluster.features.dev.processes import STOP_TIMEOUT_S, end_descendants, prepare_child
 from strongroom.cluster.features.dev.shell import build_environment, link_programs, prepare_shell
-from strongroom.cluster.system import Clock
+from strongroom.cluster.protocol import job_control
 
 CANNOT_EXECUTE: Final = 126
 NOT_FOUND: Final = 127
 _SIGNALLED: Final = 128
-_SENT_BY_KERNEL: Final = 0x80
 _ENDING: Final = frozenset({signal.SIGTERM, signal.SIGHUP})
 _FROM_KEYBOARD: Final = frozenset({signal.SIGINT, signal.SIGQUIT})
+_OTHERS: Final = job_control.CATCHABLE - _ENDING - _FROM_KEYBOARD
+"""These never end the cluster's start; they wait for the command."""
 
 
 class _Stopped(BaseException):
@@ -52,22 +53,30 @@ def run_in_dev_cluster(
     """
     # A signal that the caller ignores, as nohup does, stays ignored.
     watched = {one for one in _ENDING | _FROM_KEYBOARD if signal.getsignal(one) != signal.SIG_IGN}
-    watched |= {signal.SIGTERM, signal.SIGCHLD}
+    watched.add(signal.SIGTERM)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_BLOCK, watched)
+    signal.pthread_sigmask(signal.SIG_BLOCK, watched | _OTHERS)
     kernel.adopt_orphans()
     directory, parent = create_directory(), os.getpid()
+    stops = job_control.StopReports()
+    was_interrupted = False
     try:
         supervisor = os.fork()
         if supervisor == 0:
-            _run_supervisor(parent, DevCluster(directory, settings), command, announce, watched)
+            _run_supervisor(parent, DevCluster(directory, settings), command, announce, watched, stops)
+        os.close(stops.writer)
         while (code := _reap_children().get(supervisor)) is None:
-            received = signal.sigwaitinfo(watched)
-            if _should_forward(received):
+            stops.follow()
+            received = signal.sigwaitinfo(watched | _OTHERS)
+            if received.si_signo in _ENDING or _should_forward(received):
                 os.kill(supervisor, received.si_signo)
-        return code
+            elif received.si_signo == signal.SIGINT:
+                was_interrupted = True
     finally:
         _clean_up(directory, report=True)
+    if was_interrupted and code == job_control.INTERRUPTED and job_control.is_called_by_shell():
+        job_control.die_of_interrupt()
+    return code
 
 
 def _run_supervisor(
@@ -76,6 +85,7 @@ def _run_supervisor(
     command: Sequence[str],
     announce: Callable[[DevCluster], None],
     watched: set[signal.Signals],
+    stops: job_control.StopReports,
 ) -> NoReturn:
     code: int = ExitCode.FAILED
     try:
@@ -85,7 +95,7 @@ def _run_supervisor(
             link_programs(cluster.directory)
             _start_interruptibly(cluster, watched)
             announce(cluster)
-            code = _run_command(parent, cluster, command, watched)
+            code = _run_command(parent, cluster, command, watched, stops)
     except _Stopped as stopped:
         code = _SIGNALLED + stopped.number
     except Exception as error:  # noqa: BLE001  # the top level of this process
@@ -105,7 +115,7 @@ def _start_interruptibly(cluster: DevCluster, watched: set[signal.Signals]) -> N
             raise _Stopped(number)
 
     stopped: list[int] = []
-    for number in watched - {signal.SIGCHLD}:
+    for number in watched:
         signal.signal(number, stop)
     try:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, watched)
@@ -117,7 +127,11 @@ def _start_interruptibly(cluster: DevCluster, watched: set[signal.Signals]) -> N
 
 
 def _run_command(
-    parent: int, cluster: DevCluster, command: Sequence[str], watched: set[signal.Signals]
+    parent: int,
+    cluster: DevCluster,
+    command: Sequence[str],
+    watched: set[signal.Signals],
+    stops: job_control.StopReports,
 ) -> int:
     environment = build_environment(cluster.directory)
     is_shell = not command
@@ -137,33 +151,37 @@ def _run_command(
         complain(f"{command[0]}: {error.strerror}")
         return CANNOT_EXECUTE
     # From now on a signal to the caller's process group, even SIGKILL, leaves this process alone.
-    signal.signal(signal.SIGTTOU, signal.SIG_IGN)
     with suppress(PermissionError):
         os.setpgid(0, 0)
-    return _wait_for_command(parent, process.pid, cluster, watched, is_shell=is_shell)
+    return _wait_for_command(parent, process.pid, cluster, watched, stops, is_shell=is_shell)
 
 
 def _wait_for_command(
-    parent: int, pid: int, cluster: DevCluster, watched: set[signal.Signals], *, is_shell: bool
+    parent: int,
+    pid: int,
+    cluster: DevCluster,
+    watched: set[signal.Signals],
+    stops: job_control.StopReports,
+    *,
+    is_shell: bool,
 ) -> int:
     """Forward signals until the command ends; after SIGTERM or SIGHUP it has a few seconds."""
-    clock = Clock()
-    deadline_s: float | None = None
+    is_ending = False
     while pid not in (ended := _reap_children()):
         for name, process in cluster.processes.items():
             if process.pid in ended:
                 process.returncode = ended[process.pid]
                 with suppress(OSError):
                     warn(f"{cluster.describe_end(name)}; exit, and start `strongroom dev` again")
-        if deadline_s is None:
-            received = signal.sigwaitinfo(watched)
-        elif timely := signal.sigtimedwait(watched, max(deadline_s - clock.monotonic_s(), 0)):
-            received = timely
-        else:
+        _report_stop(pid, stops)
+        received = signal.sigwaitinfo(watched | _OTHERS)
+        if (received.si_signo, received.si_code) == (signal.SIGALRM, job_control.SENT_BY_KERNEL):
             _send_signal(pid, signal.SIGKILL)
             return _SIGNALLED + signal.SIGKILL
         if received.si_signo in _ENDING:
-            deadline_s = deadline_s or clock.monotonic_s() + STOP_TIMEOUT_S
+            if not is_ending:
+                signal.setitimer(signal.ITIMER_REAL, STOP_TIMEOUT_S)
+            is_ending = True
             _send_signal(pid, _choose_shell_signal(parent) if is_shell else received.si_signo)
             _send_signal(pid, signal.SIGCONT)
         elif _should_forward(received):
@@ -181,9 +199,13 @@ def _choose_shell_signal(parent: int) -> int:
 
 
 def _should_forward(received: signal.struct_siginfo) -> bool:
-    """The terminal sends Ctrl-C to the whole process group, so the command has it already."""
-    is_typed = received.si_signo in _FROM_KEYBOARD and received.si_code == _SENT_BY_KERNEL
-    return received.si_signo != signal.SIGCHLD and not is_typed
+    return job_control.should_forward(received.si_signo, received.si_code, received.si_pid)
+
+
+def _report_stop(pid: int, stops: job_control.StopReports) -> None:
+    with suppress(ChildProcessError):  # it has just ended
+        if change := os.waitid(os.P_PID, pid, os.WSTOPPED | os.WCONTINUED | os.WNOHANG):
+            stops.send(change.si_status if change.si_code == os.CLD_STOPPED else 0)
 
 
 def _send_signal(pid: int, number: int) -> None:

@@ -1,0 +1,63 @@
+"""Relays a program's notifications to systemd, which by default hears only a unit's main process.
+
+That process is root's, so systemd would obey it in everything. Only readiness, reload, stop,
+status and watchdog pass, and no descriptor. Standard library only. Source: sd_notify(3).
+"""
+
+import _socket  # `socket` takes long to import
+import os
+import re
+from collections.abc import Mapping
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+
+from strongroom.agent.programs.launch import PRIVATE_DIRECTORY, Launch
+
+_SOCKET: Final = Path(PRIVATE_DIRECTORY, "notify.sock")
+_RELAYED: Final = re.compile(
+    rb"(READY|RELOADING|STOPPING)=1|MONOTONIC_USEC=\d+|STATUS=[^\0]*|WATCHDOG=(1|trigger)"
+)
+_MESSAGE_BYTES: Final = 4096
+"""As in systemd."""
+_SEND_TIMEOUT_S: Final = 5.0
+_BATCH: Final = 64
+"""Messages in one turn, so that a program cannot keep the supervisor from signals and watches."""
+
+
+def select_lines(message: bytes) -> list[bytes]:
+    """Return the lines that are relayed. As in systemd, a carriage return also ends a line."""
+    return [line for line in message.splitlines() if _RELAYED.fullmatch(line)]
+
+
+class NotifyRelay:
+    """A socket for the program. Create it as root, with the private directory in place."""
+
+    def __init__(self, launch: Launch, inherited: Mapping[str, str]) -> None:
+        address = inherited["NOTIFY_SOCKET"]
+        self._address = "\0" + address[1:] if address.startswith("@") else address
+        # After STOPPING=1 systemd would end the unit in the middle of a restart.
+        self._withheld = {b"STOPPING=1"} if launch.is_restartable else set()
+        self.socket = _socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)
+        self.socket.bind(str(_SOCKET))
+        _SOCKET.chmod(0o600)
+        os.chown(_SOCKET, launch.uid, launch.gid)
+        self.variables = {"NOTIFY_SOCKET": str(_SOCKET)}
+        """What the program needs in its environment."""
+        own_pid = str(os.getpid())
+        if "WATCHDOG_USEC" in inherited and inherited.get("WATCHDOG_PID", own_pid) == own_pid:
+            self.variables["WATCHDOG_USEC"] = inherited["WATCHDOG_USEC"]
+
+    def relay(self) -> None:
+        """Relay the waiting messages. The kernel closes their descriptors, which ends a barrier."""
+        with suppress(OSError):
+            for _ in range(_BATCH):
+                message = self.socket.recv(_MESSAGE_BYTES, _socket.MSG_DONTWAIT)
+                if lines := [line for line in select_lines(message) if line not in self._withheld]:
+                    self._send(b"\n".join(lines))
+
+    def _send(self, message: bytes) -> None:
+        with closing(_socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)) as systemd:
+            systemd.settimeout(_SEND_TIMEOUT_S)
+            systemd.connect(self._address)
+            systemd.send(message)
