@@ -20,6 +20,7 @@ ZIPAPP_MODULES: Final[tuple[str, ...]] = (
     "agent/features/dev/__init__.py",
     "agent/features/dev/launch.py",
     "agent/features/dev/namespaces.py",
+    "agent/features/dev/search_path.py",
     "agent/features/dev/supervised.py",
     "agent/features/doctor/__init__.py",
     "agent/features/doctor/command.py",

@@ -8,6 +8,7 @@ import os
 import signal
 import stat
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from strongroom.agent import linux
@@ -22,7 +23,7 @@ from strongroom.agent.programs.launch import (
 from strongroom.cluster.protocol.printable import printable
 
 _FIRST_SOCKET = 3
-_DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PASSED_ENVIRONMENT = ("TERM", "LANG", "LC_ALL", "TZ")
 
 
@@ -60,10 +61,10 @@ def replace_process(launch: Launch, environment: Mapping[str, str], files: Path)
         signal.signal(ignored, signal.SIG_DFL)
     try:
         # A secret named PATH is for the program, and must not choose it.
-        program = _find_program(argv[0], environment) if b"PATH" in secrets else argv[0]
+        program = find_program(argv[0], environment) if b"PATH" in secrets else argv[0]
         os.execvpe(program, argv, {**settings, **secrets})  # noqa: S606  # the very purpose
     except FileNotFoundError:
-        complain(f"{argv[0]}: not found")
+        complain(_explain_not_found(argv[0], environment))
         return PROGRAM_NOT_FOUND
     except OSError as error:
         if secrets and error.errno == errno.E2BIG:
@@ -77,7 +78,17 @@ def replace_process(launch: Launch, environment: Mapping[str, str], files: Path)
         return CANNOT_EXECUTE
 
 
-def _find_program(name: str, environment: Mapping[str, str]) -> str:
+def _explain_not_found(name: str, environment: Mapping[str, str]) -> str:
+    with suppress(OSError):
+        if Path(find_program(name, environment)).exists():
+            return f"{name}: its interpreter was not found; check the file's first line"
+    if "/" in name:
+        return f"{name}: not found"
+    searched = printable(environment["PATH"])
+    return f"{name}: not found in {searched}; give its full path, or pass your PATH with --env PATH"
+
+
+def find_program(name: str, environment: Mapping[str, str]) -> str:
     """Return the path of a program on the environment's PATH. Raises FileNotFoundError."""
     if "/" in name:
         return name
@@ -92,7 +103,7 @@ def default_environment(inherited: Mapping[str, str], passed: Sequence[str] = ()
     """Return PATH, HOME, the locale, and the variables named in `passed`."""
     names = (*_PASSED_ENVIRONMENT, *passed)
     kept = {name: inherited[name] for name in names if name in inherited}
-    return {"PATH": _DEFAULT_PATH, "HOME": "/", **kept}
+    return {"PATH": DEFAULT_PATH, "HOME": "/", **kept}
 
 
 def passed_sockets(inherited: Mapping[str, str]) -> int:

@@ -15,6 +15,7 @@ import pytest
 from tests.e2e.how_to_pages import ROOT, commands_of
 from tests.support.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
 from tests.support.job_control import Job
+from tests.support.mounts import reachable_directory
 from tests.support.processes import children_of
 from tests.support.running import wait_until
 
@@ -284,6 +285,26 @@ def test_command_gets_every_signal_and_is_a_job_of_the_callers_shell(user, throu
     job.check_signals(leaving_out=(signal.SIGTERM, signal.SIGHUP))
     job.check_job_control()
     job.check_interrupt()
+
+
+@pytest.mark.needs_root
+@pytest.mark.parametrize("is_isolated", [False, True])
+def test_exec_runs_the_program_on_the_callers_path_or_says_why_not(user, is_isolated):
+    with reachable_directory() as base:
+        script = f"""{CREATE}
+cd {base}; mkdir -m 755 open; mkdir -m 700 closed
+for place in open closed; do
+    printf '#!/bin/sh\\necho %s\\n' $place >$place/uname; chmod 755 $place/uname
+    PATH=$PWD/$place:$PATH
+    strongroom-agent exec --service web -- uname
+done
+strongroom-agent exec --service web --env PATH=/bin -- uname
+strongroom-agent exec --service web -- no-such-program
+"""
+        done = run_script(user, script, () if is_isolated else ORDINARY)
+    second = "open" if is_isolated else "closed"
+    assert (done.returncode, done.stdout.decode().split()) == (127, ["open", second, "Linux"])
+    assert (f"skipping {base}/closed/uname" in done.stderr) == is_isolated
 
 
 def test_ctrl_c_ends_a_loop_around_dev(user):

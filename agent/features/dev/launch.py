@@ -14,9 +14,10 @@ from strongroom.agent.features.dev.namespaces import (
     enter_user_namespace,
     make_run_private,
 )
+from strongroom.agent.features.dev.search_path import build_path
 from strongroom.agent.features.dev.supervised import run_supervised
 from strongroom.agent.output import note
-from strongroom.agent.programs.final_program import replace_process
+from strongroom.agent.programs.final_program import DEFAULT_PATH, replace_process
 from strongroom.agent.programs.launch import RUNTIME_DIRECTORY, SECRETS_DIRECTORY, Launch
 from strongroom.agent.programs.sandbox import exec_service
 from strongroom.cluster.protocol import dev_paths
@@ -25,6 +26,8 @@ from strongroom.cluster.protocol import dev_paths
 def exec_in_dev(launch: Launch, *, is_unisolated: bool) -> int:
     """Run the program and return its exit code. It finds `strongroom-agent` on its PATH."""
     environment = dict(launch.environment or {})
+    if environment["PATH"] == DEFAULT_PATH:
+        environment["PATH"] = build_path(launch, is_unisolated=is_unisolated)
     installed = Path(dev_paths.get_dev_directory(), dev_paths.PROGRAMS, "strongroom-agent")
     environment["PATH"] += f":{installed.resolve().parent}"
     launch = launch._replace(environment=environment, prepare_run=make_run_private)

@@ -63,7 +63,9 @@ def run_in_dev_cluster(
     try:
         supervisor = os.fork()
         if supervisor == 0:
-            _run_supervisor(parent, DevCluster(directory, settings), command, announce, watched, stops)
+            _run_supervisor(
+                parent, DevCluster(directory, settings), command, announce, watched, stops
+            )
         os.close(stops.writer)
         while (code := _reap_children().get(supervisor)) is None:
             stops.follow()

@@ -190,6 +190,19 @@ async def test_signals_reach_the_service(node: Node, number: signal.Signals) -> 
     assert (done.code, done.stdout) == (0, f"{int(number)}\n")
 
 
+async def test_program_that_is_not_found_names_the_path_and_the_flag(node: Node) -> None:
+    searched = (await node.run_exec("red", "printenv", "PATH")).stdout.strip()
+    done = await node.run_exec("red", "no-such-program")
+    assert done.code == 127
+    assert f"not found in {searched};" in done.stderr
+    assert "--env PATH" in done.stderr
+    with reachable_directory() as directory:
+        (directory / "script").write_text("#!/no/such/python\n")
+        (directory / "script").chmod(0o755)
+        done = await node.run_exec("red", str(directory / "script"))
+    assert (done.code, "its interpreter was not found" in done.stderr) == (127, True)
+
+
 async def test_service_ends_with_its_supervisor(node: Node) -> None:
     """kill -9 of the supervisor ends pid 1 of the namespace and so every process in it."""
     script = "import time; print('ready', flush=True); time.sleep(60)"

@@ -1,0 +1,51 @@
+"""The PATH of a program in `strongroom dev`: the caller's, as with a virtual environment.
+
+Standard library only.
+"""
+
+import os
+import stat
+from contextlib import suppress
+from pathlib import Path
+
+from strongroom.agent.programs.final_program import DEFAULT_PATH, find_program
+from strongroom.agent.programs.launch import Launch, complain
+from strongroom.cluster.protocol.printable import printable
+
+
+def build_path(launch: Launch, *, is_unisolated: bool) -> str:
+    """Return the caller's directories that the service can enter, and then the system's."""
+    directories = os.get_exec_path()
+    if not is_unisolated:
+        _warn_if_unreachable(launch)
+        directories = [name for name in directories if _can_reach(launch, Path(name))]
+    return ":".join(dict.fromkeys([*directories, *DEFAULT_PATH.split(":")]))
+
+
+def _warn_if_unreachable(launch: Launch) -> None:
+    """Otherwise the system's program of the same name would run without a word."""
+    name = launch.argv[0]
+    if "/" in name or name == "strongroom-agent":
+        return
+    with suppress(FileNotFoundError):
+        program = Path(find_program(name, os.environ))
+        if not (_can_reach(launch, program.parent) and _can_reach(launch, program)):
+            complain(
+                f"skipping {printable(str(program))} on your PATH, which the service's uid may not "
+                "run; move it, or start `strongroom dev` without root"
+            )
+
+
+def _can_reach(launch: Launch, path: Path) -> bool:
+    resolved = Path(os.path.realpath(path))
+    try:
+        return all(_may_execute(launch, part.stat()) for part in (resolved, *resolved.parents))
+    except OSError:
+        return False
+
+
+def _may_execute(launch: Launch, found: os.stat_result) -> bool:
+    if found.st_uid == launch.uid:
+        return bool(found.st_mode & stat.S_IXUSR)
+    is_member = found.st_gid in (launch.gid, *launch.groups)
+    return bool(found.st_mode & (stat.S_IXGRP if is_member else stat.S_IXOTH))
