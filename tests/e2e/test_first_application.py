@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.how_to_pages import ROOT, commands_of
+from tests.e2e.how_to_pages import ROOT
 from tests.support.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, TIMEOUT_S, Terminal, new_user
+from tests.support.ports import free_ports
 from tests.support.running import wait_until
 
 PAGE = ROOT / "docs" / "tutorial" / "first-application.md"
@@ -19,7 +20,7 @@ def steps_of(page):
     for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
         for step in re.split(r"^\$ ", re.sub(r"\\\n\s*", "", block), flags=re.MULTILINE)[1:]:
             command, _, quoted = step.partition("\n")
-            yield command, quoted
+            yield (step.rstrip(), "") if command.endswith("<<'END'") else (command, quoted)
 
 
 def type_command(terminal, command):
@@ -39,10 +40,6 @@ def follow_step(terminal, command, quoted):
         wait_until(lambda: type_command(terminal, command)[0] == quoted, quoted, TIMEOUT_S)
         return
     output, has_succeeded = type_command(terminal, command)
-    if command.endswith("ls /run/secrets") and "allows no user namespace" in output:
-        export = commands_of("../tutorial/first-application#give-it-to-a-service")[-1]
-        follow_step(terminal, export, "")
-        return
     assert has_succeeded, (command, output)
     assert without_times(quoted) in without_times(output), command
 
@@ -56,19 +53,17 @@ def follow_step(terminal, command, quoted):
         pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
     ],
 )
-def test_running_program_sees_the_rotation(tmp_path, rights):
+def test_program_logs_in_to_redis_before_and_after_the_rotation(tmp_path, rights):
     with new_user(tmp_path) as user, tempfile.TemporaryDirectory(dir="/tmp") as directory:
         project = Path(directory, "shop")
         project.parent.chmod(0o755)
-        page = PAGE.read_text().replace("/tmp/shop", str(project))
-        (program,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+        (port,) = free_ports(1)
+        page = PAGE.read_text().replace("6390", str(port)).replace("/tmp/shop", str(project))
         *steps, (end, _) = steps_of(page)
         (user.home / ".bashrc").write_text("PS1='$ '; set +o emacs\n")
         terminal = Terminal(user, *rights, STRONGROOM, "dev")
         terminal.read_until(PROMPT)
         for command, quoted in steps:
-            if command.startswith("chmod "):
-                (project / "app.py").write_text(program)
             follow_step(terminal, command, quoted)
         terminal.type(f"{end}\n")
         assert terminal.process.wait(TIMEOUT_S) == 0
