@@ -71,3 +71,16 @@ import A=first
 run printenv A
 """
     assert words_of(tmp_path, rights, script) == ["first", "75", "4", "first"]
+
+
+@pytest.mark.needs_root
+def test_new_service_is_placed_on_this_machine_and_a_failed_rotation_is_reported(tmp_path):
+    script = """
+hostname dev-node
+import A=good
+strongroom service ls | grep -o node.name==dev-node
+strongroom service update shop --health-cmd '["/bin/grep", "-q", "good", "/run/secrets/A"]' \
+    --health-retries 1 >&2
+import A=bad || echo $?
+"""
+    assert words_of(tmp_path, ("unshare", "--uts"), script) == ["node.name==dev-node", "6"]
