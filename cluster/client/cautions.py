@@ -34,6 +34,15 @@ def of_skipped_hook(response: SecretRotated) -> Iterator[str]:
         )
 
 
+def of_private_key(name: str, generator: str) -> Iterator[str]:
+    """Name the file mode that a generated private key needs."""
+    if generator in {"rsa", "ed25519", "ssh-ed25519"}:
+        yield (
+            "ssh and PostgreSQL refuse a private key with the default file mode; give it to a "
+            f"service with `--secret source={name},mode=0400`"
+        )
+
+
 def of_read_once(response: SecretRotated | RotationStarted) -> Iterator[str]:
     """Warn if the application will not follow the rotation by itself."""
     name = response.get("name")

@@ -52,6 +52,7 @@ def _create(submission: Submission) -> Outcome:
             generator=recipe.generator, labels=labels, terms=api.VersionTerms()
         ).over(recipe)
         request, checked = api.generate_secret(name, body=body), "length"
+        notes += cautions.of_private_key(name, recipe.generator)
     else:
         value, warnings, notes = values.given_value(submission)
         label = [f"{key}={item}" for key, item in labels.items()]
