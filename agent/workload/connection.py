@@ -19,16 +19,13 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Final
 
-import structlog
-
+from strongroom.agent.bounded_log import BoundedLog
 from strongroom.agent.local_http import REQUEST_LIMIT
 from strongroom.agent.workload.call import PROTOCOL_VERSION
 from strongroom.agent.workload.peers import Peer, attested
 from strongroom.agent.workload.requests import HttpRequest, RequestReader, starts_with_head
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-
-log = structlog.get_logger()
 
 REQUEST_TIMEOUT_S = 5.0
 """To send a request and take its response."""
@@ -52,7 +49,7 @@ HttpAnswer = Callable[[str, str], tuple[int, SecretBytes]]
 class Endpoint:
     """What the connections of one socket share. `peers`: the allowed uids; None: any."""
 
-    path: str
+    log: BoundedLog
     peers: frozenset[int] | None
     answer: Answer
     answer_http: HttpAnswer | None
@@ -172,7 +169,7 @@ class Connection:
 
     def _refuse(self, error: ClusterError, request: object) -> bytes:
         """Return the response that ends the connection."""
-        log.info("local.refused", socket=self._endpoint.path, code=error.code)
+        self._endpoint.log.info("local.refused", code=error.code)
         self._stays_open = False
         if not self._reader.is_http:
             return _line(ok=False, code=error.code, message=error.message)

@@ -23,13 +23,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-import structlog
-
+from strongroom.agent.bounded_log import BoundedLog
 from strongroom.agent.workload.call import short_address
 from strongroom.agent.workload.connection import Answer, Connection, Endpoint, HttpAnswer
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidReference, PermissionDenied
-
-log = structlog.get_logger()
 
 MAX_CONNECTIONS = 96
 MAX_KEPT_ALIVE = 64
@@ -66,7 +63,8 @@ class LocalServer:
     ) -> None:
         self._path = path
         self._access = access
-        self._endpoint = Endpoint(str(path), access.peers, answer, http, keep_alive)
+        log = BoundedLog(socket=str(path))
+        self._endpoint = Endpoint(log, access.peers, answer, http, keep_alive)
         self._listener: _Listener | None = None
 
     async def start(self) -> None:
@@ -166,7 +164,7 @@ class _Listener:
             self._step(connection)
             stays = not connection.is_finished
         except OSError:
-            log.info("local.connection_dropped", socket=self._endpoint.path)
+            self._endpoint.log.info("local.connection_dropped")
         finally:
             if not stays:
                 self._drop(connection)
@@ -236,7 +234,7 @@ class _Listener:
         now = self._loop.time()
         for connection in [one for one in self._open if one.deadline <= now]:
             if connection not in self._postponed:
-                log.info("local.connection_dropped", socket=self._endpoint.path)
+                self._endpoint.log.info("local.connection_dropped")
                 self._drop(connection)
         self._resume_postponed()
         self._set_accepting(accepting=len(self._open) < MAX_CONNECTIONS)

@@ -22,6 +22,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from strongroom.agent.bounded_log import BoundedLog
 from strongroom.agent.features.spiffe import spiffe_workload_pb2 as pb
 from strongroom.cluster.pki.csr import UNREADABLE
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, Unavailable
@@ -86,6 +87,7 @@ class SvidFeed:
         self._seen: tuple[int, str] | None = None
         self._svid: Svid | None = None
         self._count = 0
+        self._log = BoundedLog()
         self._changed = asyncio.Condition()
 
     async def run(self) -> None:
@@ -127,7 +129,7 @@ class SvidFeed:
         try:
             return load_svid(self._mount)
         except (OSError, InvalidRequest) as error:
-            log.warning("svid.not_read", reason=type(error).__name__)
+            self._log.warning("svid.not_read", reason=type(error).__name__)
             return None
 
 

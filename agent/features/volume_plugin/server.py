@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import Final
 
 import h11
-import structlog
 
 from strongroom.agent import linux
+from strongroom.agent.bounded_log import BoundedLog
 from strongroom.agent.features.volume_plugin.admission import Admission
 from strongroom.agent.features.volume_plugin.containers import Containers
 from strongroom.agent.features.volume_plugin.held import HeldContainers
@@ -42,8 +42,6 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-
-log = structlog.get_logger(__name__)
 
 REQUEST_TIMEOUT_S: Final = 10.0
 """For reading a request and for sending its answer."""
@@ -100,6 +98,7 @@ class PluginServer:
         }
         self._server: asyncio.Server | None = None
         self._open: set[asyncio.Task[None]] = set()
+        self._log = BoundedLog()
         self._closing = False
         self._changed = asyncio.Event()
 
@@ -146,7 +145,7 @@ class PluginServer:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 await writer.drain()
         except (TimeoutError, OSError, h11.ProtocolError):
-            log.info("plugin.connection_dropped")
+            self._log.info("plugin.connection_dropped")
         finally:
             writer.close()
 
@@ -155,11 +154,11 @@ class PluginServer:
             return await self._carry_out(call, _decoded(body), writer)
         except ClusterError as error:
             if call != "VolumeDriver.Get":  # the engine asks so whether it must create a volume
-                log.warning("plugin.refused", call=call, reason=error.message)
+                self._log.warning("plugin.refused", call=call, reason=error.message)
             return {"Err": f"strongroom: {error.message}"}
         except OSError as error:
             reason = (error.strerror or "").lower()
-            log.warning("plugin.failed", call=call, reason=reason)
+            self._log.warning("plugin.failed", call=call, reason=reason)
             return {"Err": f"strongroom: {reason}; see the agent's log"}
 
     # --- calls ----------------------------------------------------------------------------------
@@ -241,7 +240,7 @@ class PluginServer:
         if reason:
             raise Unavailable(self._admission.describe_refusal(volume, reason))
         if self._admission.explain_missing(volume):
-            log.warning("volume.empty", volume=name, service=volume.service)
+            self._log.warning("volume.empty", volume=name, service=volume.service)
         self._containers.look_soon()
         return {"Mountpoint": str(path), "Err": ""}
 
