@@ -26,7 +26,7 @@ _SPECIAL_IN_XML: Final = re.compile(r"""[^ -~]|[&<>"'\]]""")
 
 
 class Unwritable(Exception):  # noqa: N818  # ends in the reason
-    """The format has no way to write a value; the message completes "secret NAME ..."."""
+    """A format or a filter cannot take a value; the message completes "secret NAME ..."."""
 
 
 def _escape_shell(value: bytes) -> bytes:
@@ -58,7 +58,7 @@ def _escape_url(value: bytes) -> bytes:
 
 def _escape_ini(value: bytes) -> bytes:
     text = _decode_text(value, "an ini file")
-    if text != text.strip() or len(text.splitlines()) != 1:
+    if text != text.strip() or len(text.splitlines()) > 1:
         raise Unwritable("has a line break, or blanks at an end, which an ini file cannot hold")
     if _READ_DIFFERENTLY.intersection(text):
         raise Unwritable(

@@ -2,7 +2,7 @@
 
 A program that reads the result gets each value byte for byte, or the file is refused with a reason,
 which does not quote the value. Inserted values are not searched for references. Takes linear time.
-`cluster.protocol.templates` has the language, and `escapes` the formats.
+`cluster.protocol.templates` has the language, `filters` the filters and `escapes` the formats.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -11,14 +11,16 @@ from types import MappingProxyType
 from typing import Final
 
 from strongroom.agent.mounts.escapes import ESCAPES, Unwritable
+from strongroom.agent.mounts.filters import apply_filter
 from strongroom.agent.session.assignments import version_key
 from strongroom.cluster.protocol.errors import InvalidRequest, MountRefused
-from strongroom.cluster.protocol.postgresql_login import split_login
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.protocol.templates import Insert, Portion, parse
+from strongroom.cluster.protocol.templates import Insert, parse
 from strongroom.cluster.protocol.wire import FileSpec, TemplateText, VersionKey
 
 MAX_RENDERED_BYTES: Final = 1_048_576
+MAX_FILTERED_BYTES: Final = 8 * 1_048_576
+"""What the filters of one template may read together: their results can be far smaller."""
 
 
 @contextmanager
@@ -79,13 +81,14 @@ def rendered(
     """Return a template's text with `secrets` and `configs` inserted by their names in it.
 
     Raises InvalidRequest for invalid text, and MountRefused if a value is missing, cannot be
-    written in its format, or makes the result too large.
+    filtered or written in its format, or makes the result too large.
     """
     pieces: list[bytes] = []
     size = 0
+    budget = _FilterBudget()
     for part in parse(text.reveal()):
         if isinstance(part, Insert):
-            pieces.append(_inserted(part, configs if part.config else secrets))
+            pieces.append(_inserted(part, configs if part.config else secrets, budget))
         else:
             pieces.append(part)
         size += len(pieces[-1])
@@ -94,29 +97,31 @@ def rendered(
     return SecretBytes(b"".join(pieces))
 
 
-def _inserted(insert: Insert, values: Mapping[str, SecretBytes]) -> bytes:
+class _FilterBudget:
+    def __init__(self) -> None:
+        self._read_bytes = 0
+
+    def spend(self, size: int) -> None:
+        self._read_bytes += size
+        if self._read_bytes > MAX_FILTERED_BYTES:
+            raise MountRefused(
+                f"its filters read more than {MAX_FILTERED_BYTES} bytes; use fewer filters or "
+                "smaller values"
+            )
+
+
+def _inserted(insert: Insert, values: Mapping[str, SecretBytes], budget: _FilterBudget) -> bytes:
     kind = "config" if insert.config else "secret"
     if insert.name not in values:
         raise MountRefused(
             f"it inserts {kind} {insert.name}, which the service does not have; run `strongroom "
             f"service update NAME --{kind}-add {insert.name}`"
         )
+    value = values[insert.name].reveal()
     try:
-        return ESCAPES[insert.escape](_select_portion(insert, values[insert.name].reveal()))
+        for step in insert.filters:
+            budget.spend(len(value))
+            value = apply_filter(step, value)
+        return ESCAPES[insert.escape](value)
     except Unwritable as error:
         raise MountRefused(f"{kind} {insert.name} {error}") from None
-
-
-def _select_portion(insert: Insert, value: bytes) -> bytes:
-    if insert.portion is Portion.WHOLE:
-        return value
-    login = split_login(value)
-    if login is None:
-        raise Unwritable(
-            f"was not generated for a hook of type postgresql, which `{insert.portion}` needs; "
-            "create a secret with that hook and without a file, and insert that one"
-        )
-    role_suffix, password = login
-    if insert.portion is Portion.POSTGRESQL_PASSWORD:
-        return password
-    return insert.account.encode() + b"_" + role_suffix

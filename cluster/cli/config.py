@@ -75,7 +75,8 @@ def add_commands(parser: Parser) -> None:
         const=_DRIVER,
         help='treat the content as a template: each node replaces {{ secret "NAME" }} with that '
         'secret of the service; {{ secret "NAME" | json }} also escapes the value for a '
-        "file format",
+        'file format; `| field "KEY"` (of a JSON value), `| base64` and `| base64-decode` can come '
+        "before the format",
     )
     create.add_argument(
         "--template-driver",

@@ -5,8 +5,10 @@
     {{ config "NAME" }}           a config's content, with the same formats
     {{ "{{" }}                    two literal braces
 
-    {{ secret "NAME" | postgresql-user "ACCOUNT" | url }}    the parts of a `postgresql` hook's
-    {{ secret "NAME" | postgresql-password | url }}          value; the format is optional
+Filters come before the format, and apply from left to right:
+
+    {{ secret "NAME" | field "KEY" | base64-decode | json }}
+    {{ secret "NAME" | postgresql-user "ACCOUNT" | url }}
 
 There is nothing else: no expressions, conditions or variables, and no template inside a template.
 An operator's text is interpreted in the agent, which runs as root. Managers refuse invalid text
@@ -39,12 +41,22 @@ class Escape(StrEnum):
     TOML = "toml"
 
 
-class Portion(StrEnum):
-    """The part of a value that is inserted."""
+class FilterName(StrEnum):
+    """What is done to a value before it is written for a format."""
 
-    WHOLE = ""
+    FIELD = "field"
+    BASE64 = "base64"
+    BASE64_DECODE = "base64-decode"
     POSTGRESQL_USER = "postgresql-user"
     POSTGRESQL_PASSWORD = "postgresql-password"  # noqa: S105  # a keyword
+
+
+class Filter(NamedTuple):
+    """One filter of an insert."""
+
+    name: FilterName
+    argument: str
+    """For `field`, the key; for `postgresql-user`, the `account` in the hook's description."""
 
 
 class Insert(NamedTuple):
@@ -55,9 +67,7 @@ class Insert(NamedTuple):
     escape: Escape
     config: bool = False
     """Whether it names a config; a secret may have the same name."""
-    portion: Portion = Portion.WHOLE
-    account: str = ""
-    """For `Portion.POSTGRESQL_USER`: the `account` in the hook's description."""
+    filters: tuple[Filter, ...] = ()
 
 
 Part = bytes | Insert
@@ -69,28 +79,33 @@ CAPABILITIES: Final = frozenset(
     f"template:{word}"
     for word in (
         *(Escape.SYSTEMD, Escape.DOTENV, Escape.PROPERTIES, Escape.XML, Escape.TOML),
-        *(Portion.POSTGRESQL_USER, Portion.POSTGRESQL_PASSWORD),
+        *FilterName,
     )
 )
-"""What release 0.2.0 cannot render. Agents announce these; they need store format 3."""
+"""What some released agent cannot render. Agents announce these; they need store format 3."""
 _OPEN: Final = b"{{"
 _ACTION: Final = re.compile(
     rb"""\{\{[ \t]*+ (?:
         "\{\{"
         | (?P<kind>secret|config)[ \t]++"(?P<name>[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127})"
-          (?:[ \t]*+\|[ \t]*+ (?:
-              postgresql-user[ \t]++"(?P<account>[\w.%%:/@-]{1,63})"
-              | (?P<password>postgresql-password)
-          ))?
+          (?P<filters> (?:[ \t]*+\|[ \t]*+ (?:
+              field[ \t]++"[^"\\\x00-\x1f\x7f]{1,128}"
+              | base64(?:-decode)?
+              | postgresql-(?:user[ \t]++"[\w.%%:/@-]{1,63}" | password)
+                (?![ \t|]*+postgresql)  # a part of a login is no login
+          ))* )
           (?:[ \t]*+\|[ \t]*+(?P<escape>%s))?
     ) [ \t]*+\}\}"""
     % "|".join(_FORMATS).encode(),
     re.VERBOSE,
 )
+_FILTER: Final = re.compile(r'([\w-]++)(?:[ \t]++"([^"]++)")?')
+"""Splits the filters that `_ACTION` has accepted."""
 _LANGUAGE: Final = (
     'a template takes {{ secret "NAME" }} or, written for a format, {{ secret "NAME" | json }} '
     f'({", ".join(_FORMATS)}), the same with config, and {{{{ "{{{{" }}}} for two literal braces; '
-    '`| postgresql-user "ACCOUNT"` or `| postgresql-password` can come before the format'
+    '`| field "KEY"`, `| base64`, `| base64-decode`, `| postgresql-user "ACCOUNT"` or '
+    "`| postgresql-password` can come before the format"
 )
 
 # Where a format's escapes do not hold the value: in strings, where its quotes end the string and
@@ -188,17 +203,17 @@ def names_in(parts: Iterable[Part], *, config: bool = False) -> tuple[str, ...]:
 
 def required_capabilities(parts: Iterable[Part]) -> frozenset[str]:
     """Return those of `CAPABILITIES` that a template uses."""
-    inserts = (part for part in parts if isinstance(part, Insert))
-    return CAPABILITIES & {
-        f"template:{word}" for one in inserts for word in (one.portion, one.escape)
-    }
+    inserts = [part for part in parts if isinstance(part, Insert)]
+    formats = [insert.escape for insert in inserts]
+    filters = [step.name for insert in inserts for step in insert.filters]
+    return CAPABILITIES & {f"template:{word}" for word in (*formats, *filters)}
 
 
 def _read_insert(action: re.Match[bytes]) -> Insert:
-    account = (action["account"] or b"").decode()
-    portion = Portion.POSTGRESQL_USER if account else Portion((action["password"] or b"").decode())
+    steps = _FILTER.findall(action["filters"].decode(errors="replace"))
+    filters = tuple(Filter(FilterName(name), argument) for name, argument in steps)
     escape = Escape((action["escape"] or b"").decode())
-    return Insert(action["name"].decode(), escape, action["kind"] == b"config", portion, account)
+    return Insert(action["name"].decode(), escape, action["kind"] == b"config", filters)
 
 
 def _check_places(parts: Iterable[Part], escape: Escape) -> None:

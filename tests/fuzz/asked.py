@@ -5,6 +5,7 @@ import asyncio
 import contextlib
 import tempfile
 from collections.abc import Coroutine
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from strongroom.agent import joining as node_joining
 from strongroom.agent.features.metrics.listener import MetricsListener
 from strongroom.agent.features.service_logs import logs
 from strongroom.agent.features.spiffe.server import load_svid
+from strongroom.agent.mounts.rendering import rendered
 from strongroom.agent.programs import health_checks, log_keeper
 from strongroom.agent.session.lapsed import LapsedList
 from strongroom.agent.session.lease import LeaseFile
@@ -36,6 +38,7 @@ from strongroom.cluster.protocol.api.enrolment import NodeEnrolment
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import Response
 from strongroom.cluster.protocol.identity import Kind
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
 from tests.fuzz.messages import example
@@ -89,6 +92,10 @@ def _reader(data: bytes) -> asyncio.StreamReader:
     reader.feed_data(data)
     reader.feed_eof()
     return reader
+
+
+def _render(filters: bytes, value: bytes) -> None:
+    rendered(SecretBytes(b'{{ secret "pw" | %b }}' % filters), {"pw": SecretBytes(value)})
 
 
 def _join_answer(data: bytes) -> None:
@@ -178,7 +185,7 @@ _SIGNED: Final = audit_statement.sign(
 )
 _TEMPLATE: Final = (
     b'# %b\nA={{ secret "%b" | shell }}\nb: {{ secret "b" | yaml }}\n'
-    b'[\'{{ "{{" }}\', {{secret "c"|json}}]' % (CANARY, CANARY)
+    b'[\'{{ "{{" }}\', {{secret "c"|field "d"|base64|json}}]' % (CANARY, CANARY)
 )
 _JSON_WORDS: Final = (b"\xff", b"[" * 3000, b"9" * 5000, b"1e999", b"null", b"[]", b"{}")
 _ROOT: Final = x509.load_der_x509_certificate(AUTHORITY.root_der).public_bytes(Encoding.PEM)
@@ -191,6 +198,15 @@ TARGETS: Final = (
         words=_JSON_WORDS,
     ),
     Target("template", templates.parse, (_TEMPLATE,), words=(b"{{", b"}}", b"'", b'"', b"\0")),
+    Target(
+        "template-field", partial(_render, b'field "a" | field "b" | json'),
+        (b'{"%b": [1.5, null], "a": {"b": "\\u00e4%b"}}' % (CANARY, CANARY),),
+        words=(*_JSON_WORDS, b"\\ud800"),
+    ),
+    Target(
+        "template-base64", partial(_render, b"base64-decode | base64"), (CANARY + b"\n-_8=",),
+        words=(b"=", b"\r\n"),
+    ),
     Target("audit-moment", text(routes_audit._moment), (b"2026-01-31T12:00:00+23:59", CANARY)),
     Target("expiry-moment", text(versions._parsed), (b"0001-01-01", b"9999-12-31", CANARY)),
     Target("join-answer", _join_answer, (_PROBLEM, _REPLY)),

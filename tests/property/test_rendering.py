@@ -1,5 +1,6 @@
 """What a program reads from a rendered file is the secret, byte for byte, or nothing is written."""
 
+import base64
 import configparser
 import io
 import json
@@ -18,6 +19,7 @@ from hypothesis import strategies as st
 from strongroom.agent.mounts.rendering import rendered
 from strongroom.cluster.protocol.errors import MountRefused
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.templates import Escape
 
 NASTY = "'\"\\;#%$`:@{}[],|&<>*~ \t\n\r\x00\x7f\x85\u2028\ufeff\U0001f511äab"
 TEXT = st.text(st.sampled_from(NASTY) | st.characters(exclude_categories=["Cs"]), min_size=1)
@@ -217,3 +219,36 @@ def test_a_value_that_the_format_cannot_hold_is_refused(escape: str, value: byte
     with pytest.raises(MountRefused, match=r"^secret pw ") as refused:
         render(f'A={{{{ secret "pw" | {escape} }}}}', b"c4n4ry" + value)
     assert "c4n4ry" not in refused.value.message
+
+
+JSON = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.floats(-1e300, 1e300) | TEXT,
+    lambda inner: st.lists(inner) | st.dictionaries(TEXT, inner),
+    max_leaves=4,
+)
+
+
+@given(field=JSON, other=JSON, is_ascii=st.booleans(), indent=st.sampled_from([None, 2]))
+def test_a_field_is_what_a_json_parser_reads(field, other, is_ascii, indent):
+    value = json.dumps({"b": {"a": other}, "a": field}, ensure_ascii=is_ascii, indent=indent)
+    found = written('{{ secret "pw" | field "a" }}', value.encode())
+    if field is None:
+        assert found is None
+    else:
+        assert (found.decode() if isinstance(field, str) else json.loads(found)) == field
+
+
+@given(value=BYTES | st.binary(min_size=60))
+def test_base64_is_one_line_and_each_spelling_is_decoded(value):
+    encoded = render('{{ secret "pw" | base64 }}', value)
+    assert base64.b64decode(encoded, validate=True) == value
+    for text in (encoded, base64.encodebytes(value), base64.urlsafe_b64encode(value).rstrip(b"=")):
+        assert render('{{ secret "pw" | base64-decode }}', text) == value
+
+
+@given(value=BYTES, escape=st.sampled_from([escape for escape in Escape if escape]))
+def test_a_format_treats_a_filtered_value_like_a_whole_one(value, escape):
+    text = ("a: " if escape == "yaml" else "a=") + '{{ secret "pw" | %s }}'
+    packed = b'{"a": "%b"}' % base64.b64encode(value)
+    found = written(text % f'field "a" | base64-decode | {escape}', packed)
+    assert found == written(text % escape, value)

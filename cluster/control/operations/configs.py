@@ -39,9 +39,7 @@ from strongroom.cluster.store.records.secrets import ConfigRecord
 from strongroom.cluster.store.view import Stored, View
 from strongroom.cluster.system import iso_time
 
-_NEW_FORMATS: Final = (
-    "a template with systemd, dotenv, properties, xml, toml, postgresql-user or postgresql-password"
-)
+_NEW_FORMATS: Final = "a template with systemd, dotenv, properties, xml, toml or a filter"
 
 
 def _config_response(view: View, principal: Principal, stored: Stored[ConfigRecord]) -> api.Config:

@@ -50,6 +50,14 @@ def test_configs_are_inserted_in_the_same_formats_as_secrets() -> None:
         b'{{ secret "pw" | url | postgresql-password }}',
         b'{{ secret "pw" | postgresql-user }}',
         b'{{ secret "pw" | postgresql-user "a b" }}',
+        b'{{ secret "pw" | postgresql-password | postgresql-password }}',
+        b'{{ secret "pw" | field }}',
+        b'{{ secret "pw" | field "" }}',
+        b'{{ secret "pw" | field "a" "b" }}',
+        b'{{ secret "pw" | field "a\\n" }}',
+        b'{{ secret "pw" | base64 "a" }}',
+        b'{{ secret "pw" | base64url }}',
+        b'{{ secret "pw" | json | base64 }}',
         b'{{ secret "pw" | printf "%s" }}',
         b'{{ secret (secret "pw") }}',
         b'{{- secret "pw" -}}',
@@ -152,6 +160,7 @@ def test_each_format_is_refused_where_its_reader_would_get_another_value(
 def test_formats_that_release_0_2_0_lacks_need_a_capability() -> None:
     released = {"shell", "json", "yaml", "url", "ini", "pgpass"}
     words = [*filter(None, Escape), 'postgresql-user "web"', "postgresql-password"]
+    words += ['field "a"', "base64", "base64-decode"]
     texts = {word: with_insert(word, "a: @" if word == "yaml" else "a = @") for word in words}
     needs = {word: required_capabilities(parse(text)) for word, text in texts.items()}
     assert {word for word, needed in needs.items() if not needed} == released

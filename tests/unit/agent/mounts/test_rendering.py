@@ -246,3 +246,16 @@ def test_files_without_space_for_a_copy_stay_after_a_lease_and_the_wiped_one_ret
     assert node.apply(whole, s11=b"one") == ""
     assert node.read("pw") == b"one"
     assert {f"{one.secret_id}1": node.read(one.target) for one in large} == values
+
+
+def test_a_field_follows_rotations_and_a_missing_one_changes_no_file(node: Node) -> None:
+    def rotate(version: int, value: bytes, **texts: bytes) -> str:
+        service = red(db(version), template(db(version), version=2))
+        return node.apply(service, **{f"s1{version}": value}, **texts)
+
+    assert rotate(2, b'{"a": "dHdv"}', c12=b'{{ secret "db" | field "a" | base64-decode }}') == ""
+    assert rotate(3, b"{}") == 'cannot render app.json: secret db has no value for `field "a"`'
+    assert (node.read("pw"), node.read()) == (b'{"a": "dHdv"}', b"two")
+    assert (rotate(4, b'{"a": ""}'), node.read()) == ("", b"")
+    node.restart()
+    assert (rotate(5, b'{"a": "/w=="}'), node.read()) == ("", b"\xff")

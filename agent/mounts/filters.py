@@ -1,0 +1,69 @@
+"""The filters of templates: each takes a part of a value, or changes its encoding.
+
+A refusal is raised outside the handler of the decoder's error, which may contain the value.
+"""
+
+import binascii
+import codecs
+from base64 import b64decode, b64encode
+from contextlib import suppress
+from typing import Final, assert_never
+
+import msgspec
+
+from strongroom.agent.mounts.escapes import Unwritable
+from strongroom.cluster.protocol.postgresql_login import split_login
+from strongroom.cluster.protocol.templates import Filter, FilterName
+from strongroom.cluster.protocol.undecodable import UNDECODABLE
+
+_FROM_URL_ALPHABET: Final = bytes.maketrans(b"-_", b"+/")
+
+
+def apply_filter(step: Filter, value: bytes) -> bytes:
+    """Return the filter's result. Raises Unwritable, with a reason that quotes no value."""
+    match step.name:
+        case FilterName.FIELD:
+            return _select_field(value, step.argument)
+        case FilterName.BASE64:
+            return b64encode(value)
+        case FilterName.BASE64_DECODE:
+            return _decode_base64(value)
+        case FilterName.POSTGRESQL_USER | FilterName.POSTGRESQL_PASSWORD:
+            return _select_login_part(value, step)
+        case _:
+            assert_never(step.name)
+
+
+def _select_field(value: bytes, name: str) -> bytes:
+    """Return a string's text, and any other JSON as it is written, so that no number is rounded."""
+    with suppress(*UNDECODABLE):
+        text = value.removeprefix(codecs.BOM_UTF8).decode()
+        fields = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
+        field = bytes(fields.get(name, b"null"))
+        if field == b"null":
+            advice = "; for a nested field, repeat `field` for each level" if "." in name else ""
+            raise Unwritable(f'has no value for `field "{name}"`{advice}')
+        return msgspec.json.decode(field, type=str).encode() if field.startswith(b'"') else field
+    raise Unwritable(f'has no JSON object where `field "{name}"` needs one')
+
+
+def _decode_base64(value: bytes) -> bytes:
+    """Accept both alphabets of RFC 4648, with or without padding and line breaks."""
+    letters = value.strip().translate(_FROM_URL_ALPHABET, delete=b"\r\n").rstrip(b"=")
+    padding = b"=" * (-len(letters) % 4)
+    with suppress(binascii.Error):
+        return b64decode(letters + padding, validate=True)
+    raise Unwritable("has no valid base64 where `base64-decode` needs it")
+
+
+def _select_login_part(value: bytes, step: Filter) -> bytes:
+    login = split_login(value)
+    if login is None:
+        raise Unwritable(
+            f"was not generated for a hook of type postgresql, which `{step.name}` needs; "
+            "create a secret with that hook and without a file, and insert that one"
+        )
+    role_suffix, password = login
+    if step.name is FilterName.POSTGRESQL_PASSWORD:
+        return password
+    return step.argument.encode() + b"_" + role_suffix
