@@ -23,6 +23,9 @@ command -v systemd-creds >/dev/null || missing+=(systemd)
 command -v systemd-nspawn >/dev/null || missing+=(systemd-container)
 command -v sudo >/dev/null || missing+=(sudo)
 [[ -d /usr/lib/postgresql ]] || missing+=(postgresql)
+command -v gunicorn >/dev/null || missing+=(gunicorn)
+[[ -x /usr/sbin/nginx ]] || { missing+=(nginx); services+=(nginx); }
+[[ -x /usr/sbin/sshd ]] || { missing+=(openssh-server); services+=(ssh); }
 command -v ldapmodify >/dev/null || missing+=(ldap-utils)
 [[ -x /usr/sbin/slapd ]] || { missing+=(slapd); services+=(slapd); }
 [[ -x /usr/sbin/samba ]] || { missing+=(samba); services+=(smbd nmbd samba-ad-dc); }

@@ -115,7 +115,7 @@ class PostgreSQL:
 @contextmanager
 def postgresql(**more: object) -> Iterator[PostgreSQL]:
     """Give a server that logs every statement. Skips the test where there is none to start."""
-    programs = _programs()
+    programs = find_programs()
     base = Path(tempfile.mkdtemp(prefix="postgresql-"))  # a socket's path must be short
     if os.geteuid() == 0:
         os.chown(base, _NOBODY, _NOBODY)
@@ -144,7 +144,7 @@ def postgresql(**more: object) -> Iterator[PostgreSQL]:
         shutil.rmtree(base)
 
 
-def _programs() -> Path:
+def find_programs() -> Path:
     """Return the directory of the server's programs; Debian keeps them off the PATH."""
     found = [Path(found) for found in (shutil.which("initdb"),) if found]
     found += sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))

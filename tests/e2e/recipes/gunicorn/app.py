@@ -1,0 +1,10 @@
+"""Reads its token once, and admits the requests that have it."""
+
+from pathlib import Path
+
+TOKEN = Path("/run/secrets/api-token").read_text()
+
+
+def app(request, start_response):
+    start_response("200 OK" if request["HTTP_AUTHORIZATION"] == TOKEN else "401 Unauthorized", [])
+    return []
