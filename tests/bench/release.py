@@ -10,6 +10,7 @@ import compileall
 import functools
 import shutil
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -26,12 +27,13 @@ from tests.bench.load import Target, generating
 from tests.bench.memory import SECRETS, own_mb
 from tests.bench.rest import checked_services, used_by_part_s
 from tests.bench.rows import Row
-from tests.bench.stage import Size, Stage, creation, stage
+from tests.bench.stage import SECRET, UID, Size, Stage, creation, stage
 from tests.release.releases import NEW, V2, V3, Release
 from tests.support.installed import install_wheel
 from tests.support.running import RunningCluster, running_cluster
 
 ROTATIONS: Final = 15
+EXECS: Final = 9
 LISTS: Final = 3
 """A sample is the median of so many."""
 TURNS_EACH_ROUND: Final = 3
@@ -74,6 +76,14 @@ def _rest(size: Size) -> Iterator[Row]:
             yield _compare_rest(targets.REST_RATIO, (now, then), size)
 
 
+def _exec(size: Size) -> Iterator[Row]:
+    with (
+        running_cluster(1, 1, scripts=_scripts(NEW)) as now,
+        running_cluster(1, 1, scripts=_scripts(V3)) as then,
+    ):
+        yield _compare(targets.EXEC_SPEED, _executing(now), _executing(then), size)
+
+
 def _fleet(size: Size) -> Iterator[Row]:
     # One fleet at a time, because a resting one takes a large part of the machine.
     taken: dict[Release, list[float]] = {NEW: [], V3: []}
@@ -91,6 +101,7 @@ def _if_installed(measure: Callable[[Size], Iterator[Row]], size: Size) -> Itera
 
 COMPARISONS: Final = {
     "release-list": functools.partial(_if_installed, _list),
+    "release-exec": functools.partial(_if_installed, _exec),
     "release-memory": functools.partial(_if_installed, _memory),
     "release-rest": functools.partial(_if_installed, _rest),
     "release-writes": functools.partial(_if_installed, _writes),
@@ -187,6 +198,20 @@ def _listing(own: Stage) -> Sample:
         return (time.perf_counter() - started) * 1_000
 
     return lambda _: statistics.median(once() for _ in range(LISTS))
+
+
+def _executing(cluster: RunningCluster) -> Sample:
+    cluster.create_secret(SECRET, b"value")
+    cluster.create_service("web", UID, SECRET)
+    (agent,) = cluster.agents
+    argv = [agent.argv[0], "exec", "--run-dir", str(agent.run_dir), "--service", "web"]
+
+    def once() -> float:
+        started = time.perf_counter()
+        subprocess.run([*argv, "--", "test", "-s", f"/run/secrets/{SECRET}"], cwd="/", check=True)
+        return (time.perf_counter() - started) * 1_000
+
+    return lambda _: statistics.median(once() for _ in range(EXECS))
 
 
 def _rotating(own: Stage) -> Sample:

@@ -81,6 +81,7 @@ CREATE_SPEED: Final = "create, 1 caller, speed over 0.3.0"
 CREATE_MANY_SPEED: Final = "create, 64 callers, speed over 0.3.0"
 FAILOVER_SPEED: Final = "kill -9 of the leader to first write, speed over 0.3.0"
 FLEET_SPEED: Final = "rotate to the last of {agents} agents' files, speed over 0.3.0"
+EXEC_SPEED: Final = "start of a program under exec, speed over 0.3.0"
 MEMORY_RATIO: Final = "memory of a manager, 1000 secrets, over 0.3.0"
 REST_RATIO: Final = "processor time at rest, 10 services with health checks, over 0.3.0"
 
@@ -122,6 +123,7 @@ _TARGETS: Final[dict[str, Target]] = {
     FAILOVER_SPEED: Target(AT_LEAST, 1),
     CREATE_SPEED: Target(AT_LEAST, 1),
     ROTATE_SPEED: Target(AT_LEAST, 1),
+    EXEC_SPEED: Target(AT_LEAST, 1),
     CREATE_MANY_SPEED: Target(AT_LEAST, 1),
     "rotate to new bytes in the service's file: ahead of OpenBao": Target(AT_LEAST, 27),
     "rotate to new bytes in the service's file: ahead of Docker Swarm": Target(AT_LEAST, 20),
