@@ -15,6 +15,8 @@ from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
 
 CONNECT_WAIT_S: Final = 2.0
 """How long a Mount waits for an agent that is opening a session."""
+IS_HELD: Final = "is held"
+"""Part of every refusal."""
 
 
 @dataclass(eq=False, repr=False)
@@ -75,7 +77,7 @@ class Admission:
                 "afterwards the agent starts the container; repeat your command if that is a"
                 " one-off or was not created"
             )
-        return f"volume {volume.name} is held: {reason}; {then}"
+        return f"volume {volume.name} {IS_HELD}: {reason}; {then}"
 
     def _explain_undelivered(self, volume: Volume) -> str:
         foreign = self.volumes.explain_foreign(volume)

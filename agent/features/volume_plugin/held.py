@@ -19,7 +19,7 @@ from typing import Final
 
 import structlog
 
-from strongroom.agent.features.volume_plugin.admission import Admission
+from strongroom.agent.features.volume_plugin.admission import IS_HELD, Admission
 from strongroom.agent.features.volume_plugin.engine import (
     Engine,
     InspectedContainer,
@@ -56,6 +56,7 @@ class _Hold:
     retry_pause_s: float = POLL_S
     has_failed: bool = False
     """Whether a start by the agent has failed."""
+    has_renewed_error: bool = False
 
 
 class HeldContainers:
@@ -205,8 +206,22 @@ class HeldContainers:
             causes += _restate(owner_hold.causes, container, reason)
         if causes:
             hold.causes = tuple(causes)
+            if owner_hold is None and IS_HELD not in error:
+                await self._renew_error(engine, container, hold)
         elif self._now_s() >= hold.retry_at_s:
             await self._start(engine, container, hold, volumes)
+
+    async def _renew_error(self, engine: Engine, container: ListedContainer, hold: _Hold) -> None:
+        """Have one start refused, so that the engine records the present reason.
+
+        It still says that the plugin is missing, and without a manager nothing else shows why.
+        """
+        deliveries = self._admission.deliveries
+        if hold.has_renewed_error or deliveries.is_in_session or deliveries.is_connecting:
+            return
+        hold.has_renewed_error = True
+        with suppress(ClusterError):
+            await engine.start_container(container.id)
 
     async def _start(
         self, engine: Engine, container: ListedContainer, hold: _Hold, volumes: Iterable[Volume]

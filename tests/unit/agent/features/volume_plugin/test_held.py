@@ -177,6 +177,18 @@ async def test_agent_starts_the_containers_that_waited_for_it_and_no_others(
         await until(lambda: engine.containers["broken"].status == "running")
 
 
+async def test_error_from_before_the_agent_ran_is_replaced_by_the_reason(config, engine) -> None:
+    async with served(TlsPeer()) as manager:
+        enrol(config, manager)
+    async with running(config):
+        await create(config)
+        await refusal(config)
+        container = engine.add("db", error=NO_PLUGIN[0])
+        await call(config.docker_plugin, "Plugin.Activate")
+        await until(lambda: "`strongroom unlock`" in container.error)
+        assert (container.status, container.starts) == ("exited", 1)
+
+
 async def test_start_that_fails_for_another_reason_is_not_repeated(config, manager, engine) -> None:
     container = engine.add("db", breaks="port is already allocated")
     async with running(config):
