@@ -77,6 +77,7 @@ class ManagerCertificate:
     _woken: asyncio.Event = field(default_factory=asyncio.Event)
     on_distrust: Callable[[Collection[str]], object] = lambda _key_ids: None
     """Called when an authority is no longer trusted, with the key ids of the others."""
+    lacks_key_file: Callable[[], bool] = bool
 
     @property
     def contents(self) -> SealFileContents:
@@ -209,7 +210,7 @@ class ManagerCertificate:
     async def _follow_unlocking(self) -> None:
         """Record what gives this manager its unlock key, if that changed. Raises ClusterError."""
         stored = self.store.view.managers.get(self.contents.manager_id)
-        source = key_source(self.config)
+        source = key_source(self.config, lacks_file=self.lacks_key_file())
         now = "" if source is KeySource.OPERATOR else source.value
         if stored is None or stored.record.unlocked_by == now:
             return

@@ -130,8 +130,19 @@ async def _first(*waits: Coroutine[Any, Any, object] | asyncio.Task[None]) -> No
 
 async def _keep_unlocked(life: Lifecycle) -> None:
     """Unlock the manager if something gives it the key; does not return."""
-    await unlock_by_itself(life)
+    await asyncio.gather(unlock_by_itself(life), watch_key_file(life))
     await asyncio.Event().wait()
+
+
+async def watch_key_file(life: Lifecycle) -> None:
+    """Record when the configured key file appears: until then, `status` does not name it."""
+    file = life.config.unlock_key_file
+    while file is not None and not life.has_seen_key_file:
+        # In a thread: the file may be on a server that does not respond.
+        if await asyncio.to_thread(os.path.exists, file):
+            life.has_seen_key_file = True
+        else:
+            await asyncio.sleep(FIRST_WAIT_S)
 
 
 async def unlock_by_itself(life: Lifecycle) -> None:
@@ -146,7 +157,9 @@ async def unlock_by_itself(life: Lifecycle) -> None:
     wait_s = FIRST_WAIT_S
     while life.state is State.LOCKED:
         try:
-            await life.unlock_with(await fetch_unlock_key(life.config))
+            key = await fetch_unlock_key(life.config)
+            life.has_seen_key_file = source is KeySource.FILE
+            await life.unlock_with(key)
         except (OSError, ClusterError) as error:
             # Messages of ours quote neither a file nor what a command printed.
             reason = error.message if isinstance(error, ClusterError) else type(error).__name__

@@ -84,6 +84,7 @@ class ClusterStatus:
     why_slow: Callable[[], str] = str
     """Returns why writes are slow, "" while they are not."""
     feature_findings: Sequence[FindingSource] = ()
+    lacks_key_file: Callable[[], bool] = bool
 
     def check(self, principal: Principal) -> None:
         """Raise PermissionDenied unless the caller may read the status."""
@@ -209,7 +210,7 @@ class ClusterStatus:
         """Return what gives a manager its unlock key; others' is unknown before
         `strongroom upgrade finish`."""
         if record.id == self.presence.manager_id:
-            return key_source(self.config).value
+            return key_source(self.config, lacks_file=self.lacks_key_file()).value
         if self.store.keyring.format < FORMAT_2:
             return ""
         return record.unlocked_by or KeySource.OPERATOR.value

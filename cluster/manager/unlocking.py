@@ -240,12 +240,15 @@ _IDENTIFIER_BYTES: Final = 16
 _IDENTIFIER_LETTERS: Final = 24
 
 
-def key_source(config: Config) -> KeySource:
-    """Return what gives this manager its key. Settings come before a credential."""
+def key_source(config: Config, *, lacks_file: bool = False) -> KeySource:
+    """Return what gives this manager its key. Settings come before a credential.
+
+    `lacks_file`: a person unlocked it, and the file of its settings has not existed since it began.
+    """
     if config.unlock_command:
         return KeySource.COMMAND
     if config.unlock_key_file is not None:
-        return KeySource.FILE
+        return KeySource.OPERATOR if lacks_file else KeySource.FILE
     if passed_credential(CREDENTIAL) is None:
         return KeySource.OPERATOR
     return _sealed_by(passed_credential(SEALED_CREDENTIAL))

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from strongroom.cluster.config import Config
 from strongroom.cluster.manager import unlocking
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
-from strongroom.cluster.manager.process import unlock_by_itself
+from strongroom.cluster.manager.process import unlock_by_itself, watch_key_file
 from strongroom.cluster.manager.unlocking import KeySource, key_source, protection
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
@@ -59,6 +59,15 @@ async def unlocked(life: Lifecycle) -> None:
     assert (await life.status())["not_unlocked_because"] == ""
 
 
+async def reported_source(life: Lifecycle) -> tuple[str, str, bool]:
+    """Return the source in the local status and in the cluster's, and whether it is called weak."""
+    while "cluster" not in (status := await life.status()):  # noqa: ASYNC110  # without an event
+        await asyncio.sleep(0.01)
+    cluster = status["cluster"]
+    is_weak = any("unlocks by itself" in finding["why"] for finding in cluster["findings"])
+    return status["unlocking"]["by"], cluster["managers"][0]["unlocking"]["by"], is_weak
+
+
 async def test_the_file_may_come_later(config: Config, tmp_path: Path) -> None:
     key, file = await founded(config), tmp_path / "unlock.key"
     async with starting(replace(config, unlock_key_file=file)) as life:
@@ -66,6 +75,8 @@ async def test_the_file_may_come_later(config: Config, tmp_path: Path) -> None:
         assert (await life.status())["unlocks_by_itself"] is True
         file.write_text(key)
         await unlocked(life)
+        file.unlink()
+        assert await reported_source(life) == ("file", "file", True)
 
 
 async def test_the_command_is_asked_until_it_answers(config: Config, tmp_path: Path) -> None:
@@ -83,6 +94,11 @@ async def test_an_operator_may_be_first(config: Config, tmp_path: Path) -> None:
         await failure(life)
         await life.unlock_with(UnlockKey.parse(SecretBytes(key.encode())))
         await unlocked(life)
+        watching = asyncio.create_task(watch_key_file(life))
+        assert await reported_source(life) == ("operator", "operator", False)
+        (tmp_path / "none").write_text(key)
+        await watching
+        assert await reported_source(life) == ("file", "file", True)
 
 
 @pytest.mark.threat("T-95")
