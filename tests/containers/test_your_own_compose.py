@@ -10,6 +10,7 @@ import os
 import pty
 import re
 import select
+import shlex
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -19,6 +20,7 @@ import pytest
 
 from tests.containers import tutorial
 from tests.containers.example import (
+    CLIENT,
     CLUSTER,
     EXAMPLE,
     HOME,
@@ -44,8 +46,10 @@ from tests.containers.example import (
     typed,
     wait_until,
 )  # fmt: skip
+from tests.containers.machine import PLUGIN_SOCKET, Machine
 from tests.containers.releases import unpack_release
 from tests.e2e.how_to_pages import PAGES, commands_of
+from tests.support.etcd_cluster import TOOLS
 from tests.support.pages import section
 
 pytestmark = pytest.mark.usefixtures("without_lab")
@@ -173,11 +177,28 @@ def test_agents_container_takes_a_new_key_while_containers_read_on() -> None:
 @pytest.mark.usefixtures("example")
 def test_containers_read_on_without_the_agent_and_wait_for_it() -> None:
     old = inside("web", f"cat {SECRET}")
-    ok("./small-cluster compose kill agent\n")
+    assert "restart Docker" in ok("./small-cluster compose kill agent 2>&1")
     assert inside("web", f"cat {SECRET}") == old != ""
     ok("./small-cluster compose start agent\n")
     ok("docker compose restart web\n")
     assert inside("web", f"cat {SECRET}") == old
+
+
+@pytest.mark.usefixtures("example")
+def test_stopped_cluster_delays_nobody_after_the_restart_that_it_advises() -> None:
+    old = inside("web", f"cat {SECRET}")
+    assert "Nothing was changed" in refused("./small-cluster stop --key ~/absent.key")
+    for _ in range(2):
+        assert "restart Docker" in ok(f"{typed('stop')[0]} 2>&1", directory=LAB / SMALL_CLUSTER)
+    assert inside("web", f"cat {SECRET}") == old != ""
+    ok(f"test ! -e {PLUGIN_SOCKET}", as_root=True)  # a restart of Docker alone would leave it
+    log = ROOT / "var/log/dockerd.log"
+    Machine().power_cut()
+    pauses = log.read_text().count("retrying in")
+    ok("docker volume create bystander; docker volume ls; docker volume rm bystander")
+    assert (containers_of(CLUSTER), log.read_text().count("retrying in")) == (set(), pauses)
+    follow("after-a-restart")
+    wait_until(connected, "the application has started by itself, and logs in")
 
 
 @pytest.mark.usefixtures("example")
@@ -188,7 +209,11 @@ def test_everything_comes_back_after_a_power_cut() -> None:
     subprocess.run(["power-cut"], timeout=30, check=False)
     wait_until(lambda: container("m1", CLUSTER), "the engine is back")
     assert (container("db"), container("web")) == ("", "")
+    error = "docker inspect --format '{{.State.Error}}' $(docker compose ps -aq db)"
+    wait_until(lambda: "`strongroom unlock`" in enter(error).stdout, "the engine has the reason")
+    assert container("db") == ""
     follow("after-a-restart")
+    assert "unlocks by itself" not in enter("strongroom status").stdout != ""
     wait_until(connected, "the application has started by itself, and logs in")
     assert inside("web", f"cat {SECRET}") == old
 
@@ -343,7 +368,60 @@ def test_command_takes_files_pipes_and_a_terminal() -> None:
     ok("docker volume create -d strongroom files")
     read = f"docker run --rm -v files:/files -w /files --entrypoint cat {IMAGE} {' '.join(names)}"
     assert ok(f"{read}; docker volume rm files >/dev/null") == "onetwothreefour"
-    assert "#the-installed-command" in refused("strongroom compose adopt")
+
+
+ADOPTED = f"""
+services:
+  app:
+    image: {IMAGE}
+    entrypoint: [sh, -c, 'echo "$$API_TOKEN $$QUEUE_PASSWORD"; exec sleep infinity']
+    environment: {{API_TOKEN: "${{SHELL_TOKEN}}", DB_PASSWORD: written-in-the-file}}
+    env_file: ../outside.env
+    network_mode: none
+    stop_signal: SIGKILL
+"""
+
+
+@pytest.mark.usefixtures("example")
+def test_script_adopts_a_project_with_the_shells_variables_and_files_elsewhere() -> None:
+    compose_2 = CLIENT.replace(
+        "/srv/bin/{name}", f"{TOOLS.resolve()}/compose/usr/bin/docker-compose"
+    )
+    ok(
+        f"""cd; mkdir adopted newer; echo QUEUE_PASSWORD=from-outside >outside.env
+        echo {shlex.quote(compose_2)} >newer/docker-compose; chmod +x newer/docker-compose
+        ln -s "$OLDPWD/strongroom" newer/
+        echo {shlex.quote(ADOPTED)} >adopted/compose.yaml; echo 'exit(9)' >adopted/json.py"""
+    )
+    start = "cd ~/adopted; export PATH=~/newer:$PATH SHELL_TOKEN=from-the-shell PYTHONPATH=.\n"
+    ok(start + "\n".join(commands_of("adopt#plan-and-apply")))
+    removal = "\n".join(commands_of("adopt#remove-the-originals"))
+    ok(start + removal.replace("../unlock.key", "/mnt/usb/unlock.key"))
+    app = container("app", "adopted")
+    assert ok(f"docker logs {app}") == "from-the-shell from-outside\n"
+    assert "from-the-shell" not in ok(f"docker inspect {app}")
+    assert "written-in-the-file" not in (HERE / "adopted/compose.yaml").read_text()
+    assert owner_and_mode(HERE / "adopted/compose.override.yaml")[0] == READER
+    assert "of your own" in enter("./strongroom compose adopt", as_root=True).stderr
+    ok(f"{start}docker compose down --volumes; strongroom service rm adopted-app")
+
+
+@pytest.mark.usefixtures("example")
+def test_every_path_reads_the_settings_at_the_released_one() -> None:
+    override = LAB / EXAMPLE / "strongroom.override.yml"
+    override.write_text('services: {m1: {volumes: ["./hooks:/hooks/${DB_IMAGE}"]}}')
+    direct = f"docker compose -p {CLUSTER} -f strongroom.yml"
+    try:
+        resolved = ok(f"{direct} -f {override.name} config")
+        for place in (EXAMPLE, SMALL_CLUSTER):
+            assert ok(f"cd ../../..; {place}/small-cluster compose config") == resolved
+    finally:
+        override.unlink()
+    assert f"/{EXAMPLE}/hooks" in resolved
+    assert f"/hooks/{IMAGE}" in resolved
+    manager = container("m1", CLUSTER)
+    ok(f"{direct} up -d m1")
+    assert container("m1", CLUSTER) == manager
 
 
 @pytest.mark.usefixtures("example")
@@ -516,6 +594,7 @@ def test_cluster_that_compose_alone_founded_gets_its_key_saved_and_an_agent_on_t
     compose = "docker compose -p strongroom -f strongroom.yml"
     ok(f"{compose} up -d; docker wait $({compose} ps -aq bootstrap)")
     assert f"{START} FILE" in ok(f"{compose} logs bootstrap")
+    assert "only copy of the unlock key" in refused("./small-cluster stop")
     key = ok(f"{compose} exec -T m1 cat /run/unlock/key")
     operator = f"{compose} exec -T operator strongroom"
     ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")
