@@ -383,6 +383,7 @@ services:
 
 
 @pytest.mark.usefixtures("example")
+@pytest.mark.threat("T-76")
 def test_script_adopts_a_project_with_the_shells_variables_and_files_elsewhere() -> None:
     compose_2 = CLIENT.replace(
         "/srv/bin/{name}", f"{TOOLS.resolve()}/compose/usr/bin/docker-compose"
