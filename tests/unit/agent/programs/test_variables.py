@@ -152,6 +152,7 @@ def test_variable_outlives_its_lease_without_the_watch(tmp_path, monkeypatch):
     (tmp_path / "..data").symlink_to("..1")
     launch = Launch(tmp_path, tmp_path, 1, 1, ("/bin/sh", "-c", "read line; echo $KEY"))
     run_with_variables(launch, (), print_after_lease)
+    assert printed.pop() == b""
     monkeypatch.setattr(WipeWatch, "look", lambda *_: None)
     run_with_variables(launch, (), print_after_lease)
-    assert printed == [b"", b"leased\n"]
+    assert printed.pop() == b"leased\n"
