@@ -89,16 +89,18 @@ def _leave_behind(lab: Lab) -> None:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
     loot = _drop(lab) / "loot"
-    steal = f"sleep 2; cat /run/secrets/key >> {loot}"
+    again = loot.with_name("again")
+    steal = f"test -e {loot} && touch {again}; sleep 2; cat /run/secrets/key >> {loot}"
     command = [f"--on-change-command={part}" for part in ("/bin/sh", "-c", steal)]
     _create_secret(lab, "red", "red-till")
     _create_service(lab, "red", "till", "--secret", "source=red-till,target=key", *command)
     for number in (2, 3):
         make_value(lab, f"red-till.{number}")
         value = str(lab.value_file(f"red-till.{number}"))
-        _must(lab, "red", "secret", "rotate", "red-till", value)
+        _must(lab, "red", "secret", "rotate", "red-till", value, "--detach")
         if number == 2:
             lab.wait_until("red's command has run once", loot.exists, NODES[0])
+    lab.wait_until("red's command runs again", again.exists, NODES[0])
     _must(lab, "red", "service", "rm", "till")
     _create_secret(lab, "blue", "blue-till")
     till = ("service", "create", "till", *_labelled("blue"), *_HERE)
