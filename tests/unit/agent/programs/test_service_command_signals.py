@@ -19,7 +19,8 @@ pytestmark = pytest.mark.needs_root
 
 SERVER = """
 import signal
-signal.signal(signal.SIGHUP, lambda *_: print("reloaded", flush=True))
+import os
+signal.signal(signal.SIGHUP, lambda *_: os.write(1, b"reloaded\\n"))
 print("ready", flush=True)
 while True:
     signal.pause()
