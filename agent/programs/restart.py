@@ -53,10 +53,11 @@ def run_restarting(
                 if not is_unisolated:
                     stack.enter_context(_returning(watch.descriptors))
                 code = run(launch)
-            state = watch.decide(code)
-            if state is not None and not watch.wait_for_files():
-                complain("the service's files were removed; start the program again")
-                return REPLACED
+            with _ignoring_reloads():
+                state = watch.decide(code)
+                if state is not None and not watch.wait_for_files():
+                    complain("the service's files were removed; start the program again")
+                    return REPLACED
             # The same mount means the same service, so a restart needs no agent.
             launch = launch._replace(confirm=watch.confirm)
             if launch.log_socket is not None:
@@ -80,6 +81,18 @@ def _returning(descriptors: ExitStack) -> Iterator[None]:
         os.fchdir(root)
         os.chroot(".")
         os.fchdir(cwd)
+
+
+@contextmanager
+def _ignoring_reloads() -> Iterator[None]:
+    """Outlive a request to reload while no program runs. On a terminal, SIGHUP means its end."""
+    numbers = [signal.SIGUSR1, signal.SIGUSR2]
+    if not any(map(os.isatty, range(3))):
+        numbers.append(signal.SIGHUP)
+    with ExitStack() as stack:
+        for number in numbers:
+            stack.callback(signal.signal, number, signal.signal(number, signal.SIG_IGN))
+        yield
 
 
 class _Files(NamedTuple):

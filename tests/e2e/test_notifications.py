@@ -136,6 +136,11 @@ def test_value_that_ends_the_new_program_is_rolled_back_and_the_program_returns(
     assert "rolled back" in done.stderr
     assert "the program failed after its restart" in done.stderr
     wait_until(lambda: app.log() == ["one", "stopped", "one"], "it runs again")
+    app.cluster.rotate("fragile", b"bad")
+    wait_until(app.error, "it has failed again")
+    os.kill(program.pid, signal.SIGHUP)
+    app.cluster.rotate("fragile", b"good")
+    wait_until(lambda: app.log()[-1] == "good", "a reload did not end the wait")
     assert program.stop() == 0
 
 

@@ -32,6 +32,8 @@ WITHOUT: Final = {
     "agent/features/volume_plugin/engine.py::_read_response": ENGINE,
     "agent/workload/peers.py::attested": "what the kernel says of a peer",
     "agent/certificates/certificates.py::_pem": "a chain that `received-leaf` took",
+    "agent/mounts/certificate_installer.py::CertificateInstaller.resume": "its own file",
+    "agent/programs/starts.py::load_starts": "a record of `exec`, which only root can write",
     "agent/cli/exec.py::_asked": FRAMED,
     "agent/cli/ls.py::run": FRAMED,
     "agent/features/spiffe/command.py::_describe": FRAMED,
