@@ -88,6 +88,8 @@ async def test_rollback_of_another_team_is_neither_dropped_nor_named(lab):
 async def test_without_the_check_another_team_loses_its_rollback(lab, monkeypatch):
     await lab.secret("db", **RED)
     await detach(lab, "blues", {"team": "blue"})
+    with pytest.raises(PermissionDenied):
+        await lab.secrets.remove(lab.context(DEPLOYER), "db", drop_rollback=True)
     monkeypatch.setattr(holders, "in_reach", lambda *_: True)
     await lab.secrets.remove(lab.context(DEPLOYER), "db", drop_rollback=True)
     assert lab.services.inspect(ADMIN, "blues")["previous_spec"] is None
