@@ -36,6 +36,7 @@ class Machine:
 
     def __init__(self, agent_flags: Sequence[str] = ENGINE_SOCKET) -> None:
         self.agent_flags = tuple(agent_flags)
+        self.manager_flags: Sequence[str] = ()
         self.directory = ROOT / HOME.lstrip("/")
         """The directory in which commands are typed, as the tests see it."""
         self.unlock_key = Path(os.environ["STRONGROOM_MEMORY"]) / "machine.key"
@@ -136,7 +137,8 @@ class Machine:
         wait_until(lambda: self.run("docker info").returncode == 0, "the engine", TIMEOUT_S)
 
     def _manager(self) -> str:
-        program = "strongroom manager run --name m1 --advertise 127.0.0.1"
+        program = "strongroom manager run --name m1 --advertise 127.0.0.1 "
+        program += shlex.join(self.manager_flags)
         return f"setsid -f {_daemon('manager', program)}"
 
     def _agent(self) -> str:

@@ -18,6 +18,8 @@ TOKEN = "token-0815-of-the-worker"
 QUEUE = "key-of-the-env-file"
 LEGACY = "stays-with-the-legacy-service"
 ADOPT = "strongroom compose adopt"
+WITH_SECRETS = "sh /run/secrets/with-secrets"
+QUERY = f"""{WITH_SECRETS} sh -c 'psql "$DATABASE_URL" -wAtc "$0"'"""
 GUARD = "_passwords-are-in-strongroom--start-with-its-override-file"
 
 # The official image's rules: the variable or its file, never both; an empty variable is not set;
@@ -85,10 +87,10 @@ def _make_image(machine, name, script, command):
 class Shop:
     """The project's directory, with compose 2 on the path."""
 
-    def __init__(self, machine):
-        self.machine, self.directory = machine, machine.directory / "shop"
+    def __init__(self, machine, name="shop"):
+        self.machine, self.directory = machine, machine.directory / name
         self.directory.mkdir()
-        self.start = "cd shop\n"
+        self.start = f"cd {name}\n"
 
     def run(self, script):
         done = self.machine.run(self.start + script)
@@ -109,6 +111,12 @@ class Shop:
 
     def files(self):
         return {path.name: path.read_text() for path in self.directory.iterdir()}
+
+    def follow(self, steps):
+        """Type the commands of these steps as printed; return the last one's JSON."""
+        script = " >&2\n".join(step.split("`")[1] for step in steps)
+        script = script.replace("KEY_FILE", str(self.machine.unlock_key))
+        return self.ok(script.replace("BACKUP", f"../{self.directory.name}.last") + " --json")
 
     def up(self):
         self.ok("docker-compose up -d --wait")
@@ -174,7 +182,7 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
         "shop-web-1",
     }
 
-    shop.ok(f"{ADOPT} --apply --secret-name web.DATABASE_URL=shop-postgres-password")
+    applied = json.loads(shop.ok(f"{ADOPT} --apply --json"))
     shop.ok("strongroom backup create ../shop.backup")
     assert "was not recreated" in shop.refused(f"{remove} ../shop.backup --application-works")
     shop.up()
@@ -191,7 +199,7 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
     assert "other bytes" in shop.refused(f"{remove} ../rotated.backup --application-works")
     shop.ok("strongroom secret rollback shop-token")
 
-    removed = json.loads(shop.ok(f"{remove} ../shop.backup --application-works --json"))
+    removed = json.loads(shop.follow(applied["next_steps"][-2:]))
     left = [(one["where"], one["secrets"]) for one in removed["on_disk"] if one["secrets"]]
     assert left == [(".env", ["legacy.API_KEY"])]
     files = shop.files()
@@ -205,11 +213,103 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
     assert shop.ok("docker-compose exec -T worker cat /run/secrets/token") == TOKEN
     log_in = f"env PGPASSWORD={shlex.quote(PASSWORD)} psql -h db -wAtc 'select 42'"
     assert shop.ok(f"docker-compose exec -T worker {log_in}") == "42\n"
+    assert shop.ok(f"docker-compose exec -T web {QUERY} 'select 42'") == "42\n"
+    printed = shop.ok(f"docker-compose exec -T db {WITH_SECRETS} printenv POSTGRES_PASSWORD")
+    assert printed == f"{PASSWORD}\n"
     assert "4711" not in shop.ok("docker inspect -f '{{.Config.Env}} {{.Args}}' $(docker ps -aq)")
     for again in (f"{ADOPT} --apply", f"{ADOPT} --remove-originals"):
         assert json.loads(shop.ok(f"{again} --json"))["result"] == "unchanged"
     assert shop.files() == files
     _change_the_password_as_advised(shop)
+
+
+LASTING = """\
+x-all: &all {stop_signal: SIGKILL, user: postgres, restart: always}
+services:
+  db:
+    <<: *all
+    image: postgres:wiki
+    ports: ["127.0.0.1:5439:5432"]
+    environment: {POSTGRES_PASSWORD: first-password}
+  web:
+    <<: *all
+    image: wiki-web
+    environment:
+      DATABASE_URL: postgres://postgres:first-password@db/postgres
+      API_TOKEN: another-value
+  job:
+    <<: *all
+    image: wiki-web
+    environment: {DATABASE_URL: "postgres://postgres:first-password@db/postgres"}
+"""
+HOOK = """\
+type = "postgresql-one-role"
+address = "127.0.0.1:5439"
+ca_file = ""
+user = "strongroom"
+password_file = "db.password"
+account = "postgres"
+secret = "wiki-postgres-password"
+"""
+
+
+def _install_hook(wiki):
+    machine, directory = wiki.machine, "/var/lib/strongroom-hooks"
+    role = "create role strongroom login superuser password 'of-the-hook'"
+    wiki.ok(f'docker-compose exec -T web {QUERY} "{role}"')
+    files = "cat >db.toml; printf of-the-hook >db.password"
+    machine.ok(f"umask 077; mkdir {directory}; cd {directory}; {files}", HOOK)
+    machine.stop_manager()
+    machine.manager_flags = ("--hook-directory", directory)
+    machine.start_manager()
+    machine.unlock()
+    machine.ok("strongroom secret update wiki-postgres-password --generate password --hook db")
+
+
+@pytest.mark.extended
+def test_an_adopted_stack_logs_in_after_a_rotation_an_image_update_and_a_reboot(machine):
+    def await_logins(name, count):
+        def have_logged_in():
+            logs = (machine.ok(f"docker logs wiki-{service}-1") for service in ("web", "job"))
+            return all(log.count(f"logged in as {name}") >= count for log in logs)
+
+        wait_until(have_logged_in, f"login {count} as {name}", 180)
+
+    _make_image(machine, "postgres:wiki", START, "postgres")
+    _make_image(machine, "wiki-web", LOG_IN, "web")
+    wiki = Shop(machine, "wiki")
+    wiki.start += f"PATH={TOOLS.resolve()}/compose/usr/bin:$PATH\n"
+    (wiki.directory / "compose.yaml").write_text(LASTING)
+    name_job = f"{ADOPT} --apply --json --secret-name job.DATABASE_URL"
+    steps = json.loads(wiki.ok(f"{name_job}=split"))["next_steps"]
+    assert json.loads(wiki.follow(steps))["result"] == "removed"
+    await_logins("web", 1)
+    assert "different values" in wiki.refused(f"{name_job}=wiki-api-token")
+    merged = json.loads(wiki.ok(f"{name_job}=wiki-postgres-password"))
+    wiki.ok(merged["next_steps"][-1].split("`")[1])
+    assert "split" not in wiki.ok("strongroom secret ls -q")
+
+    _install_hook(wiki)
+    rotated = wiki.ok(
+        "strongroom secret rotate wiki-postgres-password --generate --timeout 3m 2>&1"
+    )
+    assert "only once" not in rotated
+    wiki.ok("docker-compose restart web job")
+    await_logins("web", 2)
+
+    _make_image(machine, "wiki-web", LOG_IN, "updated")
+    wiki.ok("""sed -i 's/^  "web":/&\\n    hostname: mine/' compose.override.yaml""")
+    assert "stale wrapper" in wiki.ok(ADOPT)
+    wiki.ok(f"{ADOPT} --apply; docker-compose up -d")
+    await_logins("updated", 1)
+
+    machine.power_cut()
+    machine.unlock()
+    await_logins("updated", 2)
+    assert wiki.ok("docker-compose exec -T web cat /etc/hostname") == "mine\n"
+    assert wiki.ok(f"docker-compose exec -T web {QUERY} 'select 42'") == "42\n"
+    old = wiki.run("docker-compose exec -T web psql postgres://postgres:first-password@db -wl")
+    assert "password authentication failed" in old.stderr
 
 
 @pytest.mark.parametrize("compose", ["docker-compose", "compose/usr/bin/docker-compose"])

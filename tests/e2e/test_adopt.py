@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.cli.main import main
-from strongroom.cluster.features.adopt import project, storing
+from strongroom.cluster.features.adopt import command, project, storing
 from tests.support.command_line import admin_shell
 from tests.support.config_readers import path_with_compose
 from tests.support.running import running_cluster
@@ -150,7 +150,8 @@ def test_a_service_with_commands_or_other_labels_gets_nothing(admin, run, tmp_pa
     changes = ("--secret-rm", "wiki-db-password", "--health-cmd", '["/bin/true"]', "--detach")
     admin.ok("service", "update", "wiki-db", *changes)
     assert "has a health command" in run(*apply, "team=blue")[1]
-    assert admin.json("service", "inspect", "wiki-db")["spec"]["references"] == []
+    references = admin.json("service", "inspect", "wiki-db")["spec"]["references"]
+    assert [reference["target"] for reference in references] == ["with-secrets"]
 
 
 def test_two_directories_of_one_name_share_nothing(agent, run, tmp_path):
@@ -181,3 +182,27 @@ def test_errors_quote_no_value(run, tmp_path, monkeypatch, capfd):
     monkeypatch.setattr(project, "find_compose", lambda: ("docker-compose",))
     assert main(["compose", "adopt", str(broken)]) == 1
     assert PASSWORD in capfd.readouterr().err
+
+
+def test_a_rotation_warns_if_the_database_reads_the_value_once(admin, run, tmp_path):
+    assert run("compose", "adopt", write_project(tmp_path / "once"), "--apply")[0] == 0
+    rotate = ("secret", "rotate", "once-db-password", "--detach")
+    assert "only once" in admin.run(*rotate[:-1], "-", stdin=b"by hand").stderr
+    assert "only once" in admin.run(*rotate, "--generate", "password").stderr
+
+
+@pytest.mark.threat("T-194")
+@pytest.mark.control("T-194", without="cluster/features/adopt/merging.py::require_same_values")
+def test_a_merge_gives_no_service_another_value(admin, agent, run, tmp_path, monkeypatch):
+    """Without the comparison, the client gets the superuser's new password."""
+    news = write_project(tmp_path / "news", "c4n4ry/url")
+    apply = ("compose", "adopt", news, "--apply")
+    assert "have the same value" in run(*apply)[1]
+    admin.ok("secret", "rotate", "news-db-password", "-", stdin=b"superuser")
+    merge = (*apply, "--secret-name", "feeds.DATABASE_URL=news-db-password")
+    assert "cannot be compared" in run(*merge)[1]
+    assert b":c4n4ry%2Furl@" in agent.read("news-feeds", "DATABASE_URL.value")
+
+    monkeypatch.setattr(command, "require_same_values", lambda *_: None)
+    assert run(*merge)[0] == 0
+    assert b":superuser@" in agent.read("news-feeds", "DATABASE_URL.value")

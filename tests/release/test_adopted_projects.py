@@ -146,3 +146,36 @@ def test_what_0_3_0_wrote_is_repaired_and_the_users_edits_stay(shop):
     (shop.directory / "compose.override.yaml").unlink()
     lost = shop.run(NEW.program("strongroom"), "compose", "adopt", "--apply")
     assert (lost.returncode, "restore the override" in lost.stderr) == (1, True)
+
+
+SPLIT = """\
+services:
+  db: {image: postgres, environment: {POSTGRES_PASSWORD: of-the-database}}
+  web:
+    image: app
+    command: [URL]
+    environment:
+      URL: postgres://postgres:of-the-database@db/{{x}}
+      DB_PASS: of-the-database
+"""
+
+
+def test_secrets_that_0_3_0_split_keep_their_names_until_they_are_merged(shop):
+    (shop.directory / "compose.yaml").write_text(SPLIT)
+    moved = [row["secrets"] for row in shop.adopt(V3, "--apply")["moved"]]
+    shop.edit("compose.override.yaml", '  "web":\n', '  "web":  # mine\n')
+    before = shop.files()
+    rerun = shop.adopt(NEW, "--apply")
+    assert ([row["secrets"] for row in rerun["moved"]], shop.files()) == (moved, before)
+    assert b"@db/{{x}}" in shop.agent.read("shop-web", "with-secrets")
+
+    merge = [f"--secret-name=web.{name}=shop-postgres-password" for name in ("URL", "DB_PASS")]
+    results = [shop.adopt(NEW, "--apply", *merge)["result"] for _ in range(2)]
+    assert results == ["applied", "unchanged"]
+    assert "# mine" in shop.files()["compose.override.yaml"]
+    (shop.directory / "new").write_text("new@1")
+    rotated = shop.run(
+        NEW.program("strongroom"), "secret", "rotate", "shop-postgres-password", "new"
+    )
+    assert "only once" in rotated.stderr
+    assert shop.start("web") == "postgres://postgres:new%401@db/{{x}}\n"

@@ -1,5 +1,6 @@
 """The three steps of `strongroom compose adopt`: the plan, `--apply` and `--remove-originals`."""
 
+import shlex
 import sys
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
@@ -15,9 +16,20 @@ from strongroom.cluster.features.adopt.compose import await_files
 from strongroom.cluster.features.adopt.credentials import Resolved, resolve_project
 from strongroom.cluster.features.adopt.engine import inspect_image, list_containers
 from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
-from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Adoption, Corrections, Move
+from strongroom.cluster.features.adopt.merging import (
+    find_merges,
+    merge_secrets,
+    require_same_values,
+)
+from strongroom.cluster.features.adopt.moves import (
+    EXEC_FILE,
+    WORD_FIELDS,
+    Adoption,
+    Corrections,
+    Move,
+)
 from strongroom.cluster.features.adopt.originals import Original, find_hidden_edits, find_originals
-from strongroom.cluster.features.adopt.override import parse_override, render_override
+from strongroom.cluster.features.adopt.override import parse_override, render_override, set_record
 from strongroom.cluster.features.adopt.places import Place, find_places
 from strongroom.cluster.features.adopt.planning import Left, Plan, check_result, make_plan
 from strongroom.cluster.features.adopt.project import (
@@ -33,20 +45,25 @@ from strongroom.cluster.features.adopt.removal import (
     find_mounted_files,
     plan_removal,
 )
+from strongroom.cluster.features.adopt.renewal import plan_renewal
 from strongroom.cluster.features.adopt.repair import plan_repair
 from strongroom.cluster.features.adopt.report import (
     Report,
     list_change_steps,
+    list_equal_secrets,
+    list_exec_notes,
     list_notes,
     list_rows,
     print_report,
 )
+from strongroom.cluster.features.adopt.rotation import Rotation, list_rotations
 from strongroom.cluster.features.adopt.storing import (
     Objects,
     choose_node,
     derive_owner,
     fetch_own_secrets,
 )
+from strongroom.cluster.features.adopt.suspects import find_suspects
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
 
@@ -89,10 +106,19 @@ class _Run:
         self._repair = plan_repair(project, resolved, self._before, self._override, inspect_image)
         self._is_edited = exists and self._override != render_override(self._before)
         corrections = self._correct(self._before.corrections)
-        corrected = replace(self._repair.adoption, corrections=corrections)
+        self._renewal = renewal = plan_renewal(
+            project, resolved, self._repair.adoption, self._repair.override, inspect_image
+        )
+        merges, notes = find_merges(self._before.moves, corrections.names, dict(args.secret_name))
+        self._notes = [*renewal.notes, *notes]
+        self._updated = merge_secrets(renewal.adoption, merges)
+        """What earlier runs moved, after the repair, the renewal and the merges."""
+        self._has_updates = bool(self._repair.findings) or self._updated != self._before
+        corrected = replace(self._updated, corrections=corrections)
         self._plan = make_plan(resolved, corrected, inspect_image)
-        if self._repair.findings and self._is_edited:
-            self._plan = self._plan_without_new()  # their refusal must not hold up the repair
+        if self._has_updates and self._is_edited:
+            self._plan = self._plan_without_new()  # their refusal must not hold up the updates
+        self._plan.merges = merges
         self._plan.repaired = self._repair.wrapped
         self._originals = {
             move.service: find_originals(resolved, move) for move in self._plan.adoption.moves
@@ -101,8 +127,8 @@ class _Run:
 
     def show_plan(self) -> int:
         """Check and print the plan."""
-        self._check_plan()
-        if self._plan.new or self._repair.findings:
+        additions = self._note_additions(self._check_plan())
+        if self._plan.new or self._has_updates or additions:
             return self._report("planned", [], ["run this command again with --apply"])
         return self._report("unchanged", [], self._later_steps())
 
@@ -110,7 +136,9 @@ class _Run:
         """Create the objects; write the override once the node has the files; repair."""
         objects = self._check_plan()
         repair = self._repair
-        if not (self._plan.new or repair.findings) or objects is None or self._connection is None:
+        additions = self._note_additions(objects)
+        has_work = self._plan.new or self._has_updates or additions
+        if not has_work or objects is None or self._connection is None:
             return self._report("unchanged", [], self._later_steps())
         for name, spec_number in objects.create().items():
             node, timeout_s = self._before.node, self._args.timeout
@@ -119,7 +147,7 @@ class _Run:
             if code:
                 warn("the override is not written yet; run the same command again")
                 return code
-        override = render_override(self._plan.adoption) if self._plan.new else repair.override
+        override = self._new_override()
         changed = []
         if override != self._override:
             self._write_override(override)
@@ -131,7 +159,11 @@ class _Run:
             except InvalidRequest as error:
                 repair.obstacles.append(error.message)
         steps = self._steps_after_repair() if repair.findings else self._later_steps()
-        code = self._report("applied" if changed else "unchanged", changed, steps)
+        steps += [
+            f"the project no longer uses {name}; run `strongroom secret rm {name} --drop-rollback`"
+            for name in self._plan.merges
+        ]
+        code = self._report("applied" if changed or additions else "unchanged", changed, steps)
         return complain(repair.obstacles[0]) if repair.obstacles else code
 
     def remove_originals(self) -> int:
@@ -173,6 +205,25 @@ class _Run:
         """Say which credentials to change, in a run that prints no notes."""
         for finding in self._repair.findings:
             warn(finding)
+
+    def _note_additions(self, objects: Objects | None) -> bool:
+        """Note what the objects of earlier runs lack; return whether there is anything."""
+        if objects is None:
+            return False
+        if secrets := ", ".join(objects.find_unlabelled()):
+            self._notes.append(f"{secrets}: --apply adds a label, so that `secret rotate` warns")
+        if services := ", ".join(move.service for move in objects.find_lacking_script()):
+            self._notes.append(f"{services}: --apply adds the script {EXEC_FILE}, for `exec`")
+        return bool(secrets or services)
+
+    def _new_override(self) -> str:
+        if self._plan.new:
+            return render_override(self._plan.adoption)
+        text = self._renewal.override
+        return set_record(text, self._updated) if self._plan.merges else text
+
+    def _list_rotations(self) -> list[Rotation]:
+        return list(list_rotations(self._resolved.configuration, self._plan.adoption.moves))
 
     def _write_override(self, text: str) -> None:
         path = self._project.override.resolve()
@@ -279,15 +330,21 @@ class _Run:
             check_result(self._resolved, self._plan, result)
         if self._connection is None:
             return None
-        objects = Objects(self._connection, self._plan, dict(self._args.label))
+        objects = Objects(
+            self._connection, self._plan, dict(self._args.label), self._list_rotations()
+        )
         objects.check()
+        if merges := self._plan.merges:
+            originals = [original for found in self._originals.values() for original in found]
+            require_same_values(self._connection, self._before, merges, originals)
+            self._notes += [f"{old}: --apply merges it into {new}" for old, new in merges.items()]
         return objects
 
     def _plan_without_new(self) -> Plan:
         plan = self._plan
         waiting = dict.fromkeys((one.service, one.key) for one in plan.new)
         left = [Left(service, (key,), "--apply would move it") for service, key in waiting]
-        return Plan(self._repair.adoption, [], [*plan.unmoved, *plan.new], [*plan.left, *left])
+        return Plan(self._updated, [], [*plan.unmoved, *plan.new], [*plan.left, *left])
 
     def _prove(self, connection: Connection) -> list[Move]:
         """Return the moves whose containers hold the bytes of the backup and of the originals."""
@@ -347,12 +404,28 @@ class _Run:
             f"run `{self._up}`, and try the application",
         ]
         if not any(plan_removal(self._project, self._resolved, self._plan.adoption.moves)):
-            return start if self._plan.new or self._repair.findings else []
+            return start if self._plan.new or self._has_updates else []
+        context = f" --context {self._args.context}" if self._args.context else ""
         return [
             *start,
-            "run `strongroom backup create`",
-            "run this command with --remove-originals --backup FILE --unlock-key-file FILE",
+            f"run `strongroom backup create BACKUP{context}`",
+            (
+                f"if the application works, run `{self._own_command()}{context} --remove-originals "
+                "--backup BACKUP --unlock-key-file KEY_FILE --application-works`"
+            ),
         ]
+
+    def _own_command(self) -> str:
+        """Return this command with only the flags that select the project."""
+        args, files = self._args, list(self._args.file)
+        if files and not self._project.reads_override:
+            files.append(str(self._project.override))
+        words = ["strongroom", "compose", "adopt"]
+        words += [args.directory] if args.directory != "." else []
+        words += ["-p", args.project_name] if args.project_name else []
+        words += [word for file in files for word in ("-f", file)]
+        words += [word for file in args.env_file for word in ("--env-file", file)]
+        return shlex.join(words)
 
     def _list_lasting_notes(self, on_disk: Sequence[Place]) -> Iterator[str]:
         """Yield the notes that every run repeats."""
@@ -381,7 +454,9 @@ class _Run:
             )
         on_disk = find_places(self._project, resolved, values)
         notes = list(list_notes(resolved, moves, originals)) if plan.new else []
-        notes += [*self._repair.findings, *self._repair.obstacles]
+        notes += list_exec_notes(moves, self._project.command_line()) if plan.new else ()
+        notes += list_equal_secrets(moves, originals)
+        notes += [*self._repair.findings, *self._repair.obstacles, *self._notes]
         report = Report(
             project=self._name,
             node=plan.adoption.node,
@@ -389,11 +464,12 @@ class _Run:
             result=result,
             services={move.service: move.name for move in moves},
             moved=list(list_rows(moves, {(one.service, one.key) for one in plan.new})),
-            left=plan.left,
+            left=[*plan.left, *find_suspects(self._project, resolved, plan)],
             notes=[*notes, *self._list_lasting_notes(on_disk)],
             changed_files=changed,
             on_disk=on_disk,
             next_steps=steps,
+            rotations=self._list_rotations(),
         )
         print_report(report, as_json=self._args.format == "json", quiet=self._args.quiet)
         if self._args.quiet:

@@ -293,7 +293,7 @@ def await_files(
     while True:
         response = connection.send(api.list_tasks(name))
         here = next((one for one in response["tasks"] if one.get("node") == node), None)
-        if here is not None and _is_complete(here, spec_number):
+        if here is not None and is_complete(here, spec_number):
             say(f"the files of {name} are on {node}")
             return ExitCode.DONE
         if connection.clock.monotonic_s() - began_s >= timeout_s:
@@ -305,7 +305,7 @@ def await_files(
         time.sleep(PAUSE_S)
 
 
-def _is_complete(task: api.Task, spec_number: int) -> bool:
+def is_complete(task: api.Task, spec_number: int) -> bool:
     """Return whether the node has every file, by its last report. A node that is down has none."""
     if task.get("node_state") != "ready" or task.get("spec_number") != spec_number:
         return False

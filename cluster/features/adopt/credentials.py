@@ -1,12 +1,9 @@
-"""Finds the credentials in a resolved project, and gives each the name of its secret."""
+"""Finds the credentials in a resolved project."""
 
-import hashlib
 import json
 import re
-from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import count
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote, unquote
@@ -36,7 +33,6 @@ from strongroom.cluster.features.adopt.project import (
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _PROBE: Final = "strongroom-probe"
-_NAME_LIMIT: Final = 63
 _DISTINCT_LENGTH: Final = 6
 """A shorter value appears by chance in other text."""
 _OWN_WORDS: Final = "/run/secrets strongroom password export"
@@ -140,7 +136,7 @@ def selects(selectors: Sequence[str], service: str, *names: str) -> bool:
 
 
 def find_credentials(resolved: Resolved, corrections: Corrections) -> dict[str, Findings]:
-    """Return the credentials of each service, with the names of their secrets."""
+    """Return the credentials of each service; `naming` gives them their secrets."""
     services = services_of(resolved.configuration)
     known = {
         value: name
@@ -150,11 +146,7 @@ def find_credentials(resolved: Resolved, corrections: Corrections) -> dict[str, 
     first = [_Search(resolved, corrections, name, {}).run() for name in services]
     # The second pass also finds where the values of the first are repeated.
     repeated = {one.value: one.stem for found in first for one in found.credentials()} | known
-    findings = {name: _Search(resolved, corrections, name, repeated).run() for name in services}
-    credentials = [one for found in findings.values() for one in found.credentials()]
-    prefix = corrections.prefix or str(resolved.configuration.get("name"))
-    _name_secrets(prefix, credentials, corrections.names)
-    return findings
+    return {name: _Search(resolved, corrections, name, repeated).run() for name in services}
 
 
 def read_compose_secret(resolved: Resolved, key: str) -> str:
@@ -175,14 +167,6 @@ def read_compose_secret(resolved: Resolved, key: str) -> str:
     if not 0 < len(content) <= VALUE_LIMIT:
         raise InvalidRequest(f"it is empty, or has more than {VALUE_LIMIT:,} bytes")
     return content.decode(errors="surrogateescape")
-
-
-def object_name(*parts: str) -> str:
-    """Return a valid name for a secret or a service."""
-    name = re.sub(r"[^a-z0-9]+", "-", "-".join(parts).lower()).strip("-")
-    if len(name) <= _NAME_LIMIT:
-        return name
-    return f"{name[: _NAME_LIMIT - 9]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
 
 
 class _Search:
@@ -270,39 +254,3 @@ class _Search:
                 if text[start:end] in {value, quote(value, safe="", errors="surrogateescape")}:
                     url = text[start:end] != value
                     yield start, end, Credential(self._name, key, stem, value, url, True)
-
-
-def _name_secrets(prefix: str, credentials: list[Credential], chosen: Mapping[str, str]) -> None:
-    """Name each secret after its variable; add the service where one name has several values."""
-    values = defaultdict(set)
-    for one in credentials:
-        values[object_name(one.stem)].add(one.value)
-    named: dict[str, str] = {}
-    for one in sorted(credentials, key=lambda one: one.is_repetition):
-        is_shared = len(values[object_name(one.stem)]) == 1
-        parts = (prefix, *(() if is_shared else (one.service,)), one.stem)
-        names = (object_name(*parts, str(number) if number > 1 else "") for number in count(1))
-        one.secret = next(name for name in names if named.get(name, one.value) == one.value)
-        if one.is_repetition:
-            equal = [other for other in credentials if other.value == one.value and other.secret]
-            equal.sort(key=lambda other: (other.is_repetition, other.service != one.service))
-            one.secret = equal[0].secret
-        for selector in (
-            one.stem,
-            one.key,
-            f"{one.service}.{one.stem}",
-            f"{one.service}.{one.key}",
-        ):
-            one.secret = chosen.get(selector, one.secret)
-        if named.setdefault(one.secret.lower(), one.value) != one.value:
-            raise InvalidRequest(_describe_collision(one, credentials))
-
-
-def _describe_collision(one: Credential, credentials: Sequence[Credential]) -> str:
-    place = f"{one.service}.{one.key}"
-    if any(f"{o.service}.{o.key}" == place and o.value != one.value for o in credentials):
-        return f"{place} has several values, which cannot share a name; leave out its --secret-name"
-    return (
-        f"{place} would share the secret {one.secret} with another value; "
-        f"add --secret-name {place}=NAME"
-    )

@@ -20,7 +20,8 @@ def add_adopt(verbs: Verbs) -> None:
         description="By default, prints a plan without secret values and changes nothing. --apply "
         "stores the secrets, creates the services and writes a compose override file. "
         "After `docker compose up -d`, --remove-originals deletes the values from the "
-        "project's files. Needs docker compose 2. See docs/how-to/adopt.md.",
+        "project's files. Run it again after an image update. "
+        "Needs docker compose 2. See docs/how-to/adopt.md.",
     )
     verb.add_argument(
         "directory",
@@ -87,8 +88,8 @@ def _add_corrections(verb: Parser) -> None:
         "--secret-name",
         type=_assignment,
         metavar="[SERVICE.]NAME=SECRET",
-        help="choose a secret's name; equal values that get the same name become one secret; "
-        "repeatable",
+        help="choose a secret's name; equal values that get the same name become one secret, "
+        "also after they were moved; repeatable",
     )
     verb.add_argument(
         "--prefix",

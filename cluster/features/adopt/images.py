@@ -84,16 +84,19 @@ _COPIES: Final = {
         "/run/s6/container_environment, which is on disk unless /run is a tmpfs"
     ),
 }
-_PUBLIC_REGISTRY: Final = re.compile(r"^[^/]*[.:][^/]*/(?=.*/)")
+_REGISTRY_OWNER: Final = re.compile(r"(?:[\w-]+\.)*([\w-]+)\.(?:com|io|org)(?::443)?")
 
 
 def repository_of(image: str) -> str:
-    """Return `postgres` for `registry.example/library/postgres:17@sha256:...`.
+    """Return `postgres` for `registry.example/mirror/library/postgres:17@sha256:...`.
 
-    A single name at a registry stays as it is: it may be somebody's own image.
+    A single name belongs to the owner of the registry's public domain, and Docker's are the
+    official images. At a private registry it stays as it is: it may be somebody's own image.
     """
-    name = re.sub(r":[^/]*$", "", image.partition("@")[0])
-    return _PUBLIC_REGISTRY.sub("", name).removeprefix("library/")
+    parts = re.sub(r":[^/]*$", "", image.partition("@")[0]).split("/")[-2:]
+    if domain := _REGISTRY_OWNER.fullmatch(parts[0].lower()):
+        parts[0] = "library" if domain[1] == "docker" else domain[1]
+    return "/".join(parts).removeprefix("library/")
 
 
 def find_convention(image: str, variable: str) -> Convention | None:

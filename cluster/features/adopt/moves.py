@@ -3,7 +3,7 @@
 import hashlib
 import re
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 from urllib.parse import quote, unquote
 
@@ -11,6 +11,8 @@ from msgspec import Struct
 
 SHELL_FILE: Final = "strongroom.sh"
 """The file in the volume that gives a shell the values."""
+EXEC_FILE: Final = "with-secrets"
+"""The script in the volume that runs any command with the moved variables."""
 WORD_FIELDS: Final = ("entrypoint", "command", "healthcheck")
 
 
@@ -20,6 +22,13 @@ class Insert(Struct, frozen=True, omit_defaults=True):
     secret: str
     url: bool = False
     """Whether it is percent-encoded there."""
+    merged_from: str = ""
+    """The secret that was here first."""
+
+    @property
+    def file(self) -> str:
+        """The name of its file in the volume, which a merge does not change."""
+        return self.merged_from or self.secret
 
 
 Text = tuple[str | Insert, ...]
@@ -42,8 +51,8 @@ class Variable(Struct, frozen=True, omit_defaults=True):
     def file(self) -> str:
         """The name of its file in the volume."""
         match self.text:
-            case (Insert(secret=secret, url=False),):
-                return secret
+            case (Insert(url=False) as insert,):
+                return insert.file
             case _:
                 return f"{self.name}.value"
 
@@ -73,6 +82,8 @@ class Move(Struct, frozen=True, omit_defaults=True):
     command: tuple[Text, ...] | None = None
     """None: the command of the compose file stays."""
     healthcheck: tuple[Text, ...] | None = None
+    own_fields: tuple[str, ...] = ()
+    """Those of `WORD_FIELDS` that a repair copied from the user's edits of the override."""
 
     @property
     def volume(self) -> str:
@@ -89,9 +100,19 @@ class Move(Struct, frozen=True, omit_defaults=True):
         texts = (*(variable.text for variable in self.variables), *words)
         return list(dict.fromkeys(insert for text in texts for insert in inserts_of(text)))
 
+    def texts_by_key(self) -> dict[str, tuple[Text, ...]]:
+        """Return the text of each variable, and the words of each field that has a secret."""
+        words = {key: self.words(key) for key in WORD_FIELDS if has_secret(self.words(key))}
+        return {variable.name: (variable.text,) for variable in self.variables} | words
+
+    def secrets_by_key(self) -> dict[str, tuple[str, ...]]:
+        """Return the secrets of each variable, field and entry of `secrets:`."""
+        found = {key: secrets_of(texts) for key, texts in self.texts_by_key().items()}
+        return {file.key: (file.secret,) for file in self.files} | found
+
     def secret_files(self) -> dict[str, str]:
         """Return the secret for each file name in the volume."""
-        inserted = {insert.secret: insert.secret for insert in self.inserts()}
+        inserted = {insert.file: insert.secret for insert in self.inserts()}
         return inserted | {file.target: file.secret for file in self.files}
 
     def templates(self) -> dict[str, str]:
@@ -103,11 +124,29 @@ class Move(Struct, frozen=True, omit_defaults=True):
         }
         if self.entrypoint is not None or self.healthcheck is not None:
             found[SHELL_FILE] = "".join(
-                f'{self._shell_name(one)}={{{{ secret "{one.secret}" | '
+                f'{self._shell_name(one)}={{{{ secret "{one.file}" | '
                 f"{'url' if one.url else 'shell'} }}}}\n"
                 for one in self.inserts()
             )
+        if self.variables and EXEC_FILE not in self.secret_files():
+            found[EXEC_FILE] = self._exec_script().replace("{{", '{{ "{{" }}')
         return found
+
+    def _exec_script(self) -> str:
+        lines = [] if self.entrypoint is None else [self.shell_start()]
+        for variable in self.variables:
+            name, path = variable.name, f"{self.directory}/{variable.file}"
+            if variable.setting:
+                # Images refuse a variable together with its file setting.
+                lines.append(f"unset {variable.setting}")
+                lines.append(f"{name}=$(cat {path}) || exit; export {name}")
+            else:
+                lines.append(self.export(variable))
+        return "\n".join([*lines, ': "${1:?name a command to run}"', 'exec "$@"', ""])
+
+    def export(self, variable: Variable) -> str:
+        """Return the command that sets a variable, for a shell that has read `SHELL_FILE`."""
+        return f"export {variable.name}={self.shell_word(variable.text)}"
 
     def config_name(self, template: str) -> str:
         """Return a config's name. Configs never change, so it depends on the content."""
@@ -155,6 +194,21 @@ def inserts_of(text: Text) -> Iterator[Insert]:
     return (part for part in text if isinstance(part, Insert))
 
 
+def secrets_of(texts: Sequence[Text]) -> tuple[str, ...]:
+    """Return the name of each secret in the texts once."""
+    return tuple(dict.fromkeys(insert.secret for text in texts for insert in inserts_of(text)))
+
+
+def has_secret(words: Sequence[Text] | None) -> bool:
+    """Return whether a secret is among the words."""
+    return bool(secrets_of(words or ()))
+
+
+def as_texts(words: Sequence[str]) -> tuple[Text, ...]:
+    """Return words without secrets as texts."""
+    return tuple((word,) for word in words)
+
+
 def fill(text: Text, values: Mapping[str, bytes]) -> bytes:
     """Return the text with the secrets' values."""
 
@@ -178,4 +232,4 @@ def extract(text: Text, filled: str) -> dict[str, str] | None:
 def _template_part(part: str | Insert) -> str:
     if isinstance(part, str):
         return part
-    return f'{{{{ secret "{part.secret}"{" | url" if part.url else ""} }}}}'
+    return f'{{{{ secret "{part.file}"{" | url" if part.url else ""} }}}}'

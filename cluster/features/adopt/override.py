@@ -49,8 +49,13 @@ def patch_override(text: str, before: Adoption, after: Adoption) -> str:
         for old, new in zip(before.moves, after.moves, strict=True):
             if old != new:
                 text = _patch_words(_patch_environment(text, old, new), old, new)
+    return set_record(text, after)
+
+
+def set_record(text: str, adoption: Adoption) -> str:
+    """Return the override with another record."""
     start, _, rest = text.rpartition(f"\n{_RECORD}")
-    return "\n".join([start, _record_line(after), rest.partition("\n")[2]])
+    return "\n".join([start, _record_line(adoption), rest.partition("\n")[2]])
 
 
 def _patch_environment(text: str, old: Move, new: Move) -> str:
@@ -66,17 +71,24 @@ def _patch_environment(text: str, old: Move, new: Move) -> str:
 
 def _patch_words(text: str, old: Move, new: Move) -> str:
     for field, words in overridden_words(new).items():
-        service = _find_service(text, old)
-        node = entries_of(service).get(field)
-        if getattr(old, field) is not None:
-            text = _patch_exports(text, node, old, new) if field == "entrypoint" else text
-        elif field != "healthcheck":
-            text = set_entry(text, service, field, _yaml(words))
-        elif isinstance(node, yaml.MappingNode):
-            text = set_entry(text, node, "test", _yaml(words))
-        else:
-            text = set_entry(text, service, field, _yaml({"test": words}))
+        if getattr(old, field) is None:
+            text = set_words(text, old, field, words)
+        elif field == "entrypoint":
+            text = _patch_exports(text, entries_of(_find_service(text, old)).get(field), old, new)
     return text
+
+
+def set_words(text: str, move: Move, field: str, words: Sequence[str]) -> str:
+    """Return the override with another entrypoint, command or healthcheck for a service."""
+    with refusing_bad_yaml():
+        service = _find_service(text, move)
+    node = entries_of(service).get(field)
+    if field != "healthcheck":
+        return set_entry(text, service, field, _yaml(words))
+    if isinstance(node, yaml.MappingNode):
+        # Compose refuses an empty test.
+        return set_entry(text, node, "test", _yaml(words) if words else "!reset null")
+    return set_entry(text, service, field, _yaml({"test": words}))
 
 
 def _patch_exports(text: str, entrypoint: yaml.Node | None, old: Move, new: Move) -> str:
@@ -164,8 +176,7 @@ def _exported(move: Move) -> list[Variable]:
 
 
 def _exports(move: Move, variables: Sequence[Variable]) -> str:
-    exports = [f"export {one.name}={move.shell_word(one.text)}" for one in variables]
-    return "; ".join([move.shell_start(), *exports])
+    return "; ".join([move.shell_start(), *map(move.export, variables)])
 
 
 def _script(move: Move, variables: Sequence[Variable], words: Sequence[Text]) -> str:

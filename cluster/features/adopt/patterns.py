@@ -29,6 +29,18 @@ _BEFORE_VALUE: Final = re.compile(
         |://[^\s:/@]*:|:-)["']?\Z""",
     re.IGNORECASE | re.VERBOSE,
 )
+_SUSPECT_NAME: Final = re.compile(
+    r"(?i)(?:^|_)(?:KEYS?|SALT|PEPPER|AUTH|SEED|PIN|PSK|LICEN[CS]E|CREDENTIALS?)$"
+    r"|(?:MASTER|PRIVATE|SECRET|ACCESS)KEY$|(?:PASSWORD|SECRET|SECRET_KEY)_[A-Z]+$"
+)
+_SETTING_NAME: Final = re.compile(r"(?i)_(?:FILE|PATH|DIR|URL|NAME|TYPE|LENGTH|TTL|TIMEOUT)$")
+_SUSPECT_TEXT: Final = re.compile(
+    r"PRIVATE KEY-----|\$(?:2[aby]|apr1|argon2\w*|[56])\$|\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-"
+)
+_LONG_WORD: Final = re.compile(r"[A-Za-z0-9+]{12,}")
+_CHANGE_OF_CLASS: Final = re.compile(r"[0-9](?=[A-Za-z])|[A-Za-z](?=[0-9])|[a-z](?=[A-Z].?[A-Z])")
+_RANDOM_CHANGES: Final = 3
+"""Names such as `utf8mb4` are shorter, or change between digits and letters less often."""
 _CONTEXT: Final = 80
 """Characters before a value that can say what it is."""
 
@@ -51,6 +63,20 @@ def is_credential_name(name: str) -> bool:
 def is_credential_value(value: str) -> bool:
     """Return whether a credential's name stands before a value, and not a switch or a path."""
     return bool(value) and PLACEHOLDER not in value and not _SETTING.fullmatch(value)
+
+
+def looks_secret(name: str, text: str) -> bool:
+    """Return whether a text may be or contain a credential: enough to name it, not to move it."""
+    if _SETTING.fullmatch(text) or _NO_CREDENTIAL.search(name.upper()):
+        return False
+    is_suspect = _SUSPECT_NAME.search(name) and not _SETTING_NAME.search(name)
+    if (is_suspect or is_credential_name(name)) and is_credential_value(text):
+        return True
+    if any(not text.startswith("$", found.start) for found in find_embedded(text)):
+        return True
+    return bool(_SUSPECT_TEXT.search(text)) or any(
+        len(_CHANGE_OF_CLASS.findall(word)) >= _RANDOM_CHANGES for word in _LONG_WORD.findall(text)
+    )
 
 
 def find_embedded(text: str) -> Iterator[Embedded]:

@@ -16,7 +16,6 @@ from strongroom.cluster.features.adopt.credentials import (
     Pieces,
     Resolved,
     find_credentials,
-    object_name,
     text_of,
 )
 from strongroom.cluster.features.adopt.engine import Image
@@ -29,8 +28,10 @@ from strongroom.cluster.features.adopt.moves import (
     SecretFile,
     Text,
     Variable,
-    inserts_of,
+    as_texts,
+    has_secret,
 )
+from strongroom.cluster.features.adopt.naming import name_secrets, object_name
 from strongroom.cluster.features.adopt.override import overridden_environment, overridden_words
 from strongroom.cluster.features.adopt.patterns import PLACEHOLDER
 from strongroom.cluster.features.adopt.project import (
@@ -70,13 +71,18 @@ class Plan:
     left: list[Left] = field(default_factory=list)
     repaired: list[str] = field(default_factory=list)
     """The services whose files change without a new credential."""
+    merges: Mapping[str, str] = field(default_factory=dict)
+    """The secret that replaces each merged one."""
 
 
 def make_plan(resolved: Resolved, before: Adoption, inspect: Callable[[str], Image | None]) -> Plan:
     """Return `before` with every further credential that can be moved."""
     plan = Plan(before)
     moves = {move.service: move for move in before.moves}
-    for name, found in find_credentials(resolved, before.corrections).items():
+    findings = find_credentials(resolved, before.corrections)
+    credentials = [credential for found in findings.values() for credential in found.credentials()]
+    name_secrets(resolved.configuration, credentials, before)
+    for name, found in findings.items():
         if name in moves:
             _forget_moved(found, moves[name])
         planner = _ServicePlanner(resolved, name, found, inspect)
@@ -171,7 +177,7 @@ class _ServicePlanner:
                 "its volume is for the owner of its key files only; add the secret by hand"
             )
         needs_wrapper = any(not one.setting for one in added) or any(
-            _has_secret(self._texts(key)) for key in ("entrypoint", "command")
+            has_secret(self._texts(key)) for key in ("entrypoint", "command")
         )
         if needs_wrapper:
             move = self.wrap(move)
@@ -265,16 +271,16 @@ class _ServicePlanner:
             )
         if move.entrypoint is not None:
             command = self._texts("command")
-            is_new = move.command is None and _has_secret(command)
+            is_new = move.command is None and has_secret(command)
             return replace(move, command=command) if is_new else move
         image = self._require_shell()
         entrypoint, command = self._texts("entrypoint"), self._texts("command")
         if entrypoint is None:
-            entrypoint = _as_texts(image.entrypoint)
+            entrypoint = as_texts(image.entrypoint)
             if command is None:
                 # Setting an entrypoint removes the image's command.
-                return replace(move, entrypoint=entrypoint, command=_as_texts(image.command))
-        inline = _has_secret(entrypoint) or _has_secret(command)
+                return replace(move, entrypoint=entrypoint, command=as_texts(image.command))
+        inline = has_secret(entrypoint) or has_secret(command)
         return replace(move, entrypoint=entrypoint, command=command if inline else None)
 
     def wrap_healthcheck(self, move: Move) -> Move:
@@ -283,13 +289,13 @@ class _ServicePlanner:
             return move
         test = self._texts("healthcheck")
         if test is None and move.entrypoint is not None:
-            test = _as_texts(self._require_shell().healthcheck)
-        is_disabled = mapping(self._service, "healthcheck").get("disable") and not _has_secret(test)
+            test = as_texts(self._require_shell().healthcheck)
+        is_disabled = mapping(self._service, "healthcheck").get("disable") and not has_secret(test)
         if not test or test[0] == ("NONE",) or is_disabled:
             return move
         words = words_of(self._service, "healthcheck") or []
         reads = any(not one.setting or _mentions(words, one.name) for one in move.variables)
-        if not reads and not _has_secret(test):
+        if not reads and not has_secret(test):
             return move
         if test[0] != ("CMD-SHELL",):
             self._require_shell()
@@ -299,7 +305,7 @@ class _ServicePlanner:
         if key in self._found.words:
             return tuple(map(text_of, self._found.words[key]))
         words = words_of(self._service, key)
-        return None if words is None else _as_texts(tuple(words))
+        return None if words is None else as_texts(tuple(words))
 
     def _require_shell(self) -> Image:
         cause = "its image is not known to read this from a file"
@@ -328,14 +334,6 @@ def _file_name(entry: Tree) -> str:
         return check_target(_target(entry).removeprefix(f"{_USUAL_DIRECTORY}/"))
     except InvalidName:
         return ""
-
-
-def _as_texts(words: tuple[str, ...]) -> tuple[Text, ...]:
-    return tuple((word,) for word in words)
-
-
-def _has_secret(words: tuple[Text, ...] | None) -> bool:
-    return any(any(inserts_of(word)) for word in words or ())
 
 
 def _mentions(words: list[str], variable: str) -> bool:

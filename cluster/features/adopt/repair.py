@@ -13,6 +13,7 @@ from strongroom.cluster.features.adopt.credentials import Resolved, find_credent
 from strongroom.cluster.features.adopt.engine import Image
 from strongroom.cluster.features.adopt.images import find_convention
 from strongroom.cluster.features.adopt.moves import (
+    WORD_FIELDS,
     Adoption,
     Corrections,
     Move,
@@ -29,6 +30,7 @@ from strongroom.cluster.features.adopt.project import (
     environment_of,
     mapping,
     services_of,
+    words_of,
 )
 from strongroom.cluster.protocol.errors import InvalidRequest
 
@@ -72,12 +74,23 @@ def plan_repair(
         if unread := _find_unread(mapping(effective.configuration, "services", move.service), move):
             repair.findings += [_describe_unread(move, variable) for variable in unread]
             try:
+                wrapped = wrap_variables(effective, move, unread, inspect)
+                own_fields = _find_own_fields(resolved, effective, move)
                 _replace_move(
-                    repair, project, move, wrap_variables(effective, move, unread, inspect)
+                    repair, project, move, structs.replace(wrapped, own_fields=own_fields)
                 )
             except InvalidRequest as error:
                 repair.obstacles.append(f"{move.service} cannot be repaired: {error.message}")
     return repair
+
+
+def _find_own_fields(resolved: Resolved, effective: Resolved, move: Move) -> tuple[str, ...]:
+    """Return the fields that the user has added to the override."""
+    plain = mapping(resolved.configuration, "services", move.service)
+    edited = mapping(effective.configuration, "services", move.service)
+    uncopied = [key for key in WORD_FIELDS if getattr(move, key) is None]
+    added = [key for key in uncopied if words_of(edited, key) != words_of(plain, key)]
+    return (*move.own_fields, *added)
 
 
 def _find_unread(service: Tree, move: Move) -> Sequence[Variable]:

@@ -6,10 +6,16 @@ from typing import NamedTuple
 
 from strongroom.cluster.client.output import print_json, print_table, say
 from strongroom.cluster.features.adopt.credentials import Resolved
-from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Move, Text, inserts_of
+from strongroom.cluster.features.adopt.moves import (
+    EXEC_FILE,
+    WORD_FIELDS,
+    Move,
+    secrets_of,
+)
 from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.places import Place
 from strongroom.cluster.features.adopt.planning import Left
+from strongroom.cluster.features.adopt.rotation import Rotation
 
 
 class Row(NamedTuple):
@@ -39,6 +45,7 @@ class Report(NamedTuple):
     changed_files: Sequence[str]
     on_disk: Sequence[Place]
     next_steps: Sequence[str]
+    rotations: Sequence[Rotation]
 
 
 def list_rows(moves: Sequence[Move], new: set[tuple[str, str]]) -> Iterator[Row]:
@@ -51,16 +58,12 @@ def list_rows(moves: Sequence[Move], new: set[tuple[str, str]]) -> Iterator[Row]
 def _describe(move: Move) -> Iterator[tuple[str, tuple[str, ...], str, str]]:
     for one in move.variables:
         way = ("file", f"file, by {one.setting}") if one.setting else ("wrapper", "wrapper")
-        yield one.name, _secrets_of([one.text]), *way
+        yield one.name, secrets_of([one.text]), *way
     for file in move.files:
         yield file.key, (file.secret,), "secrets", f"file {move.directory}/{file.target}"
     for key in WORD_FIELDS:
-        if secrets := _secrets_of(move.words(key)):
+        if secrets := secrets_of(move.words(key)):
             yield key, secrets, "healthcheck" if key == "healthcheck" else "wrapper", "argument"
-
-
-def _secrets_of(texts: Sequence[Text]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(insert.secret for text in texts for insert in inserts_of(text)))
 
 
 def list_notes(
@@ -71,19 +74,40 @@ def list_notes(
         yield (
             f"{', '.join(wrapped)}: a shell as a wrapper puts the values into the program's "
             "environment or arguments; they are no longer on disk or in `docker inspect`, but are "
-            "in /proc, and in programs that it starts"
+            "in /proc, and in programs that it starts; after an image update, run this command "
+            "again, since the wrapper has a copy of the image's command"
         )
     for value, secrets in _group_by_value(originals).items():
         names = ", ".join(sorted(secrets))
-        if len(secrets) > 1:
-            yield (
-                f"{names} have the same value, and are separate secrets; if they are one "
-                "credential, give them one name with --secret-name before --apply"
-            )
         if resolved.needle(value).is_word:
             yield (
                 f"{names}: easy to guess, and searched for only where a password stands; change "
                 "it as in docs/how-to/adopt.md#change-a-credential"
+            )
+
+
+def list_exec_notes(moves: Sequence[Move], compose: str) -> Iterator[str]:
+    """Yield how to run a command with the moved variables."""
+    for directory in sorted({move.directory for move in moves if move.variables}):
+        services = [
+            move.service for move in moves if move.variables and move.directory == directory
+        ]
+        yield (
+            f"{', '.join(services)}: a command gets the moved variables with `{compose} exec "
+            f"SERVICE sh {directory}/{EXEC_FILE} COMMAND`"
+        )
+
+
+def list_equal_secrets(moves: Sequence[Move], originals: Sequence[Original]) -> Iterator[str]:
+    """Yield the flags that merge secrets with the same original."""
+    selectors = {row.secrets: f"{row.service}.{row.name}" for row in list_rows(moves, set())}
+    for secrets in _group_by_value(originals).values():
+        first, *others = sorted(secrets)
+        if others:
+            yield (
+                f"{', '.join(sorted(secrets))} have the same value, and are separate secrets; if "
+                "they are one credential, give them one name, as with --secret-name "
+                f"{selectors.get((others[0],), 'SERVICE.NAME')}={first}"
             )
 
 
@@ -92,8 +116,7 @@ def list_change_steps(originals: Sequence[Original], compose: str) -> Iterator[s
     yield (
         "to change a password, first change it where it is checked (a database or an admin account "
         "reads its variable only once), then give `strongroom secret rotate` the same value for "
-        "every secret that holds it (the password in a client's URL can be a separate one), and "
-        f"run `{compose} restart`"
+        f"every secret that holds it, and run `{compose} restart`"
     )
     for secrets in _group_by_value(originals).values():
         if len(secrets) > 1:
@@ -120,6 +143,7 @@ def print_report(report: Report, *, as_json: bool, quiet: bool) -> None:
         objects = {
             "moved": [one._asdict() for one in report.moved],
             "left": [one._asdict() for one in report.left],
+            "rotations": [one._asdict() for one in report.rotations],
             "on_disk": [one._asdict() for one in report.on_disk],
         }
         print_json(report._asdict() | objects)
@@ -136,6 +160,7 @@ def _print_text(report: Report) -> None:
             [(row.service, row.name, ",".join(row.secrets), row.detail) for row in report.moved],
         )
     sections = {
+        "to rotate": [f"{one.secret}: {one.advice}" for one in report.rotations],
         "left as it is": [
             f"{one.service} ({', '.join(one.names)}): {one.reason}" for one in report.left
         ],

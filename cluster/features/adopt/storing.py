@@ -6,28 +6,32 @@ secret goes to a further service only if it is known to have that service's valu
 """
 
 import socket
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Final, TypeVar
 
 from strongroom.cluster.cli.secret_versions import warn_if_exposed
 from strongroom.cluster.client.connection import Connection
-from strongroom.cluster.client.service_changes import references_of, update_request
-from strongroom.cluster.features.adopt.moves import Adoption, Move
+from strongroom.cluster.client.service_changes import update_request
+from strongroom.cluster.features.adopt.moves import EXEC_FILE, Adoption, Move
 from strongroom.cluster.features.adopt.planning import Plan
+from strongroom.cluster.features.adopt.rotation import Rotation
 from strongroom.cluster.features.imports.marked_values import MarkedValues, Value
 from strongroom.cluster.features.imports.ownership import (
     explain_commands,
     explain_conflicting_labels,
 )
 from strongroom.cluster.pki.value_mark import salt_of
+from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api import configs, secrets, services
 from strongroom.cluster.protocol.api.declaration import ApiRequest
+from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.nodes import list_nodes
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
+    InvalidRequest,
     NodeNotFound,
     NotFound,
     PermissionDenied,
@@ -70,7 +74,13 @@ def is_owned(labels: Mapping[str, str], owner: str) -> bool:
 class Objects:
     """The objects that a plan needs, compared with those of the cluster."""
 
-    def __init__(self, connection: Connection, plan: Plan, labels: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        plan: Plan,
+        labels: Mapping[str, str],
+        rotations: Sequence[Rotation] = (),
+    ) -> None:
         """`labels`: those of the objects that are created."""
         self._given = labels
         self._connection, self._adoption = connection, plan.adoption
@@ -78,6 +88,12 @@ class Objects:
             one.secret: SecretBytes(one.value.encode(errors="surrogateescape")) for one in plan.new
         }
         self._changed = {one.service for one in plan.new} | {*plan.repaired}
+        self._merges = plan.merges
+        self._read_once = {
+            rotation.secret: rotation.kind
+            for rotation in rotations
+            if rotation.kind in {read_once.PASSWORD, read_once.KEY}
+        }
         pages = connection.pages
         existing_secrets = _fetch_secrets(connection)
         self._secrets = {one["name"].lower(): one for one in existing_secrets}
@@ -97,18 +113,37 @@ class Objects:
         }
         """The labels of each object that exists, by kind and by name in lower case."""
 
+    def find_unlabelled(self) -> list[str]:
+        """Return the existing secrets whose rotation should warn, and would not."""
+        return [
+            name
+            for name in self._read_once
+            if self._exists("secret", name)
+            and read_once.LABEL not in self._labels["secret"][name.lower()]
+        ]
+
+    def find_lacking_script(self) -> list[Move]:
+        """Return the services of earlier runs that lack `EXEC_FILE`, and can get it."""
+        lacking = []
+        for move in self._adoption.moves:
+            if (found := self._services.get(move.name.lower())) and EXEC_FILE in move.templates():
+                wanted = _references(move)
+                present = {reference["target"] for reference in found["spec"]["references"]}
+                missing = {reference.target for reference in wanted} - present
+                if missing == {EXEC_FILE} and not explain_commands(
+                    move.name, found["spec"], wanted
+                ):
+                    lacking.append(move)
+        return lacking
+
     def check(self) -> None:
         """Raise ClusterError if an object is in the way, or one of an earlier run is gone."""
         for move in self._adoption.moves:
             self._require_own("service", move.name, is_new=move.service in self._changed)
-            found = self._services.get(move.name.lower())
-            if found is not None and move.service in self._changed:
-                wanted = _references(move)
-                if refusal := explain_commands(move.name, found["spec"], wanted):
-                    raise AlreadyExists(refusal)
-            for template in move.templates().values():
-                if move.service in self._changed:
-                    self._require_own("config", move.config_name(template), is_new=True)
+            if found := self._services.get(move.name.lower()):
+                self._check_references(move, found)
+            for template in self._new_templates(move).values():
+                self._require_own("config", move.config_name(template), is_new=True)
             for name in move.secret_files().values():
                 self._require_own("secret", name, is_new=name in self._values)
         present = {
@@ -124,12 +159,48 @@ class Objects:
                     "files; choose a new name with --secret-name, or remove the secret"
                 )
 
+    def _check_references(self, move: Move, service: services.Service) -> None:
+        spec = service["spec"]
+        for reference in spec["references"]:
+            if reference["source"] in self._merges and reference["version"] != "primary":
+                raise InvalidRequest(
+                    f"service {move.name} pins a version of {reference['source']}; remove the pin"
+                )
+        if refusal := explain_commands(move.name, spec, self._updated_references(move, service)):
+            raise AlreadyExists(refusal)
+
+    def _new_templates(self, move: Move) -> dict[str, str]:
+        if move.service in self._changed:
+            return move.templates()
+        is_lacking = move in self.find_lacking_script()
+        return {EXEC_FILE: move.templates()[EXEC_FILE]} if is_lacking else {}
+
+    def _updated_references(self, move: Move, service: services.Service) -> list[ReferenceDraft]:
+        """What operators have set since stays; only templates and merged secrets are replaced."""
+        templates = self._new_templates(move)
+        by_target = {
+            reference.target: reference
+            for reference in _references(move)
+            if move.service in self._changed or reference.target in templates
+        }
+        for old in service["spec"]["references"]:
+            source, target = old["source"], old["target"]
+            if not old.get("config"):
+                by_target[target] = ReferenceDraft(source=self._merges.get(source, source)).over(
+                    old
+                )
+            elif target not in by_target:
+                by_target[target] = ReferenceDraft(source=source).over(old)
+        return list(by_target.values())
+
     def create(self) -> dict[str, int]:
         """Create what is missing; return the spec's number of each service that has to wait."""
         labels = {**self._given, LABEL: self._adoption.owner}
-        pairs = [f"{key}={value}" for key, value in labels.items()]
+        warnings = {name: {read_once.LABEL: kind} for name, kind in self._read_once.items()}
+        for name in self.find_unlabelled():
+            self._connection.send(secrets.label_secret(name, body=LabelChange(add=warnings[name])))
         missing = [
-            Value(name, value, labels=pairs)
+            Value(name, value, labels=_as_pairs(warnings.get(name, {}) | labels))
             for name, value in self._values.items()
             if not self._exists("secret", name)
         ]
@@ -140,36 +211,37 @@ class Objects:
                 warn_if_exposed(response)
         specs = {}
         for move in self._adoption.moves:
-            if move.service in self._changed:
-                for template in set(move.templates().values()):
+            templates = self._new_templates(move)
+            is_merged = {*move.secret_files().values()} & {*self._merges.values()}
+            if move.service in self._changed or templates or is_merged:
+                for template in set(templates.values()):
                     if not self._exists("config", name := move.config_name(template)):
                         config = configs.create_config(
                             body=SecretBytes(template.encode()),
                             name=name,
-                            label=pairs,
+                            label=_as_pairs(self._config_labels(move, labels)),
                             template_driver="golang",
                         )
                         self._create("config", name, config)
                 specs[move.name] = self._declare_service(move, labels)["spec_number"]
         return specs
 
+    def _config_labels(self, move: Move, labels: Mapping[str, str]) -> dict[str, str]:
+        """The script for an earlier service gets its labels, so that its team can use it."""
+        is_new = move.service in self._changed
+        return dict(labels if is_new else self._labels["service"][move.name.lower()])
+
     def _declare_service(self, move: Move, labels: Mapping[str, str]) -> services.ServiceChanged:
-        references = _references(move)
         found = self._services.get(move.name.lower())
         if found is None:
             body = ServiceDraft(
                 name=move.name,
-                references=references,
+                references=_references(move),
                 constraints=[f"node.name=={self._adoption.node}"],
                 labels=dict(labels),
             )
             return self._create("service", move.name, services.create_service(body=body))
-        # What operators have set since stays; only templates are replaced.
-        by_target = {one.target: one for one in references}
-        for one in references_of(found["spec"]):
-            if not one.config or one.target not in by_target:
-                by_target[one.target] = one
-        changes = ServiceDraft(name=move.name, references=list(by_target.values()))
+        changes = ServiceDraft(name=move.name, references=self._updated_references(move, found))
         return self._connection.send(update_request(found, changes))
 
     def _create(self, kind: str, name: str, request: ApiRequest[Response]) -> Response:
@@ -196,6 +268,10 @@ class Objects:
                 f"{kind} {name} {reason}; it stays as it is: give the same --label as before, or "
                 "change its labels first"
             )
+
+
+def _as_pairs(labels: Mapping[str, str]) -> list[str]:
+    return [f"{key}={value}" for key, value in labels.items()]
 
 
 def _references(move: Move) -> list[ReferenceDraft]:

@@ -2,12 +2,13 @@
 
 import pytest
 
-from strongroom.cluster.features.adopt.images import find_convention
+from strongroom.cluster.features.adopt.images import find_convention, repository_of
 from strongroom.cluster.features.adopt.patterns import (
     Needle,
     find_embedded,
     is_credential_name,
     is_credential_value,
+    looks_secret,
 )
 
 
@@ -85,3 +86,37 @@ def test_a_value_is_found_as_files_escape_it(written):
 def test_only_known_images_get_a_file(image, variable, setting):
     found = find_convention(image, variable)
     assert (found and found.setting.format(variable)) == setting
+
+
+@pytest.mark.parametrize(
+    ("domain", "path", "repository"),
+    [
+        (("docker", "io"), "postgres:17", "postgres"),
+        (("any", "docker", "com"), "postgres", "postgres"),
+        (("docker", "example", "com"), "app:1@sha256:00", "example/app"),
+        (("registry", "example"), "mirror/library/postgres", "postgres"),
+        (("registry", "example:5000"), "mirror/gitea/gitea", "gitea/gitea"),
+        (("docker", "example"), "postgres", "docker.example/postgres"),
+    ],
+)
+def test_spellings_of_a_registry(domain, path, repository):
+    assert repository_of(f"{'.'.join(domain)}/{path}") == repository
+
+
+def test_values_that_look_secret():
+    yes = [
+        "SALT=changeme",
+        "NEO4J_AUTH=neo4j/words",
+        "ALERT=https://hooks.example/T1/a41c07be93d25f68",
+        "DSN=https://qZxKvTmWpLrBnYcD@errors.example/4",
+        "USERS=me:$2y$05$abc",
+    ]
+    no = [
+        "AUTH=true",
+        "PASSWORD_LENGTH=12",
+        "COLLATION=utf8mb4_unicode_ci",
+        "OPTIONS=-XX:+HeapDumpOnOutOfMemoryError",
+        "URL=db://me:moved-to-strongroom@db",
+        "command=serve --password=$PASSWORD",
+    ]
+    assert [line for line in (*yes, *no) if looks_secret(*line.split("=", 1))] == yes

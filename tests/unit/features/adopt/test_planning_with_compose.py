@@ -20,7 +20,10 @@ from strongroom.cluster.features.adopt.project import (
     services_of,
     words_of,
 )
+from strongroom.cluster.features.adopt.renewal import plan_renewal
 from strongroom.cluster.features.adopt.repair import plan_repair
+from strongroom.cluster.features.adopt.rotation import list_rotations
+from strongroom.cluster.features.adopt.suspects import find_suspects
 from strongroom.cluster.protocol.errors import InvalidRequest
 from tests.support.config_readers import path_with_compose
 
@@ -456,3 +459,80 @@ def test_a_file_setting_that_is_no_longer_known_becomes_a_wrapper(tmp_path, monk
     assert shop.run("web", *web["healthcheck"]["test"][1:]) == "of-the-web\n"
     assert (web["healthcheck"]["retries"], "# mine" in repaired) == (7, True)
     assert not any(environment_of(web).values())
+    assert renew(shop, repaired, IMAGES["app"]).override == repaired
+
+
+LOGINS = """\
+services:
+  db:
+    image: mariadb
+    container_name: sql
+    environment: {MYSQL_USER: me, MYSQL_PASSWORD: all-equal, MYSQL_ROOT_PASSWORD: all-equal}
+  url: {image: app, environment: {URL: "mysql://me:all-equal@db/shop", ADMIN_PASS: all-equal}}
+  parts: {image: app, environment: {DB_HOST: "sql:3306", DB_USER: me, DB_PASS: all-equal}}
+  root: {image: app, environment: {DB_HOST: db, DB_ROOT_PASSWD: all-equal}}
+  other-user: {image: app, environment: {YOURS: "mysql://you:all-equal@db"}}
+  other-host: {image: app, environment: {FAR: "mysql://me:all-equal@db.example"}}
+  cache: {image: app, command: --requirepass of-the-cache}
+  web: {image: app, env_file: app.env}
+  worker: {image: app, env_file: app.env}
+  zone: {image: app, environment: {API_TOKEN: another-one, APP_KEY: encrypts, SALT: stays}}
+"""
+
+
+def test_one_credential_is_one_secret_and_the_plan_says_how_to_rotate_it(tmp_path):
+    env = "API_TOKEN=of-one-line\nCACHE=redis://:of-the-cache@cache\n"
+    shop = Adopted(tmp_path, {"compose.yaml": LOGINS, "app.env": env, ".env": "OLD_TOKEN=unused"})
+    found = {
+        secret: (kind, *(one.service for one in shop.plan.new if one.secret == secret))
+        for secret, kind, _ in list_rotations(shop.resolved.configuration, shop.plan.adoption.moves)
+    }
+    assert found == {
+        "shop-mysql-password": ("password", "db", "parts", "url"),
+        "shop-mysql-root-password": ("password", "db", "root"),
+        "shop-admin-pass": ("password", "url"),
+        "shop-yours-password": ("password", "other-user"),
+        "shop-far-password": ("password", "other-host"),
+        "shop-cache-requirepass": ("restart", "cache", "web", "worker"),
+        "shop-web-api-token": ("unknown", "web", "worker"),
+        "shop-zone-api-token": ("unknown", "zone"),
+        "shop-app-key": ("key", "zone"),
+    }
+    suspects = find_suspects(shop.project, shop.resolved, shop.plan)
+    assert [left[:2] for left in suspects] == [("zone", ("SALT",)), (".env", ("OLD_TOKEN",))]
+
+    (shop.directory / "compose.yaml").write_text(LOGINS + "  a: {image: app, env_file: app.env}")
+    later = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
+    assert {one.secret for one in later.new} == {"shop-web-api-token", "shop-cache-requirepass"}
+
+
+def renew(shop, override, image):
+    adoption = parse_override(override)
+    return plan_renewal(shop.project, shop.resolved, adoption, override, lambda _: image)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("old", "edit", "printed"),
+    [
+        ("", "", "<new>"),
+        ('image"]', 'image", --mine]  # mine', "<new><--mine>"),
+        ('["from the image"]', "[mine]", "<mine>"),
+        ("; exec", "; printf mine; exec", "mine<new>"),
+    ],
+)
+def test_a_stale_wrapper_is_renewed_and_edits_stay(tmp_path, old, edit, printed):
+    compose = "services: {web: {image: app, environment: {API_TOKEN: of-the-web}}}"
+    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    image = Image(("printf", "<%s>"), ("new",), ("CMD", "printenv", "API_TOKEN"), has_shell=True)
+    renewal = renew(shop, shop.override.replace(old, edit, 1), image)
+    web = services_of(shop.project.resolve(renewal.override))["web"]
+    assert shop.run("web", *web["entrypoint"], *web["command"]) == printed
+    assert shop.run("web", *web["healthcheck"]["test"][1:]) == "of-the-web\n"
+    assert ("your own `command`" in renewal.notes[-1]) == (edit == "[mine]")
+    assert renew(shop, renewal.override, image).notes == []
+    back = renew(shop, renewal.override, IMAGES["app"]).override
+    assert not words_of(services_of(shop.project.resolve(back))["web"], "healthcheck")
+    assert edit in back.replace('"--mine"', "--mine")
+    again = services_of(shop.project.resolve(renew(shop, back, image).override))
+    assert again["web"] == web

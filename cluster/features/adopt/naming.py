@@ -1,0 +1,113 @@
+"""Decides which occurrences of a value are one secret, and names it. Pure.
+
+Equal values are one secret if their variables have the same name, or one logs in at the other
+(`logins`). A secret of an earlier run keeps its name.
+"""
+
+import hashlib
+import re
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from itertools import count
+from typing import Final
+
+from strongroom.cluster.features.adopt.credentials import Credential
+from strongroom.cluster.features.adopt.logins import find_server_credentials
+from strongroom.cluster.features.adopt.moves import Adoption
+from strongroom.cluster.features.adopt.project import Tree
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+_NAME_LIMIT: Final = 63
+
+
+def object_name(*parts: str) -> str:
+    """Return a valid name for a secret or a service."""
+    name = re.sub(r"[^a-z0-9]+", "-", "-".join(parts).lower()).strip("-")
+    if len(name) <= _NAME_LIMIT:
+        return name
+    return f"{name[: _NAME_LIMIT - 9]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
+
+
+def find_selector(chosen: Mapping[str, str], service: str, key: str, stem: str) -> str:
+    """Return the most specific `--secret-name` for a credential, or ""."""
+    selectors = (f"{service}.{key}", f"{service}.{stem}", key, stem)
+    return next((selector for selector in selectors if selector in chosen), "")
+
+
+def name_secrets(configuration: Tree, credentials: Sequence[Credential], before: Adoption) -> None:
+    """Set the secret of each credential. Raises InvalidRequest if two values would share one."""
+    chosen = before.corrections.names
+    values: dict[str, str] = {}
+    groups = _group(configuration, credentials)
+    for group in sorted(groups, key=lambda group: not _recorded_names(group, before)):
+        first = group[0]
+        name = _choose_name(group, credentials, before, values)
+        first_name = chosen.get(find_selector(chosen, first.service, first.key, first.stem), name)
+        for credential in group:
+            selector = find_selector(chosen, credential.service, credential.key, credential.stem)
+            # A name for one service's variable separates it from the same variable of others.
+            is_peer = _identity(credential) == _identity(first) and not credential.is_repetition
+            credential.secret = chosen.get(selector, name if is_peer else first_name)
+            if values.setdefault(credential.secret.lower(), first.value) != first.value:
+                raise InvalidRequest(_describe_collision(credential, credentials))
+
+
+def _identity(credential: Credential) -> tuple[str, str]:
+    return object_name(credential.stem), credential.value
+
+
+def _group(configuration: Tree, credentials: Sequence[Credential]) -> list[list[Credential]]:
+    """Return the occurrences of each secret, beginning with the one that it is named after."""
+    sources = [credential for credential in credentials if not credential.is_repetition]
+    groups = defaultdict(list)
+    for credential in sorted(credentials, key=lambda credential: credential.is_repetition):
+        source = credential
+        if credential.is_repetition:
+            equal = [other for other in sources if other.value == credential.value]
+            equal.sort(key=lambda other: other.service != credential.service)
+            source = equal[0] if equal else credential
+        groups[_identity(source)].append(credential)
+    for identity in list(groups):
+        servers = [
+            server
+            for client in groups[identity]
+            for server in find_server_credentials(configuration, client, sources)
+        ]
+        owners = [key for key, group in groups.items() if any(map(group.count, servers))]
+        if len(owners) == 1 and owners != [identity]:
+            groups[owners[0]] += groups.pop(identity)
+    return list(groups.values())
+
+
+def _recorded_names(group: Sequence[Credential], before: Adoption) -> list[str]:
+    moved = {move.service: move.secrets_by_key() for move in before.moves}
+    found = (moved.get(credential.service, {}).get(credential.key, ()) for credential in group)
+    return [secrets[0] for secrets in found if len(secrets) == 1]
+
+
+def _choose_name(
+    group: Sequence[Credential],
+    credentials: Sequence[Credential],
+    before: Adoption,
+    values: Mapping[str, str],
+) -> str:
+    """Name a secret after its variable; add the service where one name has several values."""
+    stem, value = _identity(group[0])
+    for name in _recorded_names(group, before):
+        if values.get(name.lower(), value) == value:
+            return name
+    is_unique = all(other.value == value for other in credentials if _identity(other)[0] == stem)
+    prefix = before.corrections.prefix or before.project
+    parts = (prefix, "" if is_unique else group[0].service, group[0].stem)
+    names = (object_name(*parts, str(number) if number > 1 else "") for number in count(1))
+    return next(name for name in names if values.get(name, value) == value)
+
+
+def _describe_collision(one: Credential, credentials: Sequence[Credential]) -> str:
+    place = f"{one.service}.{one.key}"
+    if any(f"{o.service}.{o.key}" == place and o.value != one.value for o in credentials):
+        return f"{place} has several values, which cannot share a name; leave out its --secret-name"
+    return (
+        f"{place} would share the secret {one.secret} with another value; "
+        f"add --secret-name {place}=NAME"
+    )

@@ -1,0 +1,140 @@
+"""Renews a wrapper's copies of the entrypoint, command and healthcheck after an image update.
+
+The record has the old copy, the image the new one, and the override may have the user's edit of the
+old one. Where both have changed the same words, the user's stay.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from strongroom.cluster.features.adopt.credentials import Resolved
+from strongroom.cluster.features.adopt.engine import Image
+from strongroom.cluster.features.adopt.moves import (
+    EXEC_FILE,
+    WORD_FIELDS,
+    Adoption,
+    Move,
+    as_texts,
+    has_secret,
+)
+from strongroom.cluster.features.adopt.override import (
+    overridden_words,
+    render_override,
+    set_record,
+    set_words,
+)
+from strongroom.cluster.features.adopt.project import Project, Tree, mapping, services_of, words_of
+from strongroom.cluster.protocol.errors import InvalidRequest
+
+
+@dataclass(slots=True, repr=False)
+class Renewal:
+    """The adoption and its override with current copies, and what the user must know."""
+
+    adoption: Adoption
+    override: str
+    notes: list[str] = field(default_factory=list)
+
+
+def plan_renewal(
+    project: Project,
+    resolved: Resolved,
+    adoption: Adoption,
+    override: str,
+    inspect: Callable[[str], Image | None],
+) -> Renewal:
+    """Return the renewal of an adoption whose override has this text. Changes nothing."""
+    renewal = Renewal(adoption, override)
+    wrapped = [move for move in adoption.moves if move.entrypoint is not None]
+    running = services_of(project.resolve(override, ignore_guards=True)) if wrapped else {}
+    for move in wrapped:
+        service = running[move.service]
+        name = str(service.get("image") or f"{adoption.project}-{move.service}")
+        image = inspect(name)
+        if image is None or not image.has_shell:
+            renewal.notes.append(
+                f"{move.service}: its wrapper cannot be checked, since {name} is not on this "
+                "machine or has no /bin/sh; pull or build an image that has one"
+            )
+            continue
+        current = _copy_image(
+            move, mapping(resolved.configuration, "services", move.service), image
+        )
+        if current != move:
+            _renew(renewal, move, current, service)
+        script = " ".join(words_of(service, "entrypoint") or ())
+        if any(move.export(old) not in script for old in move.variables if not old.setting):
+            renewal.notes.append(
+                f"{move.service}: you edited a variable in its wrapper; {EXEC_FILE} lacks that edit"
+            )
+    if renewal.adoption != adoption:
+        renewed = {move.service for move in wrapped if move not in renewal.adoption.moves}
+        after = services_of(project.resolve(renewal.override, ignore_guards=True))
+        if any(after[name] != running[name] for name in running.keys() - renewed):
+            raise InvalidRequest("a stale wrapper in the override has YAML anchors; write them out")
+    return renewal
+
+
+def _copy_image(move: Move, service: Tree, image: Image) -> Move:
+    """Return the move with the image's words wherever the user has given none."""
+    inherited = {
+        key
+        for key in WORD_FIELDS
+        if words_of(service, key) is None
+        and key not in move.own_fields
+        and not has_secret(move.words(key))
+    }
+    if "entrypoint" in inherited:
+        move = replace(move, entrypoint=as_texts(image.entrypoint))
+        if "command" in inherited:
+            move = replace(move, command=as_texts(image.command))
+    exports = any(not variable.setting for variable in move.variables)
+    is_used = exports and not mapping(service, "healthcheck").get("disable")
+    if "healthcheck" in inherited and (is_used or move.healthcheck):
+        has_test = image.healthcheck[:1] not in {(), ("NONE",)}
+        move = replace(move, healthcheck=as_texts(image.healthcheck) if has_test else None)
+    return move
+
+
+def _renew(renewal: Renewal, old: Move, new: Move, running: Tree) -> None:
+    stale = [key for key in WORD_FIELDS if getattr(old, key) != getattr(new, key)]
+    renewal.notes.append(
+        f"{old.service}: its image has another {' and '.join(stale)} than the wrapper copied; "
+        "--apply renews the stale wrapper"
+    )
+    is_edited = renewal.override != render_override(renewal.adoption)
+    moves = tuple(new if move == old else move for move in renewal.adoption.moves)
+    renewal.adoption = replace(renewal.adoption, moves=moves)
+    if not is_edited:
+        renewal.override = render_override(renewal.adoption)
+        return
+    for key in WORD_FIELDS:
+        before, after = (overridden_words(move).get(key, []) for move in (old, new))
+        edited = words_of(running, key) or []
+        merged = merge_words(before, edited, after)
+        if merged is None:
+            renewal.notes.append(
+                f"{old.service}: your own `{key}` in the override stays; compare it with "
+                "`docker image inspect`"
+            )
+        elif merged != edited:
+            renewal.override = set_words(renewal.override, old, key, merged)
+    renewal.override = set_record(renewal.override, renewal.adoption)
+
+
+def merge_words(old: list[str], edited: list[str], new: list[str]) -> list[str] | None:
+    """Return `edited` with the change from `old` to `new`; None if the two changes conflict."""
+    if edited in (old, new):
+        return new
+    if old == new:
+        return edited
+    if old and new and edited[: len(new)] == new and old[: len(new)] != new:
+        return edited  # the user has already renewed it
+    if old and new and edited[: len(old)] == old:
+        return new + edited[len(old) :]
+    if old and edited and old[:1] == new[:1]:
+        rest = merge_words(old[1:], edited[1:], new[1:])
+        return None if rest is None else [edited[0], *rest]
+    return None

@@ -1,0 +1,86 @@
+"""What it takes to rotate each secret, judged by the variables and flags that receive it. Pure.
+
+The rules go by names, since derived images and clients use the variables of the official images.
+A needless warning costs less than a lockout, so the most demanding use of a secret decides.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from strongroom.cluster.features.adopt.moves import Insert, Move
+from strongroom.cluster.features.adopt.project import Tree, environment_of, mapping
+from strongroom.cluster.protocol import read_once
+
+
+class Rotation(NamedTuple):
+    """What the rotation of a secret takes."""
+
+    secret: str
+    kind: str
+    """`key`, `password`, `restart` or `unknown`."""
+    advice: str
+
+
+_RULES: Final = (
+    (
+        read_once.KEY,
+        (
+            r"(?!WORDPRESS_|.*(S3|AWS|MINIO|STORAGE_SECRET|STRIPE|CAPTCHA))"
+            r".*(CRYPT|SALT|PEPPER|PASSPHRASE|MASTERKEY|APP_KEY|APP_SECRET|SECRET_KEY)"
+        ),
+        "stored data may depend on it; change it only by the application's own procedure",
+    ),
+    (
+        read_once.PASSWORD,
+        (
+            r"(?!MINIO_|.*(REDIS|VALKEY))"
+            r".*(POSTGRES|^PG|MYSQL|MONGO|DB|DATABASE|NEO4J|ELASTIC|RABBITMQ|SA_|ADMIN|ROOT|SUPERUSER)"
+            r".*(PASS|PW|AUTH$)|.*(BOOTSTRAP|_INIT)|(POSTGRES|MYSQL|MARIADB|MONGODB).*://"
+        ),
+        "read only once; change it in the database or account (or use a hook), rotate, and restart",
+    ),
+    (
+        "restart",
+        r".*REQUIREPASS$|MINIO_ROOT_PASSWORD|WORDPRESS_\w+_(SALT|(AUTH|IN|NONCE)_KEY)",
+        "read at every start; rotate, and restart",
+    ),
+    (
+        "unknown",
+        r"",
+        "use not known; if it encrypts no data, change it where it is checked, rotate, and restart",
+    ),
+)
+
+
+def list_rotations(configuration: Tree, moves: Sequence[Move]) -> Iterator[Rotation]:
+    """Yield what each secret's rotation takes, by name."""
+    uses = defaultdict(list)
+    for move in moves:
+        for secret, use in _find_uses(mapping(configuration, "services", move.service), move):
+            uses[secret].append(use.upper().replace("-", "_"))
+    for secret in sorted(uses):
+        yield next(
+            Rotation(secret, kind, advice)
+            for kind, pattern, advice in _RULES
+            if any(re.match(pattern, use) for use in uses[secret])
+        )
+
+
+def _find_uses(service: Tree, move: Move) -> Iterator[tuple[str, str]]:
+    """Yield each secret with the variables, flags and schemes of URLs that say what it is."""
+    for key, secrets in move.secrets_by_key().items():
+        yield from ((secret, key) for secret in secrets)
+    for file in move.files:
+        for name, value in environment_of(service).items():
+            if value == f"{move.directory}/{file.target}":
+                yield file.secret, name
+    words = (*move.words("entrypoint"), *move.words("command"))
+    command = tuple(part for word in words for part in word)
+    for text in (command, *(variable.text for variable in move.variables)):
+        for before, part in pairwise(text):
+            if isinstance(before, str) and isinstance(part, Insert):
+                found = re.search(r"([\w+]+://)[^\s/]*$|([\w-]+)\W*$", before)
+                yield part.secret, (found[1] or found[2]) if found else ""
