@@ -176,10 +176,10 @@ def test_agents_container_takes_a_new_key_while_containers_read_on() -> None:
 
 @pytest.mark.usefixtures("example")
 def test_containers_read_on_without_the_agent_and_wait_for_it() -> None:
-    old = inside("web", f"cat {SECRET}")
+    agent, old = container("agent", CLUSTER), inside("web", f"cat {SECRET}")
     assert "restart Docker" in ok("./small-cluster compose kill agent 2>&1")
     assert inside("web", f"cat {SECRET}") == old != ""
-    ok("./small-cluster compose start agent\n")
+    ok(f"docker start {agent}")  # docker-compose 1.29 would wait 15 s for each volume
     ok("docker compose restart web\n")
     assert inside("web", f"cat {SECRET}") == old
 
