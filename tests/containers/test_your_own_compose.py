@@ -186,6 +186,7 @@ def test_containers_read_on_without_the_agent_and_wait_for_it() -> None:
 
 @pytest.mark.usefixtures("example")
 def test_stopped_cluster_delays_nobody_after_the_restart_that_it_advises() -> None:
+    wait_until(connected, "the database is initialised")
     old = inside("web", f"cat {SECRET}")
     assert "Nothing was changed" in refused("./small-cluster stop --key ~/absent.key")
     for _ in range(2):
@@ -204,6 +205,7 @@ def test_stopped_cluster_delays_nobody_after_the_restart_that_it_advises() -> No
 @pytest.mark.usefixtures("example")
 def test_everything_comes_back_after_a_power_cut() -> None:
     """The engine and all containers end at once; the volumes' memory is new."""
+    wait_until(connected, "the database is initialised")
     old = inside("web", f"cat {SECRET}")
     assert old != ""
     subprocess.run(["power-cut"], timeout=30, check=False)
