@@ -204,6 +204,7 @@ def test_root_of_a_container_gets_its_files_and_is_told_what_is_missing(user):
     script = f"""{CREATE}
 cat "$STRONGROOM_DEV/secrets/web/db"
 strongroom-agent exec --service web -- strongroom-agent get db
+strongroom-agent exec --service web -- sh -c 'test "$USER $LOGNAME" = "root root"'
 curl -qfsS --unix-socket "$STRONGROOM_DEV/run/strongroom-agent/workload/web/workload.sock" \
     -o /dev/null -w '%{{num_connects}}' 'http://localhost/v1/sys/{{health,init}}' >connections
 strongroom service update web --on-change-signal HUP --health-process --detach >&2

@@ -6,6 +6,8 @@ protection: it can also read the files of other services. Standard library only.
 """
 
 import os
+import pwd
+from contextlib import suppress
 from pathlib import Path
 
 from strongroom.agent.features.dev.namespaces import (
@@ -39,6 +41,10 @@ def exec_in_dev(launch: Launch, *, is_unisolated: bool) -> int:
 def _exec_unisolated(launch: Launch) -> int:
     """Replace this process with the program; return an exit code only if that fails."""
     environment = dict(launch.environment or {})
+    for variable in ("USER", "LOGNAME"):
+        if environment.get(variable) == launch.user_name:
+            with suppress(KeyError):  # the program has the caller's uid, not the service's
+                environment[variable] = pwd.getpwuid(os.geteuid()).pw_name
     if can_enter_user_namespace():
         enter_user_namespace()
         bind(launch.mount_path, Path(SECRETS_DIRECTORY))
