@@ -277,7 +277,7 @@ def test_callers_shell_has_its_terminal_after_dev_is_killed(user):
 
 @pytest.mark.parametrize("through_exec", [False, True])
 def test_command_gets_every_signal_and_is_a_job_of_the_callers_shell(user, through_exec):
-    before = [*ORDINARY, STRONGROOM, "dev", "-q", "--"]
+    before = ["env", "--ignore-signal=QUIT", *ORDINARY, STRONGROOM, "dev", "-q", "--"]
     if through_exec:
         script = f'{CREATE}exec strongroom-agent exec --service web --secrets-as-env -- "$@"'
         (user.home / "script").write_text(script)

@@ -32,8 +32,8 @@ NOT_FOUND: Final = 127
 _SIGNALLED: Final = 128
 _ENDING: Final = frozenset({signal.SIGTERM, signal.SIGHUP})
 _FROM_KEYBOARD: Final = frozenset({signal.SIGINT, signal.SIGQUIT})
-_OTHERS: Final = job_control.CATCHABLE - _ENDING - _FROM_KEYBOARD
-"""These never end the cluster's start; they wait for the command."""
+_OTHERS: Final = job_control.CATCHABLE - _ENDING
+"""Forwarded even if the caller ignores them: the command inherits that, and may change it."""
 
 
 class _Stopped(BaseException):
