@@ -29,6 +29,9 @@ from strongroom.cluster.system import Entropy
 
 STOP_TIMEOUT_S: Final = 30.0
 """From SIGTERM to SIGKILL: half of a rollout's default patience."""
+QUIET_S: Final = 0.5
+"""One import is several writes. So a restart waits until the files were unchanged for so long."""
+LONGEST_DELAY_S: Final = 5.0
 STARTING_S: Final = 1.0
 PROBATION_S: Final = 30.0
 """A failure this soon after a restart is attributed to the new files."""
@@ -123,6 +126,8 @@ class _ChangeWatch:
         self._is_restart = state != "running"
         self._has_lost_files = False
         self._age_s = 0.0
+        self._newest = self._files
+        self._first_change_s = self._last_change_s = math.inf
         self._kill_at_s = math.inf
         self._ending_until_s = -math.inf
         """Until when an end of the program counts as the result of the caller's signal."""
@@ -142,9 +147,11 @@ class _ChangeWatch:
                 complain(f"the program has not stopped in {STOP_TIMEOUT_S:g} s, and is killed")
                 os.kill(child, signal.SIGKILL)
         elif self._age_s > self._ending_until_s and self._has_changed():
-            complain("the service's files have changed; restarting the program")
-            self._kill_at_s = self._age_s + STOP_TIMEOUT_S
-            os.kill(child, signal.SIGTERM)
+            due_s = min(self._last_change_s + QUIET_S, self._first_change_s + LONGEST_DELAY_S)
+            if self._age_s >= due_s:
+                complain("the service's files have changed; restarting the program")
+                self._kill_at_s = self._age_s + STOP_TIMEOUT_S
+                os.kill(child, signal.SIGTERM)
         elif self._state != "running":
             needed_s = STARTING_S if self._state == "starting" else PROBATION_S
             if self._age_s >= needed_s:
@@ -220,7 +227,11 @@ class _ChangeWatch:
         if files is None or files == self._files:
             return False
         if files.digests != self._files.digests:
+            if files != self._newest:
+                self._newest, self._last_change_s = files, self._age_s
+                self._first_change_s = min(self._first_change_s, self._age_s)
             return True
+        self._first_change_s = math.inf
         self._files = files  # written again with the same content
         self._save(self._state)
         return False

@@ -47,13 +47,29 @@ def test_program_that_fails_after_its_restart_is_tried_again(tmp_path, monkeypat
     assert result == (0, [b"one", b"two", b"two"])
 
 
+@pytest.mark.parametrize(("changes", "is_stopped_meanwhile"), [(10, False), (40, True)])
+def test_changes_in_quick_succession_restart_once(tmp_path, changes, is_stopped_meanwhile):
+    def during_import(watch):
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as program:
+            for number in range(1, changes + 1):
+                publish(tmp_path, b"%d" % number)
+                watch.look(program.pid)
+            assert watch.is_restarting == is_stopped_meanwhile
+            for _ in range(5):
+                watch.look(program.pid)
+        assert program.returncode == -signal.SIGTERM
+        return 143
+
+    assert run_with(tmp_path, during_import) == (0, [b"one", b"%d" % changes])
+
+
 def test_program_that_ignores_its_stop_is_killed(tmp_path):
     def stubborn(watch):
         command = ["sh", "-c", "trap '' TERM; echo; read line"]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
             program.stdout.readline()
             publish(tmp_path, b"two")
-            for _ in range(round((restart.STOP_TIMEOUT_S + 1) / watch.period_s)):
+            for _ in range(round((restart.STOP_TIMEOUT_S + restart.QUIET_S + 1) / watch.period_s)):
                 watch.look(program.pid)
         assert program.returncode == -signal.SIGKILL
         return 137
