@@ -172,7 +172,6 @@ class Agent:
                         self._config.run_dir / "notifications.json",
                         finds_programs=not unisolated,
                     )
-                    self._notices = Notices(self._config.run_dir, self._table, self._on_change)
                     self._health = HealthChecks(
                         commands if self._config.mounts is MountKind.KERNEL or unisolated else None,
                         self._table.path_of,
@@ -191,6 +190,12 @@ class Agent:
                     )
                     self._sockets = ServiceSockets(self._config, api, self._features.answer_http)
                     self._volumes = self._build_volume_driver(api, group)
+                    self._notices = Notices(
+                        self._config.run_dir,
+                        self._table,
+                        self._on_change,
+                        self._volumes.find_unsignalled,
+                    )
                     self._use = UseReports(
                         self._config, self._table, self._volumes.find_containers, self._find_use
                     )

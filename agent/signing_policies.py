@@ -35,7 +35,7 @@ class SigningPolicies:
         )
         self._table = table
         self._file = config.data_dir / "signing-policies.json"
-        saved = load_state(self._file, dict[str, SigningPolicy])
+        saved = load_state(self._file, dict[str, SigningPolicy], "signing")
         self._is_lost = saved is None
         self._known = saved or {}
         """Also of removed services, without digests: a policy outlasts its service."""
@@ -89,7 +89,7 @@ class SigningPolicies:
         known |= {one.name: one.signing for one in assigned if one.signing is not None}
         if known != self._known or self._is_lost:
             self._known, self._is_lost = known, False
-            save_state(self._file, known)
+            save_state(self._file, known, "signing")
         # Managers send an agent no service whose policy it cannot enforce.
         allowed = (one for one in assigned if one.signing is None or self.can_enforce)
         return tuple(map(_prepare_for_mount, allowed))

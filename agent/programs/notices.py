@@ -5,7 +5,7 @@ A *notice* is that reason; "" means that nothing is outstanding. It is derived f
 that no manager sees new files without it. Source: docs/design/internals.md#notifications.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -16,7 +16,7 @@ from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.on_change import OnChange
 from strongroom.agent.programs.starts import Start, load_stamps, load_starts
 from strongroom.agent.session.assignments import describe_versions, version_key
-from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, UNDER_WAY
+from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, SIGNAL_WAITS, UNDER_WAY
 from strongroom.cluster.protocol.wire import OnChangeResult, ServiceResult
 
 _PERIOD_S: Final = 0.25
@@ -25,7 +25,16 @@ _PERIOD_S: Final = 0.25
 class Notices:
     """The notices of one node's services."""
 
-    def __init__(self, run_dir: Path, table: MountTable, on_change: OnChange) -> None:
+    def __init__(
+        self,
+        run_dir: Path,
+        table: MountTable,
+        on_change: OnChange,
+        find_unsignalled: Callable[[], set[str]],
+    ) -> None:
+        """`find_unsignalled`: returns the services whose containers are owed a signal, by id."""
+        self._find_unsignalled = find_unsignalled
+        self._unsignalled: set[str] = set()
         self._run_dir = run_dir
         self._table = table
         self._on_change = on_change
@@ -42,6 +51,7 @@ class Notices:
 
     def look(self) -> None:
         """Compare the files that programs started with to the present ones."""
+        self._unsignalled = self._find_unsignalled()
         starts: dict[str, list[Start]] = {}
         for start in load_starts(self._run_dir):
             starts.setdefault(start.service_id, []).append(start)
@@ -91,7 +101,8 @@ class Notices:
         return tuple(news)
 
     def _get_notice(self, service_id: str) -> str:
-        return self._of_starts.get(service_id) or self._on_change.get_notice(service_id)
+        notice = self._of_starts.get(service_id) or self._on_change.get_notice(service_id)
+        return notice or (SIGNAL_WAITS if service_id in self._unsignalled else "")
 
 
 def _describe_starts(

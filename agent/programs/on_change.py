@@ -213,7 +213,9 @@ class OnChange:
             try:
                 if program.identity in debt.unsignalled:
                     send_pidfd_signal(program.pidfd, number)
-                    log.info("on_change.signalled", service=service.name, signal=number.name)
+                    log.info(
+                        "on_change.signalled", service=service.name, signal=number.name, processes=1
+                    )
                 debt.signal_error = ""
             except (ProcessLookupError, PermissionError):
                 waiting.add(program.identity)

@@ -1,5 +1,6 @@
 """Running programs get a rotated value, and `secret rotate` names those that lack it."""
 
+import asyncio
 import json
 import os
 import shlex
@@ -11,7 +12,8 @@ import pytest
 
 from tests.support.command_line import admin_shell
 from tests.support.mounts import reachable_directory
-from tests.support.running import running_cluster, wait_until
+from tests.support.running import Process, running_cluster, wait_until
+from tests.unit.agent.features.volume_plugin.engine import call
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_root]
 
@@ -60,7 +62,8 @@ class Application:
 
 @pytest.fixture(scope="module")
 def cluster():
-    with running_cluster(1, 1) as running:
+    with running_cluster() as running:
+        running.add_agent(flags=("--docker-plugin", str(running.base / "plugin.sock")))
         yield running
 
 
@@ -84,6 +87,26 @@ def test_signal_is_owed_to_a_starting_program_across_a_restart_of_the_agent(crea
     (app.directory / "go").write_text("\n")
     wait_until(lambda: app.log() == ["started", "three"] and not app.error(), "it has arrived")
     assert app.rotate("four").stderr == ""
+
+
+def test_rotation_says_that_a_starting_container_is_owed_its_signal(cluster, create):
+    app, plugin = create("boxed"), cluster.base / "plugin.sock"
+    asyncio.run(call(plugin, "VolumeDriver.Create", Name="boxed", Opts={"signal": "USR1"}))
+    path = asyncio.run(call(plugin, "VolumeDriver.Mount", Name="boxed", ID="4f"))["Mountpoint"]
+    script = (
+        f"cd {app.directory}; mount --bind {path} /mnt; umount -l {path}; mkfifo go; echo started;"
+        f"read line <go; trap 'echo $(cat /mnt/TOKEN)' USR1; {IDLE}"
+    )
+    argv = ["unshare", "--mount", "--pid", "--kill-child", "sh", "-c", script]
+    container = Process("container", argv, app.directory / "log", cluster.env)
+    container.start()
+    app.stack.callback(container.kill)
+    wait_until(app.log, "it has started")
+    assert "a container does not handle its volume's signal" in app.rotate("two").stderr
+    (app.directory / "go").write_text("\n")
+    wait_until(lambda: app.log() == ["started", "two"] and not app.error(), "it has arrived")
+    assert app.rotate("three").stderr == ""
+    wait_until(lambda: app.log() == ["started", "two", "three"], "the next one has arrived")
 
 
 @pytest.mark.parametrize(("way", "how"), [("signal", "USR1"), ("command", "/bin/false")])

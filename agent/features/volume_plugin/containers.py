@@ -96,11 +96,19 @@ class Containers:
             self._restarted.pop(volume.name, None)
             if not (volume.signal or volume.restart):
                 continue
+            if not volume.restart:  # at once, so that the ack says whether the signal is owed
+                self._send(volume, self._find_runs(volume.name))
             if volume.name in self._tasks:
                 self._again.add(volume.name)
             else:
                 task = self._group.create_task(self._notify(volume))
                 self._tasks[volume.name] = task
+
+    def find_unsignalled(self) -> set[str]:
+        """Return the ids of the services with a container that is owed its volume's signal."""
+        in_use = self._volumes.in_use() if self._unsignalled else ()
+        owed = self._unsignalled
+        return {service.service_id for one, service in in_use if one.signal and one.name in owed}
 
     def look_soon(self) -> None:
         """Look for the containers again when the engine has started or ended one."""
@@ -192,7 +200,7 @@ class Containers:
                 if volume.restart:
                     error, stale = await self._restart(volume, stale), None
                 else:
-                    error = await self._signal(volume)
+                    error = await self._signal_again(volume)
                 self._errors[volume.name] = error
                 if error:
                     log.warning("volume.not_notified", volume=volume.name, reason=error)
@@ -202,12 +210,12 @@ class Containers:
         finally:
             del self._tasks[volume.name]
 
-    async def _signal(self, volume: Volume) -> str:
-        """Signal the containers' first processes; return what went wrong, or ""."""
-        if not self._send(volume, self._find_runs(volume.name)):
+    async def _signal_again(self, volume: Volume) -> str:
+        """Signal the containers that had no handler at first; return what went wrong, or ""."""
+        if volume.name not in self._unsignalled:
             return ""
         await asyncio.sleep(AGAIN_S)
-        return self._send(volume, self._unsignalled[volume.name])
+        return self._send(volume, self._unsignalled.get(volume.name, set()))
 
     def _send(self, volume: Volume, runs: set[_Run]) -> str:
         """Signal those of `runs` that handle it; record the others and return their error."""
@@ -223,7 +231,7 @@ class Containers:
                 signalled.add(container.container_id)
                 with suppress(ProcessLookupError):
                     send_pidfd_signal(container.pidfd, number)
-                    log.info("volume.signalled", volume=volume.name, signal=volume.signal)
+                    log.info("volume.signalled", volume=volume.name, signal=volume.signal, count=1)
             else:
                 waiting.add(run)
         before = self._unsignalled.pop(volume.name, set())

@@ -137,6 +137,10 @@ class DockerPlugin(VolumeDriver):
         """Return the volumes and containers that were not reported over `link` yet."""
         return self._containers.reports(link, kept)
 
+    def find_unsignalled(self) -> set[str]:
+        """Return the ids of the services with a container that is owed its volume's signal."""
+        return self._containers.find_unsignalled()
+
     def find_containers(self, is_wanted: Callable[[str], bool]) -> Iterator[tuple[str, str]]:
         """Yield service name and id of the running containers with volumes of wanted services."""
         for name, volume in self._volumes.known.items():

@@ -99,7 +99,7 @@ class ImageGate:
         self._now_s = now_s
         self._on_change = on_change
         self._file = run_dir / "checked-images.json"
-        self._saved = load_state(self._file, dict[str, Clearance]) or {}
+        self._saved = load_state(self._file, dict[str, Clearance], "signing") or {}
         self._guards = {name: _Guard(clearance) for name, clearance in self._saved.items()}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._unsettled: set[str] = set()
@@ -260,7 +260,7 @@ class ImageGate:
         clearances = {name: one.clearance for name, one in self._guards.items() if one.clearance}
         if clearances != self._saved:
             self._saved = clearances
-            save_state(self._file, clearances)
+            save_state(self._file, clearances, "signing")
 
 
 def _explain_failure(error: ClusterError) -> str:

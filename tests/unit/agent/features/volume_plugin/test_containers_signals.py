@@ -32,8 +32,10 @@ async def test_next_agent_signals_a_container_that_was_still_starting(tmp_path, 
         handled = 0
         async with asyncio.TaskGroup() as group:
             new_agent(group).notify([volume])
+            assert new_agent().find_unsignalled() == {"id-red"}
         assert new_agent().reports(1)[0].volumes[0].error == "container a does not handle SIGUSR1"
         handled = ~0
         assert new_agent().reports(1)[0].volumes[0].error == ""
+        assert not new_agent().find_unsignalled()
     program.stdin.close()
     assert await program.wait() == -signal.SIGUSR1
