@@ -65,6 +65,9 @@ def test_program_logs_in_to_redis_before_and_after_the_rotation(tmp_path, rights
         terminal.read_until(PROMPT)
         for command, quoted in steps:
             follow_step(terminal, command, quoted)
+        # The hook owns the password now, and a second import still adds what is new.
+        rerun = "printf 'DB_PASSWORD=first\\nB=1' | strongroom secret import - --service shop"
+        follow_step(terminal, rerun, "shop-b created\nline 1: shop-db-password not replaced\n")
         terminal.type(f"{end}\n")
         assert terminal.process.wait(TIMEOUT_S) == 0
         terminal.close()

@@ -196,6 +196,25 @@ def test_rerun_adds_what_is_new_and_leaves_the_rest(cluster, admin):
     assert contents_of(cluster) == before
 
 
+def test_rerun_adds_what_is_new_beside_a_value_that_differs(cluster, admin):
+    assert run_import(admin, "wiki", "A=1\n").code == 0
+    done = run_import(admin, "wiki", "A=2\nB=1\n")
+    assert (done.code, "--rotate gives it this value" in done.stderr) == (0, True)
+    assert files_of(cluster, "wiki") == {"A": "wiki-a", "B": "wiki-b"}
+    assert len(cluster.ok("GET", "/v1/secrets/wiki-a")["versions"]) == 1
+
+
+def test_rerun_says_how_to_detach_emptied_and_deleted_entries(cluster, admin):
+    assert run_import(admin, "aw", "A=1\nPORT=8080\nURL=x\n").code == 0
+    cluster.create_secret("aw-key", b"added by hand")
+    admin.ok("service", "update", "aw", "--secret-add=aw-key", "--detach")
+    assert admin.run("secret", "import", "-", "A", "--service=aw", stdin=b"A=1\n").stderr == ""
+    warning = run_import(admin, "aw", "A=1\nPORT=\n", "--rotate").stderr
+    assert "keeps the old values" in warning
+    admin.ok(*warning.split("`")[1].split()[1:], "--detach")
+    assert set(files_of(cluster, "aw")) == {"A", "aw-key"}
+
+
 def test_file_of_a_kubernetes_secret_has_the_name_of_its_key(cluster, admin):
     manifest = "kind: Secret\nmetadata: {name: web}\nstringData: {API_KEY: x}\n"
     assert run_import(admin, "pod", manifest, "--prefix=").code == 0
@@ -217,7 +236,7 @@ def taken(admin, red):
 @pytest.mark.parametrize(
     ("service", "content", "flags", "message"),
     [
-        ("blog", "API_KEY=2\nB=1\n", (), "--rotate gives it this value"),
+        ("other", "API_KEY=2\nB=1\n", ("--prefix=blog-",), "--rotate gives it this value"),
         ("blog-api", "KEY=2\n", ("--rotate",), "exists already, for service blog"),
         ("blog", "API_KEY=2\n", ("--prefix=x-",), "gets this file from blog-api-key"),
         ("blog", "B.=2\n", (), "no file can have its name"),

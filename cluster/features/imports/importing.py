@@ -49,6 +49,7 @@ class _Plan(StrEnum):
     CREATE = "new"
     ROTATE = "changed"
     KEEP = "unchanged"
+    LEAVE = "not replaced"
     SKIP = "empty, left out"
 
 
@@ -110,7 +111,24 @@ def _plan_service(args: Namespace, connection: Connection, steps: Sequence[_Step
     _refuse(list(service.find_problems()))
     if any(set(entry.target) & set("-.") for entry in entries.values()):
         warn("names with '-' or '.' change if they are used as variables: db.url becomes DB_URL")
+    empty = {step.name.lower() for step in steps if step.plan is _Plan.SKIP}
+    dropped = [
+        target
+        for target, source in service.find_other_files(_prefix_of(args)).items()
+        if source.lower() in empty or not args.keys
+    ]
+    if dropped:
+        flags = " ".join(f"--secret-rm {shlex.quote(target)}" for target in dropped)
+        warn(
+            f"service {args.service} keeps the old values of entries that are empty or missing in "
+            f"this file; to detach them, run `strongroom service update {args.service} {flags}`"
+        )
     return service
+
+
+def _prefix_of(args: Namespace) -> str:
+    default = f"{args.service}-" if args.service else ""
+    return default if args.prefix is None else str(args.prefix)
 
 
 def _deliver(
@@ -128,7 +146,10 @@ def _deliver(
     if response is None:
         return ExitCode.DONE
     what = f"service {args.service}"
-    return follow(args, connection, change_of(response), what, service=args.service)
+    code = follow(args, connection, change_of(response), what, service=args.service)
+    if code == ExitCode.DONE and (nodes := service.fetch_first_nodes()):
+        say(f"{what} is placed on {', '.join(nodes)}; start its program there")
+    return code
 
 
 def secret_name(key: str, prefix: str = "", *, keep: bool = False) -> str:
@@ -142,8 +163,7 @@ def secret_name(key: str, prefix: str = "", *, keep: bool = False) -> str:
 
 def _named(args: Namespace, entries: Sequence[Entry]) -> Mapping[str, Entry]:
     """Return the entries by the secret's name; raise InvalidRequest for names and sizes."""
-    default_prefix = f"{args.service}-" if args.service else ""
-    prefix = default_prefix if args.prefix is None else args.prefix
+    prefix = _prefix_of(args)
     problems = []
     named: dict[str, Entry] = {}
     first_entries: dict[str, Entry] = {}
@@ -243,16 +263,24 @@ def _planned(
                 steps.append(step._replace(plan=_Plan.KEEP))
                 if there.get("must_rotate"):
                     warn(f"secret {step.name} {there['must_rotate']}")
-            elif hook := _hook_of(there):
-                problems.append(f"{entry.where}: {step.name} is changed by its hook {hook} alone")
-            elif args.rotate:
+            elif not (reason := _explain_not_replaced(there, args)):
                 steps.append(step)
+            elif args.service in there.get("used_by", ()):
+                # Only then: a service must not be given a value that somebody else chose.
+                warn(f"{entry.where}: {reason}")
+                steps.append(step._replace(plan=_Plan.LEAVE))
             else:
-                problems.append(
-                    f"{entry.where}: {step.name} exists already; --rotate gives it this value"
-                )
+                way_on = "; to leave it out, name the other KEYs" if args.service else ""
+                problems.append(f"{entry.where}: {reason}{way_on}")
     _refuse(problems)
     return steps
+
+
+def _explain_not_replaced(secret: api.Secret, args: Namespace) -> str:
+    """Return why an existing secret does not get the file's value, or ""."""
+    if hook := _hook_of(secret):
+        return f"{secret['name']} is changed by its hook {hook} alone"
+    return "" if args.rotate else f"{secret['name']} exists already; --rotate gives it this value"
 
 
 def _explain_foreign(secret: api.Secret, entry: Entry, given: Mapping[str, str]) -> str:

@@ -40,6 +40,7 @@ class ServiceFiles:
         )
         self._found = next((one for one in services if one["name"] == name), None)
         self._present = references_of(self._found["spec"]) if self._found else []
+        self._imported = set(entries)
         known = {(one.source, one.target) for one in self._present if not one.config}
         self._added = {
             source: entry
@@ -78,6 +79,22 @@ class ServiceFiles:
                     f"with `strongroom service update {self._name}`"
                 )
             sources[entry.target] = source
+
+    def find_other_files(self, prefix: str) -> dict[str, str]:
+        """Return the secrets, by target, that look imported but are not in this import."""
+        return {
+            one.target: one.source
+            for one in self._present
+            if one.target and not one.config and one.source not in self._imported
+            # With a prefix, an import never names a file as its secret.
+            if not prefix or (one.source.startswith(prefix) and one.target != one.source)
+        }
+
+    def fetch_first_nodes(self) -> list[str]:
+        """Return the nodes of a service that `store` has created; none if it existed before."""
+        if self._found is not None:
+            return []
+        return [task["node"] for task in self._connection.send(api.list_tasks(self._name))["tasks"]]
 
     def store(self) -> api.ServiceChanged | None:
         """Create or extend the service; return None if it has all the files."""
