@@ -57,6 +57,7 @@ from strongroom.cluster.protocol.wire import (
     DEFERRED,
     ENGINE_REPORTS,
     KEPT,
+    NOTICES,
     USE,
     Certificate,
     FileSpec,
@@ -249,7 +250,12 @@ class Agent:
     # --- the loop -------------------------------------------------------------------------------
 
     async def _serve(self, stop: asyncio.Event) -> None:
-        control = ControlServer(self._config.run_dir, self._sockets.describe, self._status)
+        control = ControlServer(
+            self._config.run_dir,
+            self._sockets.describe,
+            self._status,
+            lambda: self._session.is_synced,
+        )
         # A new certificate would restart these programs, or outdate their environment.
         started = {start.service_id for start in load_starts(self._config.run_dir)}
         self._certificates.resume(started, self._clock.now(), self._clock.boottime_s())
@@ -310,7 +316,8 @@ class Agent:
             for report in self._health.reports(link):
                 await self._links.send(link, report)
             if self._session.accepts_on_change_results:
-                for result in self._notices.results(link):
+                is_older = not self._session.manager_supports(NOTICES)
+                for result in self._notices.results(link, failures_only=is_older):
                     await self._links.send(link, result)
             await self._report_containers(link)
             self._certificates.replace_early(self._clock.now(), now_s)

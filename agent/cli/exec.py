@@ -204,10 +204,7 @@ def _awaited(arguments: Arguments) -> dict[str, object]:
             if refusal.code != "service_not_found":
                 raise
             if problem != str(refusal) and arguments.timeout:
-                note(
-                    f"{refusal}; waiting up to {arguments.timeout:g} s for it (check the name with "
-                    "`strongroom service ls`)"
-                )
+                note(f"{refusal}; waiting up to {arguments.timeout:g} s for it")
             problem = str(refusal)
             continue
         if not answer["mounted"]:

@@ -70,6 +70,8 @@ class Launch(NamedTuple):
     """In addition to the watch on the mount. The caller closes them."""
     is_restartable: bool = False
     """Whether `exec` may go on after the program's end."""
+    note_ready: Callable[[], None] = lambda: None
+    """Called in the supervisor when the program tells systemd that it is ready."""
     read_variables: Callable[[Path], Mapping[bytes, bytes]] = lambda _directory: {}
     """Called without privileges, with the directory of the files; returns the secret variables."""
 

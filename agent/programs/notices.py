@@ -16,7 +16,17 @@ from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.on_change import OnChange
 from strongroom.agent.programs.starts import Start, load_stamps, load_starts
 from strongroom.agent.session.assignments import describe_versions, version_key
-from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, SIGNAL_WAITS, UNDER_WAY
+from strongroom.cluster.protocol.notices import (
+    OLD_ENVIRONMENT,
+    RESTART_FAILED,
+    RESTARTING,
+    SIGNAL_WAITS,
+    UNDER_WAY,
+    UNPROVEN,
+    failure_in,
+    join_notices,
+    parts_of,
+)
 from strongroom.cluster.protocol.wire import OnChangeResult, ServiceResult
 
 _PERIOD_S: Final = 0.25
@@ -47,7 +57,7 @@ class Notices:
     @property
     def restarting(self) -> set[str]:
         """The ids of the services with a program that is being restarted."""
-        return {i for i, notice in self._of_starts.items() if notice == RESTARTING}
+        return {i for i, notice in self._of_starts.items() if RESTARTING in parts_of(notice)}
 
     def look(self) -> None:
         """Compare the files that programs started with to the present ones."""
@@ -62,7 +72,10 @@ class Notices:
                 with suppress(OSError):
                     stamps = load_stamps(mount.files / "..data")
                     versions = describe_versions(service)
-                    self._of_starts[service_id] = _describe_starts(found, stamps, versions)
+                    self._of_starts[service_id] = join_notices(
+                        _describe_restarts(found, stamps),
+                        _describe_environments(found, stamps, versions),
+                    )
 
     def look_if_due(self, now_s: float) -> bool:
         """Look at a bounded rate; return whether `restarting` has changed."""
@@ -83,8 +96,11 @@ class Notices:
             completed.append(msgspec.structs.replace(result, notice=notice))
         return tuple(completed)
 
-    def results(self, link: int) -> tuple[OnChangeResult, ...]:
-        """Return the notices that were not reported over `link` yet, and mark them as reported."""
+    def results(self, link: int, *, failures_only: bool) -> tuple[OnChangeResult, ...]:
+        """Return the notices that were not reported over `link` yet, and mark them as reported.
+
+        `failures_only`: for a manager that would show any notice as a failure.
+        """
         news = []
         for service_id in sorted({*self._reported, *self._of_starts, *self._on_change.owed}):
             service = self._table.get_mounted(service_id)
@@ -92,34 +108,40 @@ class Notices:
                 self._reported.pop(service_id, None)
                 continue
             mounted = tuple(sorted({version_key(file) for file in service.files}, key=str))
-            result = OnChangeResult(service_id, mounted, self._get_notice(service_id))
+            notice = self._get_notice(service_id)
+            result = OnChangeResult(
+                service_id, mounted, failure_in(notice) if failures_only else notice
+            )
             report = (link, service.spec_number, result)
-            # Released managers would show what is under way as a failure.
+            # What is only under way has come with the ack.
             if self._reported.get(service_id) != report and result.error not in UNDER_WAY:
                 news.append(result)
             self._reported[service_id] = report
         return tuple(news)
 
     def _get_notice(self, service_id: str) -> str:
-        notice = self._of_starts.get(service_id) or self._on_change.get_notice(service_id)
-        return notice or (SIGNAL_WAITS if service_id in self._unsignalled else "")
+        of_containers = SIGNAL_WAITS if service_id in self._unsignalled else ""
+        owed = self._on_change.get_notice(service_id) or of_containers
+        return join_notices(self._of_starts.get(service_id, ""), owed)
 
 
-def _describe_starts(
-    starts: list[Start], stamps: Mapping[str, str], versions: Mapping[str, str]
-) -> str:
+def _describe_restarts(starts: list[Start], stamps: Mapping[str, str]) -> str:
     restarted = [start for start in starts if start.state != "fixed"]
     if any(start.stamps != stamps or start.state == "starting" for start in restarted):
         return RESTARTING
     if any(start.state == "failed" for start in restarted):
         return RESTART_FAILED
-    stale = [start.program for start in starts if _has_old_value(start, stamps, versions)]
+    return UNPROVEN if any(start.state == "unproven" for start in restarted) else ""
+
+
+def _describe_environments(
+    starts: list[Start], stamps: Mapping[str, str], versions: Mapping[str, str]
+) -> str:
+    fixed = [start for start in starts if start.state == "fixed"]
+    stale = [start.program for start in fixed if _has_old_value(start, stamps, versions)]
     if not stale:
         return ""
-    return (
-        f"the old value is still in the environment of {', '.join(stale)}; restart it, or use "
-        "`exec --restart-on-change`"
-    )
+    return f"{OLD_ENVIRONMENT} {', '.join(stale)}; restart it, or use `exec --restart-on-change`"
 
 
 def _has_old_value(start: Start, stamps: Mapping[str, str], versions: Mapping[str, str]) -> bool:

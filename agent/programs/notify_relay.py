@@ -38,6 +38,7 @@ class NotifyRelay:
         self._address = "\0" + address[1:] if address.startswith("@") else address
         # After STOPPING=1 systemd would end the unit in the middle of a restart.
         self._withheld = {b"STOPPING=1"} if launch.is_restartable else set()
+        self._note_ready = launch.note_ready
         self.socket = _socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)
         self.socket.bind(str(_SOCKET))
         _SOCKET.chmod(0o600)
@@ -54,6 +55,8 @@ class NotifyRelay:
             for _ in range(_BATCH):
                 message = self.socket.recv(_MESSAGE_BYTES, _socket.MSG_DONTWAIT)
                 if lines := [line for line in select_lines(message) if line not in self._withheld]:
+                    if b"READY=1" in lines:
+                        self._note_ready()
                     self._send(b"\n".join(lines))
 
     def _send(self, message: bytes) -> None:

@@ -1,6 +1,7 @@
 """`exec --restart-on-change`: runs a program again whenever the content of its files changes.
 
-    running  --change--> stopped --> starting --it runs for a second--> running
+    running  --change--> stopped --> starting --it runs for a second--> unproven
+    unproven --it has said READY=1, or keeps running--> running
     it fails soon after a restart --> failed --change--> starting
                                       failed --a later attempt keeps running--> running
 
@@ -33,6 +34,8 @@ QUIET_S: Final = 0.5
 """One import is several writes. So a restart waits until the files were unchanged for so long."""
 LONGEST_DELAY_S: Final = 5.0
 STARTING_S: Final = 1.0
+PROOF_S: Final = 10.0
+"""How long a rollout without a health check waits for a program that does not say READY=1."""
 PROBATION_S: Final = 30.0
 """A failure this soon after a restart is attributed to the new files."""
 RETRY_S: Final = 10.0
@@ -48,7 +51,9 @@ def run_restarting(
     `run`: runs it once. `record`: None for a job, which the agent ignores.
     """
     with closing(_ChangeWatch(launch.mount_path, record)) as watch:
-        launch = launch._replace(watches=(*launch.watches, watch), is_restartable=True)
+        launch = launch._replace(
+            watches=(*launch.watches, watch), is_restartable=True, note_ready=watch.note_ready
+        )
         state: State | None = "running"
         while state is not None:
             watch.begin(state)
@@ -119,12 +124,14 @@ class _ChangeWatch:
         self._mount = os.open(self._name, _DIRECTORY, dir_fd=self._parent)
         self._record = record
         self._files = _Files({}, {})
+        self._state: State = "running"
 
     def begin(self, state: State) -> None:
         """Note that the program starts now, with the present files."""
         self._files = self._load_files() or self._files
         self._is_restart = state != "running"
         self._has_lost_files = False
+        self._is_ready = False
         self._age_s = 0.0
         self._newest = self._files
         self._first_change_s = self._last_change_s = math.inf
@@ -152,10 +159,12 @@ class _ChangeWatch:
                 complain("the service's files have changed; restarting the program")
                 self._kill_at_s = self._age_s + STOP_TIMEOUT_S
                 os.kill(child, signal.SIGTERM)
-        elif self._state != "running":
-            needed_s = STARTING_S if self._state == "starting" else PROBATION_S
-            if self._age_s >= needed_s:
-                self._save("running")
+        elif (state := self._next_state()) != self._state:
+            self._save(state)
+
+    def note_ready(self) -> None:
+        """Learn that the program has finished its start."""
+        self._is_ready = True
 
     def note_signal(self, number: int) -> None:
         """Start nothing again after the caller has asked for the end."""
@@ -207,6 +216,11 @@ class _ChangeWatch:
         os.close(self._parent)
         if self._record is not None:
             self._record.close()
+
+    def _next_state(self) -> State:
+        if self._state in {"starting", "unproven"} and self._age_s >= STARTING_S:
+            return "running" if self._is_ready or self._age_s >= PROOF_S else "unproven"
+        return "running" if self._age_s >= PROBATION_S else self._state
 
     def _pause(self) -> None:
         select.select((), (), (), self.period_s)

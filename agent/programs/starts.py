@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.printable import printable
 
 _DIRECTORY: Final = "programs"
 
-State = Literal["fixed", "starting", "running", "failed"]
+State = Literal["fixed", "starting", "unproven", "running", "failed"]
 """`fixed`: `exec` does not restart the program. The others are those of `programs.restart`."""
 
 

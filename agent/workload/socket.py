@@ -147,7 +147,9 @@ class ControlServer:
         run_directory: Path,
         describe: Callable[[str], ServiceDescription | None],
         status: Callable[[], Mapping[str, object]],
+        is_in_session: Callable[[], bool] = lambda: True,
     ) -> None:
+        self._is_in_session = is_in_session
         self._describe = describe
         self._status = status
         self.path = run_directory / CONTROL_SOCKET
@@ -169,12 +171,23 @@ class ControlServer:
             case {"op": "service", "name": str(name)}:
                 description = self._describe(name)
                 if description is None:
-                    raise ServiceNotFound(f"service {name!r} is not placed on this node")
+                    raise ServiceNotFound(self._explain_missing(name))
                 return _as_json(asdict(description))
             case {"op": "status"}:
                 return _as_json(dict(self._status()))
             case _:
                 raise MalformedMessage("operations are status, and service with a name")
+
+    def _explain_missing(self, name: str) -> str:
+        if self._is_in_session():
+            return (
+                f"service {name!r} is not placed on this node (check the name with "
+                "`strongroom service ls`)"
+            )
+        return (
+            f"service {name!r} has no files here, and the agent has reached no manager (start or "
+            "unlock the managers; `strongroom-agent status` has the reason)"
+        )
 
 
 def _make_passable(directory: Path) -> None:

@@ -46,7 +46,7 @@ from strongroom.cluster.protocol.api import rollouts as api
 from strongroom.cluster.protocol.api.secrets import SecretRotated
 from strongroom.cluster.protocol.api.services import ServiceChanged, list_tasks
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
-from strongroom.cluster.protocol.notices import UNDER_WAY
+from strongroom.cluster.protocol.notices import UNDER_WAY, parts_of
 
 
 def _what(rollout: api.Rollout) -> str:
@@ -266,7 +266,8 @@ def warn_of_old_values(
 
 
 def _is_notifying(progress: api.RolloutProgress) -> bool:
-    return any(task["reason"] in UNDER_WAY for task in progress.get("not_notified", ()))
+    tasks = progress.get("not_notified", ())
+    return any(part in UNDER_WAY for task in tasks for part in parts_of(task["reason"]))
 
 
 class _Watch:

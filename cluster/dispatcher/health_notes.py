@@ -18,6 +18,7 @@ from strongroom.cluster.dispatcher.assignments import is_about
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE, ERROR_LENGTH
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.image_digests import is_digest
+from strongroom.cluster.protocol.notices import failure_in
 from strongroom.cluster.protocol.wire import (
     NOT_ASKED,
     HealthReport,
@@ -92,7 +93,7 @@ class HealthNotes:
         known = {"node_id": self.node_id, "service_id": report.service_id}
         if isinstance(report, HealthReport):
             log.info("service.health", **known, healthy=report.healthy)
-        elif isinstance(report, OnChangeResult) and report.error:
+        elif isinstance(report, OnChangeResult) and failure_in(report.error):
             log.warning("service.not_notified", **known)
 
     def _decide(self, view: View, reports: Iterable[Report]) -> Write | None:

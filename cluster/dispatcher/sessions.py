@@ -242,7 +242,13 @@ class AgentSession:
                 join_addresses=managers.join_addresses,
                 suite=self._recipient.suite,
                 on_change_results=True,
-                capabilities=(wire.PARTS, wire.ENGINE_REPORTS, wire.USE, wire.MAJORITY),
+                capabilities=(
+                    wire.PARTS,
+                    wire.ENGINE_REPORTS,
+                    wire.USE,
+                    wire.MAJORITY,
+                    wire.NOTICES,
+                ),
             )
         )
         hello = await self._receive_held(hello)

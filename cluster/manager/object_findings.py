@@ -21,6 +21,7 @@ from strongroom.cluster.control.rules.rollout_steps import can_go_back
 from strongroom.cluster.control.rules.versions import pinned_by
 from strongroom.cluster.protocol.api.status import Finding, Fix
 from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.protocol.notices import start_failure_in
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.deliveries import RolloutState
 from strongroom.cluster.store.records.members import Level, NodeRecord, NodeState
@@ -50,9 +51,20 @@ def failing_services(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def services_not_notified(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the services whose programs were not notified of new files."""
+    """Yield the services whose programs were not notified of new files, or not restarted."""
     counted = "tasks that run on with old files because on-change failed"
-    return _task_findings(view, principal, notification_failure_of, "lacks current files", counted)
+    yield from _task_findings(view, principal, _on_change_failure, "lacks current files", counted)
+    counted = "tasks with a program that does not run with the current values"
+    named = "does not run with its current values"
+    yield from _task_findings(view, principal, _start_failure, named, counted)
+
+
+def _start_failure(status: TaskStatusRecord) -> str:
+    return start_failure_in(status.on_change_error)
+
+
+def _on_change_failure(status: TaskStatusRecord) -> str:
+    return "" if _start_failure(status) else notification_failure_of(status)
 
 
 def services_without_room(view: View, principal: Principal) -> Iterator[Finding]:

@@ -1,7 +1,8 @@
 """The notices of agents that managers and commands act on; any other is only shown.
 
-A notice says why a task's programs do not use its present files yet. These texts are sent and
-stored, so they never change. Source: docs/design/internals.md#notifications.
+A notice says why a task's programs do not use its present files yet. It can have several parts.
+These texts are sent and stored, so they never change. Source:
+docs/design/internals.md#notifications.
 """
 
 from typing import Final
@@ -10,10 +11,36 @@ COMMAND_RUNS: Final = "the on-change command has not ended yet"
 SIGNAL_WAITS: Final = "a container does not handle its volume's signal yet"
 RESTARTING: Final = "the program has not finished its restart"
 RESTART_FAILED: Final = "the program failed after its restart"
+UNPROVEN: Final = "the restarted program has run only for a short time"
+"""Only for rollouts: the program has the present files, but may still fail with them."""
+OLD_ENVIRONMENT: Final = "the old value is still in the environment of"
+"""The names of the programs follow."""
 
 UNDER_WAY: Final = frozenset({COMMAND_RUNS, SIGNAL_WAITS, RESTARTING})
+_SEPARATOR: Final = "; "
+
+
+def join_notices(*parts: str) -> str:
+    """Return one notice of the parts that are not empty."""
+    return _SEPARATOR.join(filter(None, parts))
+
+
+def parts_of(notice: str) -> list[str]:
+    """Return the parts of a notice."""
+    return notice.split(_SEPARATOR)
+
+
+def outstanding_in(notice: str) -> str:
+    """Return the parts of a notice that are under way or have failed."""
+    return join_notices(*(part for part in parts_of(notice) if part != UNPROVEN))
 
 
 def failure_in(notice: str) -> str:
-    """Return a notice if it reports a failure, else ""."""
-    return "" if notice in UNDER_WAY else notice
+    """Return the parts of a notice that report a failure."""
+    return join_notices(*(part for part in parts_of(notice) if part not in {*UNDER_WAY, UNPROVEN}))
+
+
+def start_failure_in(notice: str) -> str:
+    """Return a notice's failure if a program has not started with the present files, else ""."""
+    failure = failure_in(notice)
+    return failure if failure.startswith((RESTART_FAILED, OLD_ENVIRONMENT)) else ""

@@ -45,6 +45,8 @@ USE: Final = "use"
 """Capability: an agent responds to UseRequest and obeys `kept`, a manager accepts UseReport."""
 MAJORITY: Final = "majority"
 """Capability: an agent accepts MajorityState, a manager sends it."""
+NOTICES: Final = "notices"
+"""Capability: a manager knows which parts of an OnChangeResult's error are no failure."""
 MAX_INVENTORY_PARTS: Final = 128
 """Limit of the Inventory messages for one request."""
 MAX_HELD_CONTAINERS: Final = 64

@@ -154,7 +154,7 @@ strongroom service create web --secret KEY >&2
 strongroom-agent exec --service web --secrets-as-env --restart-on-change -- \
     sh -c 'echo $KEY; [ $KEY = third ] || sleep 600' >seen &
 until grep -qs first seen; do sleep 0.1; done
-printf second | strongroom secret rotate KEY --canary 1 --monitor 0s >&2
+printf second | strongroom secret rotate KEY >&2
 until grep -qs second seen; do sleep 0.1; done
 printf third | strongroom secret rotate KEY >&2
 wait $!

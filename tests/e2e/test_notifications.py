@@ -139,7 +139,7 @@ def test_child_of_a_wrapper_is_restarted_in_order_and_only_for_a_change(create):
     app.restart_agent()
     app.shell.ok("service", "update", "wrapped", "--label-add", "a=b")
     for value in ("one", "two", "three"):
-        assert app.rotate(value, "--canary", "1", "--monitor", "0s").code == 0
+        assert app.rotate(value).code == 0
         wait_until(lambda value=value: app.log()[-1] == value, "it has the value")
     assert app.log() == ["one", "stopped", "two", "stopped", "three"]
     assert app.agent.read("wrapped", "tls.crt") == certificate
@@ -152,9 +152,9 @@ def test_child_of_a_wrapper_is_restarted_in_order_and_only_for_a_change(create):
 
 def test_value_that_ends_the_new_program_is_rolled_back_and_the_program_returns(create):
     app = create("fragile")
-    script = f"TOKEN=$(cat /run/secrets/TOKEN); [ $TOKEN = bad ] && exit 3; {SERVER}"
+    script = f"TOKEN=$(cat /run/secrets/TOKEN); [ $TOKEN = bad ] && sleep 3 && exit 3; {SERVER}"
     program = app.start(script, "--restart-on-change")
-    done = app.rotate("bad", "--on-failure", "rollback", "--monitor", "20s")
+    done = app.rotate("bad", "--on-failure", "rollback")
     assert done.code == 6
     assert "rolled back" in done.stderr
     assert "the program failed after its restart" in done.stderr
@@ -165,6 +165,44 @@ def test_value_that_ends_the_new_program_is_rolled_back_and_the_program_returns(
     app.cluster.rotate("fragile", b"good")
     wait_until(lambda: app.log()[-1] == "good", "a reload did not end the wait")
     assert program.stop() == 0
+
+
+def test_good_restart_is_awaited_only_by_a_policy_and_is_no_failure(create):
+    app = create("sound")
+    app.start(SERVER, *RESTART)
+    # Under load, the restart itself can outlast the command's wait.
+    warnings = app.rotate("two").stderr.splitlines()
+    assert [line for line in warnings if not line.endswith("not finished its restart")] == []
+    assert app.error() == ""
+    done = app.rotate("three", "--canary", "1", "--format", "json")
+    assert (done.code, done.stderr, app.log()[-1]) == (0, "", "three")
+    assert json.loads(done.stdout)["progress"]["elapsed_s"] >= 10
+
+
+def test_restart_does_not_hide_a_program_with_the_old_value(create):
+    app = create("mixed")
+    stale = app.start(SERVER, "--secrets-as-env")
+    app.start(f"trap '' TERM; echo $TOKEN; {IDLE}", *RESTART)
+    warning = app.rotate("two").stderr
+    assert "has not finished its restart" in warning
+    assert f"environment of sh (process {stale.pid})" in warning
+    assert app.error().startswith("the old value is still")
+
+
+def test_exec_says_that_no_manager_was_reached():
+    with running_cluster(agents=1) as cluster:
+        shell, (agent,) = admin_shell(cluster), cluster.agents
+        agent.kill()
+        cluster.managers[0].kill()
+        agent.start()
+        words = ("exec", "--run-dir", str(agent.run_dir), "--service", "two", "true")
+        waiting = shell.start(*words, program="strongroom-agent")
+        try:
+            wait_until(lambda: "waiting" in waiting.text(), "it says why it waits")
+        finally:
+            waiting.kill()
+        assert "has reached no manager" in waiting.text()
+        assert "check the name" not in waiting.text()
 
 
 def test_health_check_judges_the_new_program_and_not_the_one_that_is_stopping(create):

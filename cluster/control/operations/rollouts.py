@@ -40,7 +40,7 @@ from strongroom.cluster.control.rules.rotation import hook_knows_version
 from strongroom.cluster.protocol.api import rollouts as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound
 from strongroom.cluster.protocol.ids import ServiceId
-from strongroom.cluster.protocol.notices import UNDER_WAY
+from strongroom.cluster.protocol.notices import failure_in, outstanding_in
 from strongroom.cluster.store.records.deliveries import (
     RolloutKind,
     RolloutRecord,
@@ -304,10 +304,10 @@ def _find_not_notified(
 ) -> Iterator[api.NotNotified]:
     for target in rollout.targets:
         status = view.task_statuses.get_intact(task_id(target.service_id, target.node_id))
-        reason = status.record.on_change_error if status is not None else ""
+        reason = outstanding_in(status.record.on_change_error) if status is not None else ""
         if reason and target.state in _REACHED | _BACK:
             shown = _target_response(target, view, principal)
-            if not shown["service"] and reason not in UNDER_WAY:
+            if not shown["service"] and failure_in(reason):
                 reason = "its programs may still use the old value"  # a notice can name them
             yield {"service": shown["service"], "node": shown["node"], "reason": reason}
 

@@ -22,7 +22,7 @@ from strongroom.cluster.protocol.api.secrets import Secret, Version, VersionUse
 from strongroom.cluster.protocol.api.services import Service, Task, TaskFile, TaskHealth
 from strongroom.cluster.protocol.api.usage import Usage
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
-from strongroom.cluster.protocol.notices import failure_in
+from strongroom.cluster.protocol.notices import failure_in, start_failure_in
 from strongroom.cluster.protocol.wire import NOT_ASKED
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import (
@@ -318,8 +318,8 @@ def _error(status: TaskStatusRecord) -> str:
     """
     if status.error:
         return status.error
-    if failure_in(status.on_change_error):
-        return f"not notified of its files: {status.on_change_error}"
+    if failure := failure_in(status.on_change_error):
+        return start_failure_in(failure) or f"not notified of its files: {failure}"
     faulty = next((one for one in status.volumes if one.error), None)
     return status.warning if faulty is None else f"volume {faulty.name}: {faulty.error}"
 
@@ -335,8 +335,8 @@ def not_notified(view: View) -> int:
 
 def notification_failure_of(status: TaskStatusRecord) -> str:
     """Return why a task's programs or containers did not get its present files, or ""."""
-    if failure_in(status.on_change_error):
-        return f"on-change failed: {status.on_change_error}"
+    if failure := failure_in(status.on_change_error):
+        return start_failure_in(failure) or f"on-change failed: {failure}"
     return "; ".join(f"volume {one.name}: {one.error}" for one in status.volumes if one.error)
 
 

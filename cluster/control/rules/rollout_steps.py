@@ -38,7 +38,7 @@ from strongroom.cluster.control.rules.service_spec import check_usable
 from strongroom.cluster.control.rules.versions import made_primary, rollback_target
 from strongroom.cluster.protocol.errors import Conflict, InvariantViolation, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, TaskId, VersionNumber
-from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING
+from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, UNPROVEN, parts_of
 from strongroom.cluster.store.indexes import includes_new_tasks, is_holding
 from strongroom.cluster.store.records.deliveries import (
     RolloutKind,
@@ -75,6 +75,8 @@ NO_FILES: Final = "its files are not in place"
 NO_HEALTH: Final = "its health check gave no answer"
 NOTHING_BEFORE: Final = "there is nothing before this change to go back to"
 """The error if a rollout has no previous version or spec."""
+LONGEST_PROOF_S: Final = 30.0
+"""How long a task is watched if its restarted program stays unproven, as a suspended one does."""
 
 
 def with_current_state(
@@ -180,8 +182,16 @@ def _proven(
         return _moved(waiting, state, now_s, _describe_silence(status) if late else "")
     since = target.healthy_since if target.healthy_since is not None else now_s
     watched = msgspec.structs.replace(target, healthy_since=since)
-    over = now_s - since >= _policy(rollout).monitor_s
+    over = now_s - since >= max(_policy(rollout).monitor_s, _proof_s(task, status, facts))
     return _moved(watched, TargetState.DONE if over else TargetState.RELEASED, now_s)
+
+
+def _proof_s(task: TaskRecord, status: TaskStatusRecord, facts: Facts) -> float:
+    """Return how long to watch a restarted program that no health check judges."""
+    spec = facts.spec_of(task)
+    is_checked = spec is not None and spec.health is not None
+    is_unproven = UNPROVEN in parts_of(status.on_change_error)
+    return LONGEST_PROOF_S if is_unproven and not is_checked else 0.0
 
 
 def _unanswered(
@@ -213,20 +223,20 @@ def _health(task: TaskRecord, status: TaskStatusRecord, facts: Facts) -> bool | 
 
     A program that `exec` restarts must run again first, also without a check.
     """
-    if status.on_change_error == RESTARTING:
+    if RESTARTING in parts_of(status.on_change_error):
         return None
-    if status.on_change_error == RESTART_FAILED:
+    if RESTART_FAILED in parts_of(status.on_change_error):
         return False
     spec = facts.spec_of(task)
     return True if spec is None or spec.health is None else status.healthy
 
 
 def _describe_silence(status: TaskStatusRecord) -> str:
-    return RESTARTING if status.on_change_error == RESTARTING else NO_HEALTH
+    return RESTARTING if RESTARTING in parts_of(status.on_change_error) else NO_HEALTH
 
 
 def _complaint(status: TaskStatusRecord) -> str:
-    if status.on_change_error == RESTART_FAILED:
+    if RESTART_FAILED in parts_of(status.on_change_error):
         return RESTART_FAILED
     return f"unhealthy: {status.health_detail}" if status.health_detail else "unhealthy"
 
@@ -378,6 +388,7 @@ def due_s(rollout: RolloutRecord, now_s: float) -> float | None:
             moments.append(target.released_at + policy.patience_s)
         if target.healthy_since is not None:
             moments.append(target.healthy_since + policy.monitor_s)
+            moments.append(target.healthy_since + max(policy.monitor_s, LONGEST_PROOF_S))
     return min((moment for moment in moments if moment > now_s), default=None)
 
 

@@ -285,6 +285,16 @@ async def run_service(
             {"on_change_error": "timeout"},
             "lacks current files on node n1: on-change failed: timeout", "on-change failed", 1,
         ),
+        *(
+            (
+                {"on_change_error": notice},
+                f"does not run with its current values on node n1: {notice}", "current values", 1,
+            )
+            for notice in (
+                "the program failed after its restart",
+                "the old value is still in the environment of sh (process 7)",
+            )
+        ),
         (
             {"volumes": (TaskVolume(name="v", error="full"),)},
             "lacks current files on node n1: volume v: full", "on-change failed", 1,

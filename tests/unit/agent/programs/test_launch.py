@@ -336,7 +336,7 @@ async def test_missing_service_is_reported_while_exec_still_waits(node):
     uid = node.uids.pop("red")
     words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "true")
     process = await start_agent_command(*words)
-    assert b"'red' is not placed on this node; waiting" in await process.stderr.readline()
+    assert b"'red' is not placed on this node (check the name" in await process.stderr.readline()
     node.uids["red"] = uid
     assert await finished(process) == Done(0, "", "")
 

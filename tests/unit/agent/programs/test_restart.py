@@ -4,14 +4,17 @@ import os
 import signal
 import subprocess
 import threading
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from strongroom.agent import linux
 from strongroom.agent.mounts.generations import Generations, PlainFile
-from strongroom.agent.programs import restart
+from strongroom.agent.programs import notify_relay, restart
 from strongroom.agent.programs.launch import Launch
 from strongroom.agent.programs.mount_watch import REPLACED
+from strongroom.agent.programs.starts import StartRecord, load_starts
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
@@ -61,6 +64,35 @@ def test_changes_in_quick_succession_restart_once(tmp_path, changes, is_stopped_
         return 143
 
     assert run_with(tmp_path, during_import) == (0, [b"one", b"%d" % changes])
+
+
+@pytest.mark.parametrize(
+    ("message", "age_s", "state"),
+    [(b"STATUS=a", 9, "unproven"), (b"STATUS=a", 11, "running"), (b"READY=1", 2, "running")],
+)
+def test_restart_is_proven_by_readiness_or_by_time(tmp_path, monkeypatch, message, age_s, state):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(notify_relay, "_SOCKET", Path("notify"))
+    mount = tmp_path / "mount"
+
+    def run(launch):
+        if (mount / "key").read_bytes() == b"one":
+            launch.note_ready()  # must not count for the next run
+            publish(mount, b"two")
+            return 0
+        relay = notify_relay.NotifyRelay(launch, {"NOTIFY_SOCKET": "absent"})
+        with closing(relay.socket):
+            relay.socket.sendto(message, "notify")
+            relay.relay()
+        (watch,) = launch.watches
+        for _ in range(round(age_s / watch.period_s)):
+            watch.look(None)
+        return 0
+
+    publish(mount, b"one")
+    launch = Launch(mount, mount, os.geteuid(), os.getegid(), ("program",))
+    restart.run_restarting(launch, run, StartRecord(tmp_path, {}, "program"), is_unisolated=True)
+    assert [start.state for start in load_starts(tmp_path)] == [state]
 
 
 def test_program_that_ignores_its_stop_is_killed(tmp_path):
