@@ -186,7 +186,7 @@ class ControlServer:
             )
         return (
             f"service {name!r} has no files here, and the agent has reached no manager (start or "
-            "unlock the managers; `strongroom-agent status` has the reason)"
+            "unlock the managers; the agent's log has the reason)"
         )
 
 
