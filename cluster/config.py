@@ -195,6 +195,8 @@ def _read(file: Path) -> dict[str, str]:
 
 def _text_of(key: str, value: object) -> str:
     """Return a setting as a flag has it; numbers may stand without quotes."""
+    if key not in _NAMES:
+        return ""  # `load` refuses the name
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     if isinstance(value, str) or (is_number and key in _NUMBERS):
         return str(value)

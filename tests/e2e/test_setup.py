@@ -173,7 +173,7 @@ def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
     before = machine.ok(processes)
     machine.ok(SETUP)
     assert machine.ok(processes) == before
-    assert "another engine" in refusal(machine, f"{SETUP} --engine etcd")
+    assert "another engine" in refusal(machine, f"{SETUP} --engine etcd --dry-run")
     assert "changes no setting" in refusal(machine, f"{SETUP} --name other")
 
     # The credential may be the last copy of the key.
@@ -193,6 +193,59 @@ def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
     wait_for_file(machine)
     machine.ok(f"sed -i '$d' {PACKAGE}/__init__.py")
     assert "newer release" in refusal(machine, SETUP)
+
+
+@pytest.mark.extended
+def test_systemd_still_unlocks_after_a_new_key_and_after_a_restore(machine):
+    machine.ok(f"{SETUP} --unlock systemd")
+    deliver(machine)
+    machine.ok("strongroom key unlock rotate first --output second.key")
+    assert "is outdated" in refusal(machine, SETUP)
+    machine.ok("echo '# new' >> strongroom/share/strongroom/packaging/systemd/*manager.service")
+    assert "--unlock-key-file" in refusal(machine, SETUP)
+    assert names(machine, "secret") == ["db-password"]  # the upgrade has not locked it
+    machine.ok(f"{SETUP} --unlock systemd --unlock-key-file second.key")
+    machine.reboot()
+    wait_for_file(machine)
+
+    machine.ok("strongroom key unlock rotate first --output late.key")
+    machine.reboot()  # which leaves it locked
+    assert "name a valid key" in refusal(machine, f"{SETUP} --unlock-key-file second.key")
+    machine.ok(f"{SETUP} --unlock-key-file late.key")
+    wait_for_file(machine)
+
+    machine.ok("strongroom backup key create --output recovery.key && strongroom backup create all")
+    machine.ok("sudo systemctl stop strongroom-manager && sudo rm -r /var/lib/strongroom")
+    assert "restore a backup" in refusal(machine, SETUP)
+    machine.ok("sudo systemctl start strongroom-manager")
+    keys = "--recovery-key-file recovery.key --new-unlock-key-file third.key"
+    machine.ok(f"sudo strongroom backup restore all --engine sqlite {keys}")
+    assert "does not accept this node" in refusal(machine, f"{SETUP} --unlock-key-file third.key")
+    machine.ok("sudo strongroom node admit m1")
+    advice = machine.ok(SETUP).partition("choose a NAME and run:")[2]
+    assert machine.run("strongroom secret ls").returncode != 0
+    machine.ok(advice.replace("NAME", "ada"))
+    machine.ok("strongroom secret rotate db-password", b"restored")
+    machine.reboot()
+    wait_for_file(machine, b"restored")
+
+
+@pytest.mark.extended
+def test_a_token_of_the_other_role_gets_advice_that_works(venv):
+    with booted_machines(venv, m1="10.0.0.1", n1="10.0.0.11") as (m1, n1):
+        m1.install_etcd()
+        n1.install_etcd()
+        m1.ok(f"{SETUP} --engine etcd --unlock person --unlock-key-file key")
+        for role in ("worker", "manager"):
+            m1.ok(f"strongroom token create --role {role} --name n1 --output {role}")
+        for file in ("worker", "manager", "key"):
+            n1.ok(f"umask 077; cat > {file}", m1.run(f"sudo cat {file}").stdout)
+        setup = f"{SETUP} --manager 10.0.0.1 --token-file"
+        assert "needs --role manager" in refusal(n1, f"{setup} manager")
+        as_manager = "--role manager --unlock person --unlock-key-file key"
+        assert "a worker's token" in refusal(n1, f"{setup} worker {as_manager}")
+        n1.ok(f"sudo strongroom setup --remove && {setup} worker && {SETUP}")
+        assert names(m1, "node") == ["m1", "n1"]
 
 
 @pytest.mark.extended
@@ -261,6 +314,14 @@ def test_three_managers_and_two_nodes_come_up_as_the_page_says(venv, engine):
         for joined in (m2, n1):
             assert "create" not in joined.ok(SETUP)
         assert names(m1, "node") == ["m1", "n1", "n2"]
+
+        m3.ok("sudo systemctl stop strongroom-manager && sudo rm -r /var/lib/strongroom")
+        assert "join it again" in refusal(m3, SETUP)
+        m1.ok("strongroom manager rm m3")
+        m1.ok("strongroom token create --role manager --name m3 --output again")
+        m3.ok("sudo rm /etc/strongroom/unlock-key.cred")
+        flags = "--role manager --manager 10.0.0.1 --token-file again --unlock-key-file unlock.key"
+        join(m1, m3, f"{SETUP} {flags}", with_kills=False)
 
         for machine in (m1, m2, m3, n1):
             machine.power_off()

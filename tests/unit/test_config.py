@@ -124,7 +124,12 @@ def test_name_follows_the_rules_of_names() -> None:
 
 @pytest.mark.parametrize(
     ("content", "said"),
-    [(b"name = 1", "name takes a string"), (b"name", "not TOML"), (b"\xff", "not UTF-8")],
+    [
+        (b"name = 1", "name takes a string"),
+        (b"bogus = 1", "unknown setting bogus"),
+        (b"name", "not TOML"),
+        (b"\xff", "not UTF-8"),
+    ],
 )
 def test_unusable_file_is_refused(tmp_path: Path, content: bytes, said: str) -> None:
     path = tmp_path / "manager.toml"

@@ -11,7 +11,7 @@ from typing import Final
 from strongroom.cluster import config
 from strongroom.cluster.client.credentials import pinned_root, read_credential
 from strongroom.cluster.client.output import say
-from strongroom.cluster.features.setup import machine
+from strongroom.cluster.features.setup import machine, units
 from strongroom.cluster.features.setup.record import SETTINGS_DIRECTORY, Goal, Record
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
@@ -106,6 +106,14 @@ def _choose_goal(args: Namespace, record: Record, settings: config.Config) -> Go
         raise Conflict(
             "this machine has begun to join a cluster; repeat that command with --manager and "
             "--token-file, or cancel the join with `sudo strongroom setup --remove`"
+        )
+    was_manager = bool(record.digests) and (units.DIRECTORY / units.MANAGER).exists()
+    if was_manager and not is_manager and record.unfinished != "create":
+        raise Conflict(
+            f"this machine's manager has no cluster in {settings.data_dir}; if other managers run, "
+            "join it again (docs/how-to/managers.md#replace-a-manager), otherwise restore a backup "
+            "(docs/how-to/backup.md#restore); to do without that manager, run `sudo strongroom "
+            "setup --remove` first"
         )
     return "" if is_member and record.unfinished != "create" else "create"
 

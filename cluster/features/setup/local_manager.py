@@ -11,6 +11,7 @@ from strongroom.cluster import durable
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.checkouts import warn_if_in_checkout
 from strongroom.cluster.client.credentials import credential_text, pinned_root, read_unlock_key
+from strongroom.cluster.client.output import warn
 from strongroom.cluster.features.setup import machine, units
 from strongroom.cluster.features.setup.choices import SETTINGS, Choices
 from strongroom.cluster.features.setup.record import SETTINGS_DIRECTORY, Record, write_public_file
@@ -18,7 +19,13 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.trust_bundle import ProvenCluster
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api import admin
-from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, Locked, PermissionDenied
+from strongroom.cluster.protocol.errors import (
+    AlreadyExists,
+    Conflict,
+    InvalidRequest,
+    Locked,
+    PermissionDenied,
+)
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.written_files import read_settings_file
 
@@ -32,6 +39,7 @@ LoadCredentialEncrypted=unlock-key:{CREDENTIAL}
 LoadCredential=unlock-key.cred:{CREDENTIAL}
 """.encode()
 UNLOCK_FILES: Final = {units.UNLOCK_DROP_IN: _UNLOCK_SETTINGS}
+_BY_SYSTEMD: Final = frozenset({"tpm", "host-key", "credential"})
 
 
 def fetch_status(choices: Choices) -> admin.LocalStatus:
@@ -71,6 +79,8 @@ class LocalManager:
             raise Conflict("--unlock systemd needs systemd 250 or later; use --unlock person")
         if CREDENTIAL.exists() and not settings.seal_file.exists():
             raise Conflict(f"{CREDENTIAL} has the key of an earlier cluster; move it away")
+        if self._is_up():
+            self._require_chosen_engine()
 
     def check_new_key_file(self) -> None:
         """Raise Conflict unless a new key can be saved, or an interrupted run has saved it."""
@@ -88,13 +98,18 @@ class LocalManager:
         """Get the unlock key before a change that needs it; an unlocked manager checks it."""
         if self._choices.dry_run:
             return
-        body = admin.UnlockRequest(unlock_key=self._key_text())
+        self._key_text()
         if self._is_up() and self._fetch_state() == State.SERVING:
-            list(admin_socket.steps(self._socket, admin.unlock_manager(body=body)))
+            self._unlock()
 
     def restart_would_lock(self) -> bool:
         """Return whether the manager runs, and would need a person after a restart."""
-        return self._is_up() and not fetch_status(self._choices)["unlocks_by_itself"]
+        if not self._is_up():
+            return False
+        status = fetch_status(self._choices)
+        if not status["unlocks_by_itself"]:
+            return True
+        return status["state"] == State.SERVING and self._is_credential_outdated()
 
     def write_settings(self) -> None:
         """Add the required settings to manager.toml."""
@@ -143,12 +158,23 @@ class LocalManager:
             unlock_key=self._key_text(),
         )
         if self._fetch_state() in {State.EMPTY, State.LOCKED}:
-            list(admin_socket.steps(self._socket, admin.join_cluster(body=body)))
+            try:
+                list(admin_socket.steps(self._socket, admin.join_cluster(body=body)))
+            except PermissionDenied as error:
+                if "token" in error.message:
+                    error.add_note(
+                        "if it is a worker's token, run `sudo strongroom setup --remove`, then "
+                        "join without --role and the unlock flags"
+                    )
+                raise
         self.wait_until_serving()
 
     def wait_until_serving(self) -> None:
         """Unlock the manager, unless it does that itself, and wait until it serves."""
         machine.wait_until(self._is_serving, self._explain_state)
+        self._require_chosen_engine()
+
+    def _require_chosen_engine(self) -> None:
         cluster = fetch_status(self._choices).get("cluster")
         if cluster and self._choices.engine not in {"", cluster["engine"]["kind"]}:
             raise Conflict(
@@ -168,14 +194,19 @@ class LocalManager:
 
     def give_key_to_systemd(self) -> None:
         """Store the key as a credential, and see a restarted manager unlock itself with it."""
-        if not CREDENTIAL.exists():
-            self.require_key()
-            words = ("systemd-creds", "encrypt", "--name=unlock-key", "-", "-")
-            sealed = machine.run(*words, stdin=self._key_text())
-            durable.create(CREDENTIAL, f"{sealed}\n".encode())
+        self.require_key()
+        words = ("systemd-creds", "encrypt", "--name=unlock-key", "-", "-")
+        sealed = machine.run(*words, stdin=self._key_text())
+        units.require_restart(self._record, units.MANAGER)
+        durable.replace(CREDENTIAL, f"{sealed}\n".encode())
         units.install(units.find_outdated(UNLOCK_FILES, self._record), self._record)
         units.start(units.MANAGER, self._record)
         self.wait_until_serving()
+
+    def renew_credential(self) -> None:
+        """Replace the credential if its key would not unlock the manager after a reboot."""
+        if self._is_credential_outdated():
+            self.give_key_to_systemd()
 
     def stop_loading_credential(self) -> None:
         """Remove the drop-in file; a unit whose credential cannot be decrypted does not start."""
@@ -212,18 +243,41 @@ class LocalManager:
         return fetch_status(self._choices)["state"]
 
     def _unlock(self) -> None:
-        body = admin.UnlockRequest(unlock_key=self._key_text())
+        key_text, file = self._key_text(), self._choices.unlock_key_file
+        try:
+            self._send_key(key_text)
+        except PermissionDenied as error:
+            if file.exists():
+                error.add_note(f"setup has read {file}; name a valid key with --unlock-key-file")
+            raise
+
+    def _is_credential_outdated(self) -> bool:
+        """Return whether the manager relies on the credential, and refuses its key."""
+        source = fetch_status(self._choices)["unlocking"]["by"]
+        if source not in _BY_SYSTEMD or not CREDENTIAL.exists():
+            return False
+        words = ("systemd-creds", "decrypt", "--name=unlock-key", CREDENTIAL, "-")
+        try:
+            self._send_key(machine.run(*words))
+        except (Conflict, InvalidRequest, PermissionDenied):
+            warn(f"{CREDENTIAL} is outdated: systemd cannot unlock the manager with it")
+            return True
+        return False
+
+    def _send_key(self, key_text: str) -> None:
+        body = admin.UnlockRequest(unlock_key=key_text)
         # The first line means that the key was right; later ones wait for other managers.
         next(admin_socket.steps(self._socket, admin.unlock_manager(body=body)), None)
 
     def _is_serving(self) -> bool:
         status = fetch_status(self._choices)
-        if reason := status["not_unlocked_because"]:
+        reason = status["not_unlocked_because"]
+        if reason and not self._is_credential_outdated():
             raise Locked(
-                f"the manager cannot unlock itself: {reason}; run setup with --unlock person, and "
-                "then with --unlock systemd to store the current key"
+                f"the manager cannot unlock itself: {reason}; see "
+                "docs/how-to/managers.md#unlock-without-a-person"
             )
-        if status["state"] == State.LOCKED and not status["unlocks_by_itself"]:
+        if reason or (status["state"] == State.LOCKED and not status["unlocks_by_itself"]):
             self._unlock()
         return status["ready"]
 

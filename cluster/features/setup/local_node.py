@@ -12,11 +12,13 @@ from strongroom.cluster.features.setup.installation import PREFIX
 from strongroom.cluster.features.setup.record import Record
 from strongroom.cluster.protocol.api import nodes, tokens
 from strongroom.cluster.protocol.api.checked import present
-from strongroom.cluster.protocol.errors import Conflict, NotFound, TokenRefused
+from strongroom.cluster.protocol.errors import Conflict, NotFound, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _IN_SESSION: Final = "in session with a manager"
 """What the agent tells systemd once it has its assignments."""
+_NOT_ADMITTED: Final = "`strongroom node admit "
+"""Part of what it tells systemd when a manager refuses its certificate."""
 
 
 def check_machine(choices: Choices) -> None:
@@ -49,7 +51,7 @@ def join_cluster(choices: Choices, join_token: SecretBytes) -> None:
     try:
         _join(choices.name, choices.join_addresses, join_token)
     except Conflict as error:
-        if TokenRefused().message in error.message:
+        if "token" in error.message:
             error.add_note("a manager's token needs --role manager")
         raise
 
@@ -65,15 +67,39 @@ def start(choices: Choices, record: Record) -> None:
     units.start(units.AGENT, record)
 
 
-def wait_for_session() -> None:
-    """Wait until the agent has its assignments from a manager."""
+def wait_for_session(choices: Choices, *, is_new: bool) -> None:
+    """Wait until the agent has its assignments. Raises Conflict if an admin must act first."""
+
+    def has_session() -> bool:
+        status = _read_status()
+        if status == _IN_SESSION:
+            return True
+        if not is_new and (_NOT_ADMITTED in status or _awaits_admission(choices)):
+            raise Conflict(
+                "the cluster does not accept this node; after a restore, follow "
+                "docs/how-to/backup.md#restore up to `sudo strongroom node admit NAME` on the "
+                "manager, then run setup again; otherwise see "
+                "docs/how-to/nodes.md#use-a-trust-token"
+            )
+        return False
+
     machine.wait_until(
-        lambda: _read_status() == _IN_SESSION,
+        has_session,
         lambda: (
             f"the node has no session: {_read_status()}; check that this machine reaches the "
             "addresses that `strongroom manager ls` shows"
         ),
     )
+
+
+def _awaits_admission(choices: Choices) -> bool:
+    """Ask this machine's manager, which knows it before the agent calls again."""
+    if choices.has_manager:
+        socket_path = str(choices.settings.admin_socket)
+        with suppress(NotFound, Unavailable):
+            node = admin_socket.send(socket_path, nodes.inspect_node(choices.name))
+            return bool(node.get("waits_for_admission"))
+    return False
 
 
 def _read_status() -> str:

@@ -126,8 +126,10 @@ def _plan_manager(choices: Choices, manager: LocalManager) -> Iterator[Step]:
     if adds_credential:
         text = "give the unlock key to systemd, and test it with a restart"
         yield Step(text, manager.give_key_to_systemd)
-    if removes_credential:
+    elif removes_credential:
         yield Step(f"delete {CREDENTIAL}", manager.delete_credential)
+    elif CREDENTIAL.exists():
+        yield Step("replace systemd's unlock key if it is outdated", manager.renew_credential)
 
 
 def _plan_cluster(choices: Choices, manager: LocalManager, *, is_new: bool) -> Iterator[Step]:
@@ -154,7 +156,8 @@ def _plan_node(choices: Choices, record: Record) -> Iterator[Step]:
         yield Step(text, partial(local_node.join_own_manager, choices))
     text = "run the agent, with the volume plugin for Docker" if choices.docker else "run the agent"
     yield Step(text, partial(local_node.start, choices, record))
-    yield Step("wait for the node's session", local_node.wait_for_session)
+    wait = partial(local_node.wait_for_session, choices, is_new=not NODE_IDENTITY.exists())
+    yield Step("wait for the node's session", wait)
 
 
 def plan_removal(record: Record) -> list[Step]:

@@ -67,3 +67,9 @@ def _report(choices: Choices) -> None:
         say(f"Next, as {caller.find_caller().pw_name}:")
         say("  strongroom secret create db-password")
         say("  strongroom service create web --secret db-password")
+    elif choices.has_manager and not choices.goal:
+        address = choices.settings.join_address
+        say("If you need a new context here, as after a restore, choose a NAME and run:")
+        say("  sudo strongroom operator add NAME --role admin --admin-socket |")
+        say(f"    strongroom operator enrol --manager {address} --context NAME")
+        say("  strongroom context use NAME")
