@@ -198,6 +198,10 @@ def test_stopped_cluster_delays_nobody_after_the_restart_that_it_advises() -> No
     pauses = log.read_text().count("retrying in")
     ok("docker volume create bystander; docker volume ls; docker volume rm bystander")
     assert (containers_of(CLUSTER), log.read_text().count("retrying in")) == (set(), pauses)
+    for command in ("status", "unlock < /mnt/usb/unlock.key"):
+        done = enter(f"strongroom {command}")
+        assert (done.returncode, done.stdout) == (5, "")
+        assert "small-cluster start --key FILE" in done.stderr.splitlines()[-1]
     follow("after-a-restart")
     wait_until(connected, "the application has started by itself, and logs in")
 
