@@ -1,6 +1,7 @@
 """`compose adopt --apply` with the real compose, a manager and an agent; no engine is needed."""
 
 import json
+import os
 import subprocess
 from pathlib import Path
 
@@ -206,3 +207,30 @@ def test_a_merge_gives_no_service_another_value(admin, agent, run, tmp_path, mon
     monkeypatch.setattr(command, "require_same_values", lambda *_: None)
     assert run(*merge)[0] == 0
     assert b":superuser@" in agent.read("news-feeds", "DATABASE_URL.value")
+
+
+def test_the_script_follows_a_url_that_is_changed_in_both_files(admin, agent, run, tmp_path):
+    # There is no engine: every image has a shell, and no container exists.
+    docker = Path(os.get_exec_path()[0], "docker")
+    docker.write_text('#!/bin/sh\n[ $1 != image ] || echo "[{}]"\n[ $1 != compose ]\n')
+    docker.chmod(0o755)
+    site = write_project(tmp_path / "site")
+    (site / "compose.yaml").write_text(COMPOSE.replace("miniflux/miniflux", "site"))
+    apply = ("compose", "adopt", site, "--apply", "--json")
+    assert run(*apply)[0] == 0
+
+    def change(old, new):
+        for path in site.glob("*.yaml"):
+            path.write_text(path.read_text().replace(old, new, 1))
+        assert run(*apply)[0] == 0
+        return json.loads(run(*apply)[1])["notes"]
+
+    notes = change("@db/app", "@db/new?a=b")
+    assert b"@db/new?a=b" in agent.read("site-feeds", "with-secrets")
+    assert notes == []
+    admin.ok("service", "update", "site-feeds", "--health-cmd", '["/bin/true"]', "--detach")
+    (note,) = change("@db/new", "@db/third")
+    assert "with-secrets is missing or stale" in note
+    admin.ok("service", "update", "site-feeds", "--health-none", "--detach")
+    assert run(*apply)[0] == 0
+    assert b"@db/third" in agent.read("site-feeds", "with-secrets")

@@ -84,8 +84,8 @@ class Shop:
         (volume / "strongroom.sh").write_bytes(
             self.agent.read(f"shop-{name}", "strongroom.sh") or b""
         )
-        words = [*(service.get("entrypoint") or ["printenv"]), *service["command"]]
-        variables = {key: value for key, value in service["environment"].items() if value}
+        words = [*(service.get("entrypoint") or ["printenv"]), *(service.get("command") or ())]
+        variables = {key: value for key, value in service.get("environment", {}).items() if value}
         return self.run(
             *(word.replace("/run/secrets", str(volume)) for word in words), **variables
         ).stdout
@@ -179,3 +179,26 @@ def test_secrets_that_0_3_0_split_keep_their_names_until_they_are_merged(shop):
     )
     assert "only once" in rotated.stderr
     assert shop.start("web") == "postgres://postgres:new%401@db/{{x}}\n"
+
+
+SCRIPTED = """\
+services:
+  web:
+    image: app
+    entrypoint: [/bin/sh, -c]
+    command: ["printf %s --password ${TOKEN}"]
+  edited: {extends: web, command: ["echo old --password ${TOKEN}"]}
+"""
+
+
+def test_a_script_into_which_0_3_0_pasted_a_value_is_renewed_or_named(shop):
+    (shop.directory / "compose.yaml").write_text(SCRIPTED)
+    (shop.directory / ".env").write_text("TOKEN=first-value")
+    shop.adopt(V3, "--apply")
+    shop.edit("compose.override.yaml", "'echo old", "'echo mine")
+    shop.adopt(NEW, "--apply")
+    (shop.directory / "new").write_text("a b$x;/@&c")
+    shop.ok(NEW.program("strongroom"), "secret", "rotate", "shop-token", "new")
+    assert shop.start("web") == "--passworda b$x;/@&c"
+    (note,) = shop.adopt(NEW)["notes"]
+    assert (note.split()[0], "as shell code" in note) == ("edited", True)

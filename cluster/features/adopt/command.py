@@ -213,7 +213,13 @@ class _Run:
         if secrets := ", ".join(objects.find_unlabelled()):
             self._notes.append(f"{secrets}: --apply adds a label, so that `secret rotate` warns")
         if services := ", ".join(move.service for move in objects.find_lacking_script()):
-            self._notes.append(f"{services}: --apply adds the script {EXEC_FILE}, for `exec`")
+            self._notes.append(f"{services}: --apply writes the current {EXEC_FILE}, for `exec`")
+        self._notes += [
+            f"{move.service}: {EXEC_FILE} is missing or stale, since service {move.name} has a "
+            "health or on-change command; remove that with `strongroom service update`, run "
+            "--apply, and set it again"
+            for move in objects.find_lacking_script(refused=True)
+        ]
         return bool(secrets or services)
 
     def _new_override(self) -> str:
@@ -456,7 +462,7 @@ class _Run:
         notes = list(list_notes(resolved, moves, originals)) if plan.new else []
         notes += list_exec_notes(moves, self._project.command_line()) if plan.new else ()
         notes += list_equal_secrets(moves, originals)
-        notes += [*self._repair.findings, *self._repair.obstacles, *self._notes]
+        notes += [*self._repair.findings, *self._repair.obstacles, *self._notes, *plan.warnings()]
         report = Report(
             project=self._name,
             node=plan.adoption.node,

@@ -84,6 +84,8 @@ class Move(Struct, frozen=True, omit_defaults=True):
     healthcheck: tuple[Text, ...] | None = None
     own_fields: tuple[str, ...] = ()
     """Those of `WORD_FIELDS` that a repair copied from the user's edits of the override."""
+    scripts_read_values: bool = False
+    """Whether a script of `sh -c` has variables; release 0.3.0 pasted the values into it."""
 
     @property
     def volume(self) -> str:
@@ -124,7 +126,7 @@ class Move(Struct, frozen=True, omit_defaults=True):
         }
         if self.entrypoint is not None or self.healthcheck is not None:
             found[SHELL_FILE] = "".join(
-                f'{self._shell_name(one)}={{{{ secret "{one.file}" | '
+                f'{self.shell_name(one)}={{{{ secret "{one.file}" | '
                 f"{'url' if one.url else 'shell'} }}}}\n"
                 for one in self.inserts()
             )
@@ -155,7 +157,7 @@ class Move(Struct, frozen=True, omit_defaults=True):
     def shell_word(self, text: Text) -> str:
         """Return one word for a shell that has read `SHELL_FILE`."""
         parts = (
-            shlex.quote(part) if isinstance(part, str) else f'"${self._shell_name(part)}"'
+            shlex.quote(part) if isinstance(part, str) else f'"${self.shell_name(part)}"'
             for part in text
         )
         return "".join(parts) or "''"
@@ -164,7 +166,8 @@ class Move(Struct, frozen=True, omit_defaults=True):
         """Return the command that reads `SHELL_FILE`, and ends the shell if it cannot."""
         return f". {self.directory}/{SHELL_FILE} || exit"
 
-    def _shell_name(self, insert: Insert) -> str:
+    def shell_name(self, insert: Insert) -> str:
+        """Return the variable that `SHELL_FILE` sets to a secret."""
         return f"strongroom_{self.inserts().index(insert) + 1}"
 
 

@@ -8,6 +8,7 @@ import msgspec
 import yaml
 
 from strongroom.cluster.features.adopt.moves import Adoption, Move, Text, Variable, inserts_of
+from strongroom.cluster.features.adopt.scripts import SHELL, started_words
 from strongroom.cluster.features.adopt.yaml_text import (
     entries_of,
     items_of,
@@ -20,7 +21,6 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 HEADER: Final = "# Written by `strongroom compose adopt`."
 _RECORD: Final = "# strongroom: "
-_SHELL: Final = ("/bin/sh", "-c")
 
 
 def render_override(adoption: Adoption) -> str:
@@ -138,23 +138,26 @@ def overridden_environment(move: Move) -> dict[str, str | None]:
 
 def overridden_words(move: Move) -> dict[str, list[str]]:
     """Return the entrypoint, command and healthcheck that the override sets."""
-    found = {}
+    found, started = {}, started_words(move)
     if move.entrypoint is not None:
         exported = _exported(move)
         words = [*move.entrypoint, *(move.command or ())]
         if any(any(inserts_of(word)) for word in words):
-            found["entrypoint"] = [*_SHELL, f'{_script(move, exported, words)} "$@"', "sh"]
+            script = _script(move, exported, started["entrypoint"])
+            found["entrypoint"] = [*SHELL, f'{script} "$@"', "sh"]
             command: list[str] = []
         else:
             script = f'{_script(move, exported, ())} "$@"'
-            found["entrypoint"] = [*_SHELL, script, "sh", *map(_plain, move.entrypoint)]
+            found["entrypoint"] = [*SHELL, script, "sh", *map(_plain, move.entrypoint)]
             command = [*map(_plain, move.command or ())]
         if move.command is not None:
             found["command"] = command
     if move.healthcheck:
-        kind, *words = move.healthcheck
-        shell: list[Text] = [(word,) for word in _SHELL] if kind == ("CMD-SHELL",) else []
-        found["healthcheck"] = ["CMD", *_SHELL, _script(move, move.variables, [*shell, *words])]
+        found["healthcheck"] = [
+            "CMD",
+            *SHELL,
+            _script(move, move.variables, started["healthcheck"]),
+        ]
     return found
 
 

@@ -44,6 +44,7 @@ from strongroom.cluster.features.adopt.project import (
     walk_texts,
     words_of,
 )
+from strongroom.cluster.features.adopt.scripts import list_script_warnings, protect_scripts
 from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
 from strongroom.cluster.protocol.ids import check_target
 
@@ -73,6 +74,19 @@ class Plan:
     """The services whose files change without a new credential."""
     merges: Mapping[str, str] = field(default_factory=dict)
     """The secret that replaces each merged one."""
+
+    def warnings(self) -> list[str]:
+        """Return where a shell interprets a value, or did so before the move."""
+        moves = self.adoption.moves
+        protected = {move.service for move in moves if move.scripts_read_values}
+        return [warning for move in moves for warning in list_script_warnings(move)] + [
+            f"{credential.service} ({credential.key}): its script now takes {credential.secret} "
+            "literally; if the shell removed or expanded a part of it, rotate it to that result"
+            for credential in self.new
+            if credential.service in protected
+            and credential.key in WORD_FIELDS
+            and re.search(r"[\\$`'\";&|]", credential.value)
+        ]
 
 
 def make_plan(resolved: Resolved, before: Adoption, inspect: Callable[[str], Image | None]) -> Plan:
@@ -181,7 +195,7 @@ class _ServicePlanner:
         )
         if needs_wrapper:
             move = self.wrap(move)
-        return self.wrap_healthcheck(move)
+        return protect_scripts(self.wrap_healthcheck(move))
 
     def _plan_files(self, before: Move | None, prefix: str) -> Move:
         """Choose the volume's directory, and move the entries of `secrets:` that can be in it."""

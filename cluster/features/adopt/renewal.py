@@ -1,16 +1,19 @@
 """Renews a wrapper's copies of the entrypoint, command and healthcheck after an image update.
 
 The record has the old copy, the image the new one, and the override may have the user's edit of the
-old one. Where both have changed the same words, the user's stay.
+old one. Where both have changed the same words, the user's stay. Edited variables (`exports`) and
+unprotected scripts (`scripts`) are renewed in the same way.
 """
 
-from collections.abc import Callable
+import json
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
 from strongroom.cluster.features.adopt.credentials import Resolved
 from strongroom.cluster.features.adopt.engine import Image
+from strongroom.cluster.features.adopt.exports import follow_edits, read_export
 from strongroom.cluster.features.adopt.moves import (
     EXEC_FILE,
     WORD_FIELDS,
@@ -26,6 +29,7 @@ from strongroom.cluster.features.adopt.override import (
     set_words,
 )
 from strongroom.cluster.features.adopt.project import Project, Tree, mapping, services_of, words_of
+from strongroom.cluster.features.adopt.scripts import protect_scripts
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
@@ -47,34 +51,53 @@ def plan_renewal(
 ) -> Renewal:
     """Return the renewal of an adoption whose override has this text. Changes nothing."""
     renewal = Renewal(adoption, override)
-    wrapped = [move for move in adoption.moves if move.entrypoint is not None]
+    wrapped = [move for move in adoption.moves if overridden_words(move)]
     running = services_of(project.resolve(override, ignore_guards=True)) if wrapped else {}
     for move in wrapped:
         service = running[move.service]
-        name = str(service.get("image") or f"{adoption.project}-{move.service}")
-        image = inspect(name)
-        if image is None or not image.has_shell:
-            renewal.notes.append(
-                f"{move.service}: its wrapper cannot be checked, since {name} is not on this "
-                "machine or has no /bin/sh; pull or build an image that has one"
-            )
-            continue
-        current = _copy_image(
-            move, mapping(resolved.configuration, "services", move.service), image
-        )
+        plain = mapping(resolved.configuration, "services", move.service)
+        current = follow_edits(move, plain, service)
+        if move.entrypoint is not None:
+            name = str(service.get("image") or f"{adoption.project}-{move.service}")
+            if (image := inspect(name)) and image.has_shell:
+                current = _copy_image(current, plain, image)
+            else:
+                renewal.notes.append(
+                    f"{move.service}: its wrapper cannot be checked, since {name} is not on this "
+                    "machine or has no /bin/sh; pull or build an image that has one"
+                )
+        current = protect_scripts(current)
         if current != move:
             _renew(renewal, move, current, service)
-        script = " ".join(words_of(service, "entrypoint") or ())
-        if any(move.export(old) not in script for old in move.variables if not old.setting):
-            renewal.notes.append(
-                f"{move.service}: you edited a variable in its wrapper; {EXEC_FILE} lacks that edit"
-            )
+    after = running
     if renewal.adoption != adoption:
         renewed = {move.service for move in wrapped if move not in renewal.adoption.moves}
         after = services_of(project.resolve(renewal.override, ignore_guards=True))
         if any(after[name] != running[name] for name in running.keys() - renewed):
             raise InvalidRequest("a stale wrapper in the override has YAML anchors; write them out")
+    for move in renewal.adoption.moves:
+        if overridden_words(move):
+            renewal.notes += _list_harmful_edits(move, after[move.service])
     return renewal
+
+
+def _list_harmful_edits(move: Move, running: Tree) -> Iterator[str]:
+    for variable in move.variables:
+        if not variable.setting and read_export(move, variable, running) != variable.text:
+            yield (
+                f"{move.service}: {EXEC_FILE} lacks your edit of {variable.name} in the wrapper; "
+                "give it the same text there (in single quotes) and in the compose file, with no "
+                "further credential, and run --apply"
+            )
+    start = move.shell_start()
+    for key, words in overridden_words(move).items():
+        edited = " ".join(words_of(running, key) or ())
+        # A protected script reads the shell file a second time.
+        if 0 < edited.count(start) < " ".join(words).count(start):
+            yield (
+                f"{move.service} ({key}): a rotated value may run as shell code in your edit of "
+                f"the override; repeat the edit on {json.dumps(words).replace('$', '$$')}"
+            )
 
 
 def _copy_image(move: Move, service: Tree, image: Image) -> Move:
@@ -99,11 +122,15 @@ def _copy_image(move: Move, service: Tree, image: Image) -> Move:
 
 
 def _renew(renewal: Renewal, old: Move, new: Move, running: Tree) -> None:
-    stale = [key for key in WORD_FIELDS if getattr(old, key) != getattr(new, key)]
-    renewal.notes.append(
-        f"{old.service}: its image has another {' and '.join(stale)} than the wrapper copied; "
-        "--apply renews the stale wrapper"
-    )
+    if stale := [key for key in WORD_FIELDS if getattr(old, key) != getattr(new, key)]:
+        renewal.notes.append(
+            f"{old.service}: its image has another {' and '.join(stale)} than the wrapper copied; "
+            "--apply renews the stale wrapper"
+        )
+    if old.scripts_read_values != new.scripts_read_values:
+        renewal.notes.append(
+            f"{old.service}: its script reads a value as shell code; --apply makes it literal"
+        )
     is_edited = renewal.override != render_override(renewal.adoption)
     moves = tuple(new if move == old else move for move in renewal.adoption.moves)
     renewal.adoption = replace(renewal.adoption, moves=moves)
@@ -115,10 +142,8 @@ def _renew(renewal: Renewal, old: Move, new: Move, running: Tree) -> None:
         edited = words_of(running, key) or []
         merged = merge_words(before, edited, after)
         if merged is None:
-            renewal.notes.append(
-                f"{old.service}: your own `{key}` in the override stays; compare it with "
-                "`docker image inspect`"
-            )
+            advice = "; compare it with `docker image inspect`" if stale else ""
+            renewal.notes.append(f"{old.service}: your own `{key}` in the override stays{advice}")
         elif merged != edited:
             renewal.override = set_words(renewal.override, old, key, merged)
     renewal.override = set_record(renewal.override, renewal.adoption)

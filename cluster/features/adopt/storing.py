@@ -122,19 +122,29 @@ class Objects:
             and read_once.LABEL not in self._labels["secret"][name.lower()]
         ]
 
-    def find_lacking_script(self) -> list[Move]:
-        """Return the services of earlier runs that lack `EXEC_FILE`, and can get it."""
+    def find_lacking_script(self, *, refused: bool = False) -> list[Move]:
+        """Return the services of earlier runs that lack the current `EXEC_FILE`, and can get it.
+
+        `refused`: return those that cannot, because of their commands.
+        """
         lacking = []
         for move in self._adoption.moves:
-            if (found := self._services.get(move.name.lower())) and EXEC_FILE in move.templates():
-                wanted = _references(move)
-                present = {reference["target"] for reference in found["spec"]["references"]}
-                missing = {reference.target for reference in wanted} - present
-                if missing == {EXEC_FILE} and not explain_commands(
-                    move.name, found["spec"], wanted
-                ):
+            found = self._services.get(move.name.lower())
+            if found and move.service not in self._changed and self._lacks_script(move, found):
+                refusal = explain_commands(move.name, found["spec"], _references(move))
+                if bool(refusal) == refused:
                     lacking.append(move)
         return lacking
+
+    def _lacks_script(self, move: Move, service: services.Service) -> bool:
+        script = move.templates().get(EXEC_FILE)
+        present = {old["target"]: old["source"] for old in service["spec"]["references"]}
+        missing = {reference.target for reference in _references(move)} - present.keys()
+        if missing or script is None:
+            return script is not None and missing == {EXEC_FILE}
+        source = present[EXEC_FILE]
+        labels = self._labels["config"].get(source.lower(), {})
+        return source != move.config_name(script) and is_owned(labels, self._adoption.owner)
 
     def check(self) -> None:
         """Raise ClusterError if an object is in the way, or one of an earlier run is gone."""

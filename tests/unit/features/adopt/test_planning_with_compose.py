@@ -1,5 +1,6 @@
 """Plans, overrides and edits of `compose adopt`, as the real compose and a real shell read them."""
 
+import json
 import re
 import shlex
 import subprocess
@@ -536,3 +537,39 @@ def test_a_stale_wrapper_is_renewed_and_edits_stay(tmp_path, old, edit, printed)
     assert edit in back.replace('"--mine"', "--mine")
     again = services_of(shop.project.resolve(renew(shop, back, image).override))
     assert again["web"] == web
+
+
+def adopt_scripts(tmp_path, scripts):
+    services = {
+        f"s{number}": {
+            "image": "app",
+            "entrypoint": ["/usr/bin/env"],
+            "command": ["/bin/sh", "-ec", script],
+            "healthcheck": {"test": script},
+        }
+        for number, script in enumerate(scripts)
+    }
+    compose = json.dumps({"services": services})
+    return Adopted(tmp_path, {"compose.yaml": compose, ".env": "TOKEN=first-value\n"})
+
+
+def test_a_rotated_value_stays_data_in_a_script(tmp_path):
+    scripts = [
+        "printf %s ${TOKEN} | /bin/cat",
+        "printf %s '${TOKEN}'",
+        'printf %s "${TOKEN}"',
+        """printf %s "$$(printf %s '${TOKEN}')" """,
+        "# it's\n: \\' \"'\" $${HOME}; (printf %s ${TOKEN})",
+    ]
+    shop = adopt_scripts(tmp_path, scripts)
+    shop.values["shop-token"] = rotated = f"a  b$x;/@&c * \\\n{HARD}"
+    for name, service in shop.services.items():
+        assert shop.run(name, *service["entrypoint"]) == rotated
+        assert shop.run(name, *service["healthcheck"]["test"][1:]) == rotated
+    assert renew(shop, shop.override, IMAGES["app"]).notes == []
+
+
+def test_a_script_that_may_run_a_value_is_named(tmp_path):
+    scripts = ["eval a ${TOKEN}", "`a ${TOKEN} b`", "cat <<E\n${TOKEN}\nE", "sh -c 'a ${TOKEN}'"]
+    shop = adopt_scripts(tmp_path, scripts)
+    assert sum("as shell code" in note for note in shop.plan.warnings()) == 2 * len(scripts)

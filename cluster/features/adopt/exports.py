@@ -1,0 +1,42 @@
+"""Reads the variables back from a wrapper's script, which the user may have edited. Pure."""
+
+import re
+import shlex
+from typing import Final
+
+from msgspec.structs import replace
+
+from strongroom.cluster.features.adopt.moves import Move, Text, Variable, extract, inserts_of
+from strongroom.cluster.features.adopt.patterns import find_embedded
+from strongroom.cluster.features.adopt.project import Tree, environment_of, words_of
+
+_LITERAL: Final = r"""((?:'[^']*'|"[^"$`\\]*"|[\w@%+=:,./?-])*)"""
+
+
+def read_export(move: Move, variable: Variable, running: Tree) -> Text | None:
+    """Return a variable's text in the wrapper; None unless it is plain text around its secrets."""
+    inserts = list(inserts_of(variable.text))
+    rest = "".join(re.escape(move.shell_word((insert,))) + _LITERAL for insert in inserts)
+    script = " ".join(words_of(running, "entrypoint") or ())
+    found = re.search(rf"export {re.escape(variable.name)}={_LITERAL}{rest}[;\s]", script)
+    if found is None:
+        return None
+    first, *literals = ("".join(shlex.split(quoted)) for quoted in found.groups())
+    text: Text = (first,)
+    for insert, literal in zip(inserts, literals, strict=True):
+        text += (insert, literal)
+    return tuple(part for part in text if part != "")
+
+
+def follow_edits(move: Move, service: Tree, running: Tree) -> Move:
+    """Return the move with the texts on which the compose file and the wrapper agree."""
+
+    def follow(variable: Variable) -> Variable:
+        text = None if variable.setting else read_export(move, variable, running)
+        if text is None or extract(text, environment_of(service).get(variable.name) or "") is None:
+            return variable
+        # The text becomes a config, which must not hold a credential.
+        has_value = any(any(find_embedded(part)) for part in text if isinstance(part, str))
+        return variable if has_value else replace(variable, text=text)
+
+    return replace(move, variables=tuple(map(follow, move.variables)))
