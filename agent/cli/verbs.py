@@ -82,7 +82,8 @@ def dispatch(words: Sequence[str]) -> int:
     parser.add_argument("--version", action="version", version=f"%(prog)s {__version__}")
     verbs = parser.add_subparsers(dest="verb", metavar="COMMAND", required=True)
     verb: Verb | None = None
-    for name, summary in VERBS.items():
+    for name in [chosen] if chosen else VERBS:  # only the help needs them all
+        summary = VERBS[name]
         subparser = verbs.add_parser(
             name, help=summary, description=summary.capitalize() + ".", allow_abbrev=False
         )

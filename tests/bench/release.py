@@ -33,7 +33,7 @@ from tests.support.installed import install_wheel
 from tests.support.running import RunningCluster, running_cluster
 
 ROTATIONS: Final = 15
-EXECS: Final = 9
+EXECS: Final = 15
 LISTS: Final = 3
 """A sample is the median of so many."""
 TURNS_EACH_ROUND: Final = 3
