@@ -88,8 +88,6 @@ def start(
         print_json({**output, **_revocation_fields(progress), "rotation": rotation})
     if progress is None or rotation is None:
         return _complain_of_absence(args, progress, started)
-    if created is not None and rotation.get("step") == "failed":
-        return complain(f"the rotation of {args.name} failed: {rotation.get('error')}")
     return _report(args, connection, started, progress, rotation)
 
 

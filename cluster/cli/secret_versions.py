@@ -7,7 +7,6 @@ share. Requests contain only what the flags name; the manager validates the comb
 import argparse
 from argparse import Namespace
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from strongroom.cluster.cli import secret_rotation
@@ -205,34 +204,12 @@ def schedule_new(args: Namespace, connection: Connection, created: api.SecretCre
     code = secret_rotation.start(
         args, connection, rotations.RotationDraft(), {**created, **scheduled}
     )
-    if code is ExitCode.FAILED:
-        warn(_undo_creation(connection, args.name))
-    elif code is ExitCode.STILL_WAITING:
+    if code in {ExitCode.FAILED, ExitCode.STILL_WAITING}:
         warn(
-            f"secret {args.name} stays; if its rotation fails, fix the cause and run `strongroom "
-            f"secret rotate {args.name} --generate`"
+            f"secret {args.name} stays; after a failed rotation, fix the cause and run "
+            f"`strongroom secret rotate {args.name} --generate`"
         )
     return code
-
-
-def _undo_creation(connection: Connection, name: str) -> str:
-    """Remove a new secret whose first rotation failed; return what became of it.
-
-    It stays if its hook may have left a credential at the third party, or somebody else has changed
-    it. The manager refuses the removal if a service has it already.
-    """
-    with suppress(ClusterError):
-        status = connection.send(rotations.inspect_rotation(name))
-        rotation = status.get("rotation")
-        if rotation and rotation.get("step") == "failed" and status.get("revocations") == []:
-            versions = connection.send(api.list_versions(name))["versions"]
-            if [one["number"] for one in versions if one.get("value") != "destroyed"] == [1]:
-                connection.send(api.remove_secret(name))
-                return f"secret {name} was removed again; fix the cause and repeat the command"
-    return (
-        f"secret {name} stays, because the third party or a service may have one of its versions; "
-        f"fix the cause and run `strongroom secret rotate {name} --generate`"
-    )
 
 
 def set_schedule(args: Namespace, connection: Connection) -> rotations.ScheduleChanged:

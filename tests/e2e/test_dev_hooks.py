@@ -27,7 +27,7 @@ def run_dev(user, script, before=(), flags=()):
     return process.returncode, errors.decode()
 
 
-def test_a_failed_creation_can_be_repeated_and_then_rotates_a_redis_password(user):
+def test_a_failed_creation_can_be_completed_and_then_rotates_a_redis_password(user):
     with redis("user web off") as server:
         (user.home / "party.toml").write_text(
             f'type = "redis"\naddress = "{server}/socket"\nuser = "default"\n'
@@ -38,12 +38,13 @@ def test_a_failed_creation_can_be_repeated_and_then_rotates_a_redis_password(use
             install -m 600 party.toml "$STRONGROOM_DEV/hooks"
             if {CREATE}; then exit 91; fi
             redis-cli -s {server}/socket ACL SETUSER web on
-            {CREATE}
+            strongroom secret rotate db --generate
         """
         code, errors = run_dev(user, script + DELIVER)
         assert code == 0, errors
         assert "there is no hook 'party'" in errors
         assert "user web is disabled" in errors
+        assert "secret db stays" in errors
         assert redis_admits(server, "web", (user.home / "new").read_text())
         assert not redis_admits(server, "web", (user.home / "old").read_text())
 

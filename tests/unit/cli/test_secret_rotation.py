@@ -95,30 +95,6 @@ def test_create_with_a_hook_and_no_value_rotates_at_once(
     assert manager.asked[3].json == {}
 
 
-@pytest.mark.parametrize(
-    ("owed", "values", "is_removed"),
-    [
-        ([], ["kept", "destroyed"], True),
-        ([{"version": 2}], ["kept", "destroyed"], False),
-        ([], ["kept", "destroyed", "kept"], False),
-    ],
-    ids=["rolled back", "revocation owed", "value set meanwhile"],
-)
-def test_a_failed_first_rotation_removes_only_a_secret_that_nobody_needs(
-    run, manager, context, owed, values, is_removed
-):
-    versions = [{"number": number, "value": value} for number, value in enumerate(values, 1)]
-    manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
-    manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
-    manager.on("GET /v1/secrets/db/versions", (200, {"versions": versions}))
-    manager.on("DELETE /v1/secrets/db", (200, {"name": "db"}))
-    rotating(manager, {**seen(step="failed"), "revocations": owed})
-    done = run("secret", "create", "db", "--generate", "password", "--hook", "party")
-    assert done.code == 1
-    assert (manager.asked[-1].method == "DELETE") == is_removed
-    assert ("was removed again" if is_removed else "secret rotate db --generate") in done.err
-
-
 def test_what_a_command_did_is_one_json_object(run: Run, manager: Canned, context: Context) -> None:
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
     manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db", "schedule": {}}))
