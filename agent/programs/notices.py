@@ -109,9 +109,9 @@ class Notices:
                 continue
             mounted = tuple(sorted({version_key(file) for file in service.files}, key=str))
             notice = self._get_notice(service_id)
-            result = OnChangeResult(
-                service_id, mounted, failure_in(notice) if failures_only else notice
-            )
+            if failures_only and notice not in UNDER_WAY:  # which is no success either
+                notice = failure_in(notice)
+            result = OnChangeResult(service_id, mounted, notice)
             report = (link, service.spec_number, result)
             # What is only under way has come with the ack.
             if self._reported.get(service_id) != report and result.error not in UNDER_WAY:
