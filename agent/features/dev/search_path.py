@@ -10,12 +10,15 @@ from pathlib import Path
 
 from strongroom.agent.programs.final_program import DEFAULT_PATH, find_program
 from strongroom.agent.programs.launch import Launch, complain
+from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.printable import printable
 
 
 def build_path(launch: Launch, *, is_unisolated: bool) -> str:
     """Return the caller's directories that the service can enter, and then the system's."""
-    directories = os.get_exec_path()
+    # Through the cluster's own link, `strongroom-agent get` would not look in the program's /run.
+    links = Path(dev_paths.get_dev_directory(), dev_paths.PROGRAMS)
+    directories = [name for name in os.get_exec_path() if Path(name) != links]
     if not is_unisolated:
         _warn_if_unreachable(launch)
         directories = [name for name in directories if _can_reach(launch, Path(name))]
