@@ -178,7 +178,8 @@ class RunningMember:
         """Close the engine and kill the member, which stops slowly without a majority."""
         await self.engine.close()
         if self.member.pid is not None:
-            os.kill(self.member.pid, signal.SIGKILL)
+            with contextlib.suppress(ProcessLookupError):  # it has just ended by itself
+                os.kill(self.member.pid, signal.SIGKILL)
         await self.member.stop()
 
 
