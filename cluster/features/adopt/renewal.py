@@ -129,7 +129,8 @@ def _renew(renewal: Renewal, old: Move, new: Move, running: Tree) -> None:
         )
     if old.scripts_read_values != new.scripts_read_values:
         renewal.notes.append(
-            f"{old.service}: its script reads a value as shell code; --apply makes it literal"
+            f"{old.service}: its script reads a value as shell code; --apply makes it literal. "
+            "If the shell removed or expanded a part of it, rotate it to that result before `up`"
         )
     is_edited = renewal.override != render_override(renewal.adoption)
     moves = tuple(new if move == old else move for move in renewal.adoption.moves)
