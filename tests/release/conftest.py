@@ -63,8 +63,8 @@ def _fill(cluster: RunningCluster, manager: Release, commands: Release) -> Telli
     stories = _STORIES[manager, commands, cluster.engine]
     if V2 in stories:
         cluster.manager_flags = CredentialServer(cluster.base).install()
-    # The commands of 0.2.0 meet today's manager during an upgrade, on a store of format 2.
-    founder = V2 if commands is V2 else manager
+    # The commands of 0.2.0 and 0.3.0 meet today's manager during an upgrade, on their own format.
+    founder = commands if commands in {V2, V3} else manager
     site = Site.found(cluster, founder, commands)
     site.add_agent(commands)
     if founder is not manager:

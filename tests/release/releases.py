@@ -52,7 +52,7 @@ class Release:
 V1: Final = Release("0.1.0", REPOSITORY / "build" / "release-0.1.0", 1)
 V2: Final = Release("0.2.0", REPOSITORY / "build" / "release-0.2.0", 2)
 V3: Final = Release("0.3.0", REPOSITORY / "build" / "release-0.3.0", 3)
-NEW: Final = Release("today", REPOSITORY, 3)
+NEW: Final = Release("today", REPOSITORY, 4)
 RELEASED: Final = (V1, V2, V3)
 
 

@@ -13,7 +13,7 @@ import msgspec
 
 from strongroom.cluster.protocol.errors import InvariantViolation, OpenFailed
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
-from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
+from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3, FORMAT_4
 from strongroom.cluster.store.records import (
     audit,
     cluster,
@@ -163,7 +163,13 @@ NEW_IN_3: Final = frozenset(
     }
 )
 """Kinds and fields that format 2 does not have."""
-INTRODUCED: Final[Mapping[int, Iterable[str]]] = {FORMAT_2: NEW_IN_2, FORMAT_3: NEW_IN_3}
+NEW_IN_4: Final[frozenset[str]] = frozenset()
+"""Kinds and fields that format 3 does not have."""
+INTRODUCED: Final[Mapping[int, Iterable[str]]] = {
+    FORMAT_2: NEW_IN_2,
+    FORMAT_3: NEW_IN_3,
+    FORMAT_4: NEW_IN_4,
+}
 """The kinds and fields that each format introduced."""
 
 

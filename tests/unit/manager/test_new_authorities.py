@@ -44,7 +44,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import open_record
-from strongroom.cluster.seal.keyring import FORMAT_3, Keyring
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT, Keyring
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
@@ -360,7 +360,7 @@ async def test_older_store_gets_the_newest_format(config: Config, names: list[st
     files = [(VECTORS / f"backup_{name}.bin").read_bytes() for name in names]
     async with restored(config, key, *files) as new:
         store = new.store
-        assert store.view.format == FORMAT_3
+        assert store.view.format == NEWEST_FORMAT
         secret = _secret(store, "db")
         assert store.open_value(SecretId(secret.id), secret.primary.number).reveal() == b"second"
         assert all(must_rotate(one.record) for one in store.view.secrets.values())

@@ -5,7 +5,13 @@ import msgspec
 import pytest
 
 from strongroom.cluster.protocol.errors import InvariantViolation
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3, NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import (
+    FIRST_FORMAT,
+    FORMAT_2,
+    FORMAT_3,
+    FORMAT_4,
+    NEWEST_FORMAT,
+)
 from strongroom.cluster.store.records.codec import INTRODUCED, RECORD_TYPES, check_writable, encode
 from strongroom.cluster.store.records.kinds import Kind
 from tests.support.stores import node
@@ -57,10 +63,10 @@ def _fields(found: object) -> tuple[msgspec.structs.FieldInfo, ...]:
     return ()
 
 
-def test_no_field_of_format_3_has_a_float_as_its_default() -> None:
+def test_no_field_since_format_3_has_a_float_as_its_default() -> None:
     """msgspec omits a default by identity. It would write an equal float, which an older format
     refuses."""
-    for path in INTRODUCED[FORMAT_3]:
+    for path in (*INTRODUCED[FORMAT_3], *INTRODUCED[FORMAT_4]):
         kind, *fields = path.split(".")
         found: object = RECORD_TYPES[Kind(kind)]
         for name in fields:
