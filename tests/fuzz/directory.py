@@ -6,8 +6,8 @@ import sansldap
 
 from strongroom.cluster.features.sign_on.ldap import connection, names
 from strongroom.cluster.features.sign_on.ldap.connection import Decoder
-from strongroom.cluster.features.sign_on.ldap.presets import PRESETS
 from strongroom.cluster.features.sign_on.ldap.searches import ServerFailed
+from strongroom.cluster.features.sign_on.ldap.states import reader
 from strongroom.cluster.protocol.errors import InvalidRequest
 from tests.fuzz.networked import text
 from tests.fuzz.target import CANARY, Target
@@ -30,8 +30,8 @@ def _responses(data: bytes) -> None:
         if isinstance(message, sansldap.SearchResultEntry):
             entry = connection._read_entry(message)
             names.normalise_dn(entry.dn)
-            for preset in PRESETS.values():
-                preset.why_disabled(entry, 1.8e9)
+            reader._why_disabled_in_ad(entry, 1.8e9)
+            reader._why_disabled_in_openldap(entry, 1.8e9)
         elif hasattr(message, "result"):
             connection._describe_result(message.result.result_code)
     if decoder.pending:

@@ -27,6 +27,7 @@ from strongroom.cluster.features.sign_on.ldap.searches import (
     SearchFailed,
     ServerFailed,
 )
+from strongroom.cluster.features.sign_on.ldap.states.reader import StateReader
 from strongroom.cluster.features.sign_on.provider import tls_context
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -65,7 +66,7 @@ class Reader:
         self.url = connection.server.url
         self._connection = connection
         self._settings = settings
-        self._now_s = now_s
+        self._states = StateReader(settings.preset, now_s)
         self._preset = PRESETS[settings.preset]
         self._people = [(Match(name, value),) for name, value in self._preset.person]
         self._with_members = [Match(name) for name in self._preset.member_attributes]
@@ -82,11 +83,12 @@ class Reader:
 
     async def _fetch_accounts(self, match: Match) -> list[Account]:
         preset, settings = self._preset, self._settings
-        wanted = (preset.id_attribute, settings.name_attribute, *preset.state_attributes)
+        state_attributes = await self._states.fetch_attribute_names()
+        wanted = (preset.id_attribute, settings.name_attribute, *state_attributes)
         found = await self._connection.search(settings.base, [*self._people, (match,)], wanted)
-        return [self._read_account(entry) for entry in found]
+        return [await self._read_account(entry) for entry in found]
 
-    def _read_account(self, entry: Entry) -> Account:
+    async def _read_account(self, entry: Entry) -> Account:
         preset = self._preset
         try:
             (value,) = entry.get_values(preset.id_attribute)
@@ -98,7 +100,7 @@ class Reader:
         normal_dn = normalise_dn(entry.dn)
         if normal_dn is None:
             raise SearchFailed("an entry's name cannot be read")
-        why_disabled = preset.why_disabled(entry, self._now_s)
+        why_disabled = await self._states.fetch_state(entry)
         return Account(
             entry.dn, normal_dn, str(subject), name.decode(errors="replace"), why_disabled
         )

@@ -1,0 +1,1 @@
+"""Whether an account may be used, in the ways that each kind of server says it."""
