@@ -1,0 +1,88 @@
+"""What anybody can read in some bytes without a key: encodings and compression, also nested.
+
+Each decoder is tried on everything, and on what the others return. Most results are noise, which
+does no harm to a search for a random value.
+"""
+
+import base64
+import binascii
+import bz2
+import codecs
+import lzma
+import re
+import struct
+import zlib
+from collections import deque
+from collections.abc import Iterator
+from contextlib import suppress
+from urllib.parse import unquote_to_bytes
+
+_DEPTH = 4
+_LIMIT = 16 << 20
+"""Bytes that one search decodes further, and that one compressed stream may become."""
+_BLANKS = re.compile(rb"[\s\0]+|\\[nr]")
+_ESCAPE = re.compile(rb"\\(?:x|u00)(?=[0-9a-fA-F]{2})")
+_BASE64 = re.compile(rb"[\w+/-]{24,}")
+_BASE32 = re.compile(rb"[A-Z2-7]{24,}")
+_HEX = re.compile(rb"[0-9a-fA-F]{24,}")
+_DUMP_LINE = re.compile(rb"(?m)^[0-9a-f]{6,8}:?((?: {0,2}[0-9a-f]{2}){1,16})")
+_ZIP_ENTRY = re.compile(rb"(?s)PK\x03\x04.{22}(.{4})")
+_STREAMS = (
+    (rb"\x1f\x8b\x08|\x78[\x01\x5e\x9c\xda]", lambda: zlib.decompressobj(zlib.MAX_WBITS | 32)),
+    (rb"BZh[1-9]", bz2.BZ2Decompressor),
+    (rb"\xfd7zXZ", lzma.LZMADecompressor),
+)
+
+
+def contains(data: bytes, value: bytes) -> bool:
+    """Return whether a value can be read in the data."""
+    return any(value in reading for reading in list_readings(data))
+
+
+def list_readings(data: bytes) -> Iterator[bytes]:
+    """Yield the data and all that it decodes to, the simplest first."""
+    seen, queue, decoded = {data}, deque([(data, 0)]), 0
+    while queue:
+        reading, depth = queue.popleft()
+        yield reading
+        if depth < _DEPTH and decoded < _LIMIT:
+            decoded += len(reading)
+            for result in (*_decompress(reading), *_decode(reading), *_rearrange(reading)):
+                if result not in seen:
+                    seen.add(result)
+                    queue.append((result, depth + 1))
+
+
+def _rearrange(data: bytes) -> Iterator[bytes]:
+    yield _BLANKS.sub(b"", data)
+    # A log puts a time before each line of a wrapped value.
+    yield b"".join(line.rpartition(b" ")[2] for line in data.splitlines())
+    yield b"".join(_DUMP_LINE.findall(data))
+    yield unquote_to_bytes(_ESCAPE.sub(b"%", data))
+    yield data[::-1]
+    yield codecs.encode(data.decode("latin-1"), "rot13").encode("latin-1")
+
+
+def _decode(data: bytes) -> Iterator[bytes]:
+    """Decode from each position in a group of digits, since other text may come before it."""
+    data = _BLANKS.sub(b"", data)
+    for digits, group, decode in (
+        (_BASE64, 4, base64.urlsafe_b64decode),
+        (_BASE32, 8, base64.b32decode),
+        (_HEX, 2, binascii.unhexlify),
+    ):
+        runs = [run[start:] for run in digits.findall(data) for start in range(group)]
+        yield b"".join(decode(run + b"A" * (-len(run) % group)) for run in runs)
+
+
+def _decompress(data: bytes) -> Iterator[bytes]:
+    view = memoryview(data)
+    for magic, create in _STREAMS:
+        for stream in re.finditer(magic, data):
+            with suppress(zlib.error, lzma.LZMAError, OSError):
+                yield create().decompress(view[stream.start() :], _LIMIT)
+    for entry in _ZIP_ENTRY.finditer(data):
+        name_length, extra_length = struct.unpack("<HH", entry[1])
+        content = view[entry.end() + name_length + extra_length :]
+        with suppress(zlib.error):
+            yield zlib.decompressobj(-zlib.MAX_WBITS).decompress(content, _LIMIT)
