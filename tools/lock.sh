@@ -7,7 +7,7 @@ command -v uv >/dev/null || { echo "make lock needs uv: pip install uv" >&2; exi
 compile=(uv pip compile --quiet --universal --python-version 3.11 --generate-hashes
     --no-emit-index-url --no-emit-find-links --no-annotate --no-header)
 "${compile[@]}" "$@" pyproject.toml -o requirements.lock
-"${compile[@]}" "$@" pyproject.toml --group dev -o requirements-dev.lock
+"${compile[@]}" "$@" pyproject.toml --extra lab --group dev -o requirements-dev.lock
 "${compile[@]}" "$@" pyproject.toml --group fuzz --constraint requirements-dev.lock -o requirements-fuzz.lock
 "${compile[@]}" "$@" tests/bench/peers/requirements.in -o tests/bench/peers/requirements.lock
 "${compile[@]}" "$@" --no-deps lab/raftos/requirements.in -o lab/raftos/requirements.lock

@@ -35,6 +35,7 @@ def test_locks_hold_what_the_project_asks_for(root: Path) -> None:
     runtime, dev = (pins((root / lock).read_text()) for lock in LOCKS)
     assert names(project["project"]["dependencies"]) - set(runtime) == set()
     assert names(project["dependency-groups"]["dev"]) - set(dev) == set()
+    assert names(project["project"]["optional-dependencies"]["lab"]) - set(dev) == set()
     fuzz = pins((root / FUZZ_LOCK).read_text())
     assert names(project["dependency-groups"]["fuzz"]) - set(fuzz) == set()
 
