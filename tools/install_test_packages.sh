@@ -28,6 +28,7 @@ command -v gunicorn >/dev/null || missing+=(gunicorn)
 [[ -x /usr/sbin/sshd ]] || { missing+=(openssh-server); services+=(ssh); }
 command -v ldapmodify >/dev/null || missing+=(ldap-utils)
 [[ -x /usr/sbin/slapd ]] || { missing+=(slapd); services+=(slapd); }
+[[ -x /usr/sbin/ns-slapd ]] || missing+=(389-ds-base python3-lib389)
 [[ -x /usr/sbin/samba ]] || { missing+=(samba); services+=(smbd nmbd samba-ad-dc); }
 [[ -d /usr/share/samba/setup ]] || missing+=(samba-ad-provision samba-dsdb-modules samba-vfs-modules)
 # After Debian 12, the domain controller is a package of its own.

@@ -24,12 +24,13 @@ from tests.support.running import Process, wait_until
 SUFFIX = "dc=example,dc=org"
 PEOPLE, GROUPS = f"ou=people,{SUFFIX}", f"ou=groups,{SUFFIX}"
 READER, READER_PASSWORD = f"cn=strongroom,{SUFFIX}", "Reader-canary-5e1c"
-_ROOT_PASSWORD = "Root-of-the-test-7"
+ROOT_PASSWORD = "Root-of-the-test-7"
 _PATH = f"{os.environ['PATH']}:/usr/sbin"
 _SLAPD_CONF = """\
 include /etc/ldap/schema/core.schema
 include /etc/ldap/schema/cosine.schema
 include /etc/ldap/schema/inetorgperson.schema
+include /etc/ldap/schema/nis.schema
 modulepath /usr/lib/ldap
 moduleload back_mdb
 moduleload ppolicy
@@ -88,7 +89,7 @@ class Server:
 
     def tool(self, name: str, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Run one of OpenLDAP's tools; later flags override the server and the account."""
-        account = () if "-D" in words else ("-D", self.root, "-w", _ROOT_PASSWORD)
+        account = () if "-D" in words else ("-D", self.root, "-w", ROOT_PASSWORD)
         server = () if "-H" in words else ("-H", self.url)
         return subprocess.run(
             [find_program(name), "-x", *server, *account, *words],
@@ -105,6 +106,14 @@ class Server:
         """Add, replace or delete values of an attribute."""
         lines = "".join(f"{attribute}: {value}\n" for value in values)
         self.apply(f"dn: {dn}\nchangetype: modify\n{how}: {attribute}\n{lines}")
+
+    def set_password(self, dn: str, password: str) -> None:
+        done = self.tool("ldappasswd", "-s", password, dn)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    def accepts(self, dn: str, password: str) -> bool:
+        """Return whether a bind of OpenLDAP's own client succeeds."""
+        return self.tool("ldapmodify", "-D", dn, "-w", password).returncode == 0
 
     def delete(self, dn: str) -> None:
         self.apply(f"dn: {dn}\nchangetype: delete\n")
@@ -146,7 +155,7 @@ class Slapd(Server):
         files = f"TLSCertificateFile {self.certificate}\nTLSCertificateKeyFile {self.key}"
         text = _SLAPD_CONF.format(
             tls=files if tls else "", settings=settings, access=access, suffix=SUFFIX,
-            password=_ROOT_PASSWORD, data=self.directory / "data",
+            password=ROOT_PASSWORD, data=self.directory / "data",
         )  # fmt: skip
         (self.directory / "slapd.conf").write_text(text)
         self.start()
@@ -217,7 +226,7 @@ class Samba(Server):
             find_program("samba-tool"), "domain", "provision", f"--targetdir={self.directory}",
             f"--configfile={self.directory}/etc/smb.conf", "--realm=EXAMPLE.ORG",
             "--domain=EXAMPLE", "--server-role=dc", "--dns-backend=NONE", "--host-name=dc1",
-            "--host-ip=127.0.0.1", f"--adminpass={_ROOT_PASSWORD}",
+            "--host-ip=127.0.0.1", f"--adminpass={ROOT_PASSWORD}",
             *(f"--option={name}={value}" for name, value in options.items()),
         ]  # fmt: skip
         done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=600)
@@ -235,9 +244,11 @@ class Samba(Server):
 
     def hide_contents(self, unit: str) -> None:
         """Deny ordinary accounts, such as the reader, the right to list what a unit contains."""
+        self.samba_tool("dsacl", "set", f"--objectdn={unit}", "--sddl=(D;CI;LC;;;DU)")
+
+    def samba_tool(self, *arguments: str) -> None:
         words = [
-            find_program("samba-tool"), "dsacl", "set", f"--objectdn={unit}",
-            "--sddl=(D;CI;LC;;;DU)", f"--configfile={self.directory}/etc/smb.conf",
+            find_program("samba-tool"), *arguments, f"--configfile={self.directory}/etc/smb.conf",
             f"--URL={self.directory}/private/sam.ldb",
         ]  # fmt: skip
         done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60)

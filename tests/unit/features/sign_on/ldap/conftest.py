@@ -1,12 +1,19 @@
 import pytest
 
 from tests.support.directory import running_slapd
+from tests.support.directory_389 import running_389
 from tests.unit.features.sign_on.ldap.scene import scene_with
 
 
 @pytest.fixture
 def slapd(tmp_path):
     with running_slapd(tmp_path / "slapd") as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def ds389(tmp_path_factory):
+    with running_389(tmp_path_factory.mktemp("ds")) as server:
         yield server
 
 
