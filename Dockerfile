@@ -3,6 +3,7 @@
 #   manager   strongroom, etcd              agent   strongroom-agent, no code of the managers
 #   app       the lab's applications        bootstrap   what founds the lab's cluster, on manager
 #   lab       the whole package and etcd: `strongroom lab` and `strongroom dev` in one container
+#   lesson    lab, for a user who is not root: what a trainer hands out
 #
 # BASE_IMAGE: Debian or a relative with python3 (3.11 or later) and its venv. `make test-containers` makes one.
 # Wheels come from .wheels of an offline copy, else from PyPI; lab/compose/fetch_etcd.sh says where etcd comes from.
@@ -71,6 +72,11 @@ RUN [ -e /usr/bin/python3 ] || ln -s "$(command -v python3)" /usr/bin/python3
 ENV PATH=/opt/lab/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin PYTHONPATH= PYTHONDONTWRITEBYTECODE=
 WORKDIR /lab
 CMD ["bash", "--rcfile", "/opt/lab/welcome.sh"]
+
+FROM lab AS lesson
+RUN useradd --uid 64020 --user-group --create-home --no-log-init --key UID_MAX=64020 student && chown student: /lab
+ENV STRONGROOM_UI_PORT=8000
+USER student
 
 FROM ${BASE_IMAGE} AS app
 COPY --from=packages /out/app /app/

@@ -1,7 +1,8 @@
 # Strongroom's lab in containers: three managers, two agents, three services and a third party.
 # docs/tutorial/compose.md goes through it. Readable by `docker compose` v2 and docker-compose 1.29.
-# The last three services stand apart. `lab` is the tour and the tasks in one container (docs/tutorial/lab.md#run-the-lab-in-docker);
-# `class` is the same for a student, and `board` is their trainer's (docs/how-to/teach-a-class.md).
+# The last four services stand apart. `lab` is the tour and the tasks in one container (docs/tutorial/lab.md#run-the-lab-in-docker);
+# `class` is the same for a student, `lesson` is `class` without root or capabilities, and `board` is their trainer's
+# (docs/how-to/teach-a-class.md).
 #
 # Variables:
 #   BASE_IMAGE          what the images are made on (default: python:3.12-slim-bookworm)
@@ -14,7 +15,7 @@
 # Only the first service of each image has a `build`: `docker compose` builds all services at once, and the
 # second image of a name fails with "already exists" (Docker 29).
 #
-# Except in those three, nobody is root, has a capability, or can write below "/". The tmpfs volumes are made by
+# Except in those four, nobody is root, has a capability, or can write below "/". The tmpfs volumes are made by
 # the engine, which is why agents need no right to mount. `nocopy` stands on each: without it an
 # application's image could plant files of its own in a volume that its agent trusts.
 
@@ -220,6 +221,17 @@ services:
     networks: [class]
     volumes: ["student:/lab"]
 
+  # For the 90-minute lesson. Its agents may not mount, so all services share one uid and /dev/shm.
+  lesson:
+    <<: *lab
+    image: strongroom-lesson
+    build: {<<: *lab-build, target: lesson}
+    profiles: [lesson]
+    cap_add: []
+    security_opt: ["no-new-privileges:true"]
+    networks: [lesson]
+    volumes: ["lesson:/lab"]
+
   # The only port of this file that other machines reach.
   board:
     <<: *closed
@@ -241,6 +253,7 @@ networks:
   lab: *published
   board: *published
   class: {}
+  lesson: {}
 
 # `down --volumes` deletes these, and a small cluster can have the same project name: no name may be one of
 # packaging/small-cluster/strongroom.yml. Services mount them in the short syntax, because with the long one
@@ -254,7 +267,8 @@ volumes:
   lab-node1-data: {}
   lab-node2-data: {}
   lab-operator: {}
-  # Of a class: a student's key; the trainer's key and the results.
+  # Of a class: a student's key, in `lesson` and in `class`; the trainer's key and the results.
+  lesson: {}
   student: {}
   trainer: {}
   # In memory, while a container that uses them runs: sockets, the unlock key, join tokens, secrets.
