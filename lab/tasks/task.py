@@ -34,7 +34,7 @@ class Task:
     solution: str
     """Lines for the learner's shell. A test types them."""
     lesson: str
-    """What to remember; shown with the solution."""
+    """What to remember; shown with the solution, and before the task's `debrief`."""
     set_up: Callable[[Lab], Facts]
     """Runs in a cluster with the services of `steps/setting`, or in an empty place."""
     missing: Callable[[Lab, Facts], Iterator[str]]

@@ -27,6 +27,7 @@ from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.lab.installation import adapt_commands
 from strongroom.lab.layout import Layout
 from strongroom.lab.tasks import learner, provider
+from strongroom.lab.tasks.debrief import load_debrief
 from strongroom.lab.tasks.memory import Memory
 from strongroom.lab.tasks.registry import task_named
 from strongroom.lab.tasks.results import Student
@@ -69,6 +70,7 @@ class TaskPage:
         student = Student.load(Path(memory.student)) if memory.student else None
         values: dict[str, object] = {
             "task": task,
+            "debrief": load_debrief(task.name),
             "memory": memory,
             "in_words": _in_words,
             "no_picture": no_picture,

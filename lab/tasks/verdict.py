@@ -11,6 +11,7 @@ from strongroom.lab.layout import Layout
 from strongroom.lab.narrator import Narrator
 from strongroom.lab.shell import LabError
 from strongroom.lab.tasks import learner
+from strongroom.lab.tasks.debrief import Debrief, load_debrief
 from strongroom.lab.tasks.memory import Memory
 from strongroom.lab.tasks.registry import task_named
 from strongroom.lab.tasks.results import Student
@@ -29,7 +30,17 @@ def check(layout: Layout) -> int:
         return UNSOLVED
     narrator.say(f"Solved: {task.title}.")
     narrator.say(task.lesson)
+    _tell_debrief(narrator, load_debrief(task.name))
     return SOLVED
+
+
+def _tell_debrief(narrator: Narrator, debrief: Debrief) -> None:
+    for heading, text in debrief.sections.items():
+        sys.stdout.write("\n")
+        narrator.say(f"{heading}: {text}")
+    sys.stdout.write("\n")
+    for entry in debrief.entries:
+        narrator.say(f"{entry.name}. {entry.note} {entry.url}")
 
 
 def hint(layout: Layout) -> int:

@@ -166,7 +166,10 @@ def test_student_solves_a_task_on_its_page_and_the_trainer_follows(room: Room, t
             wait_for_text(tab, "third-party revoke 1")
             room.type(tab.evaluate("document.querySelector('pre').innerText"))
             tab.wait_for("document.getElementById('keys').innerText.includes('revoked')")
+            assert "MITRE" not in tab.evaluate("document.body.innerText")
             press(tab, "Check")
+            wait_for_text(tab, "What a secrets manager does not solve")
+            wait_for_text(tab, "MITRE")
             wait_for_text(tab, "It is on the trainer's board")
             assert list(room.group.solved["alice"]) == [task.name]
     assert room.group.read_solution == {"alice": [task.name]}

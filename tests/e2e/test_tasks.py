@@ -137,8 +137,10 @@ def test_learner_works_in_a_shell_until_it_is_solved(place: Place) -> None:
     )
     assert done.stdout.count("Hint 1 of 3:") == 2
     assert done.stdout.count("Hint 2 of 3:") == 1
-    _before, solved, after = done.stdout.partition(f"Solved: {task.title}.")
+    before, solved, after = done.stdout.partition(f"Solved: {task.title}.")
     assert solved
+    for debrief in ("does not solve: It", "/definitions/312.html", "/techniques/T1552/001/"):
+        assert (debrief in before, debrief in after) == (False, True)
     (result,) = [line for line in after.splitlines() if line.endswith(" alice")]
     assert group.accept(result) == ("alice", task.name)
     assert place.left_behind() == []

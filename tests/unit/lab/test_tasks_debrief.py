@@ -1,0 +1,17 @@
+"""Each task has a debrief."""
+
+import re
+
+import pytest
+
+from strongroom.lab.tasks.debrief import load_debrief
+from strongroom.lab.tasks.registry import TASKS
+
+
+@pytest.mark.parametrize("name", [task.name for task in TASKS])
+def test_debrief_has_every_part(name):
+    debrief = load_debrief(name)
+    assert all(text.strip() for text in debrief.sections.values())
+    assert debrief.entries
+    for entry in debrief.entries:
+        assert re.fullmatch(r"CWE-\d+|T\d{4}(\.\d{3})?", entry.id)
