@@ -16,10 +16,12 @@ FROM ${BASE_IMAGE} AS engine
 COPY lab/compose/fetch_etcd.sh .tool[s] /engine/
 RUN cd /engine && sed -i 's/\r$//' fetch_etcd.sh && sh fetch_etcd.sh /out/etcd /engine
 
-FROM ${BASE_IMAGE} AS packages
+FROM ${BASE_IMAGE} AS dependencies
 WORKDIR /build
 COPY requirements.lock requirements-dev.lock lab/compose/install_pinned.sh .wheel[s] ./
 RUN sed -i 's/\r$//' *.lock install_pinned.sh && sh install_pinned.sh dependencies
+
+FROM dependencies AS packages
 COPY pyproject.toml README.md LICENSE source/
 COPY packaging source/packaging
 COPY strongroom source/strongroom
@@ -61,11 +63,18 @@ FROM manager AS bootstrap
 COPY --from=packages /out/bootstrap /opt/strongroom/lab/
 CMD ["python3", "/opt/strongroom/lab/bootstrap.py"]
 
+# The extra `lab`, with the functions of install_pinned.sh. Managers and agents are built without it.
+FROM dependencies AS scanner
+RUN set -- nothing && . ./install_pinned.sh \
+    && pins requirements-dev.lock " certifi charset-normalizer detect-secrets requests urllib3 " 1 >scanner.lock \
+    && install_into /out/scanner scanner.lock
+
 FROM server AS lab
 # For the tasks: git, an editor and `ps`. An offline copy builds without them, and then lacks the task `git-history`.
 RUN { command -v git && command -v nano && command -v ps; } >/dev/null \
     || { apt-get -qq update && apt-get -qq install -y --no-install-recommends git nano procps && rm -rf /var/lib/apt/lists/*; } \
     || echo "warning: git, nano and ps could not be installed" >&2
+COPY --from=scanner /out/scanner /opt/strongroom/lib/
 COPY --from=packages /opt/lab /opt/lab
 # The lab's applications run on /usr/bin/python3, which python:3.x does not have.
 RUN [ -e /usr/bin/python3 ] || ln -s "$(command -v python3)" /usr/bin/python3

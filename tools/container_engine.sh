@@ -175,7 +175,9 @@ fetch_etcd() { # as a build with a network does; the engine has none
 
 fetch_wheels() { # for the image's Python, whatever this machine's is
     local lock=$work/lock wheels
-    awk '/^[A-Za-z0-9]/ { keep = $1 ~ /^(hatchling|packaging|pathspec|pluggy|trove-classifiers)==/ } keep' \
+    local backend='hatchling|packaging|pathspec|pluggy|trove-classifiers'
+    local scanner='certifi|charset-normalizer|detect-secrets|requests|urllib3'
+    awk -v names="^($backend|$scanner)==" '/^[A-Za-z0-9]/ { keep = $1 ~ names } keep' \
         requirements-dev.lock | cat requirements.lock - >"$lock"
     wheels=$cache/wheels-$suite-$(sha256sum "$lock" | cut -c1-12)
     if [[ ! -d $wheels ]]; then

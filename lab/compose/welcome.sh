@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Read by the shell of the lab image.
-PS1='lab# '
+PS1='lab\$ '
 cat <<'TEXT'
 Strongroom's lab. Type one of these:
 
@@ -10,5 +10,5 @@ Strongroom's lab. Type one of these:
   strongroom lab class join ...  in a class: the line that your trainer shows
 
 Each prints an address for your browser. `exit` removes this container and its clusters.
-The pages that messages name, docs/..., are in your clone.
+The pages that messages name, docs/..., are in Strongroom's repository.
 TEXT

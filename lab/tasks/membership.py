@@ -115,7 +115,7 @@ def _send(address: str, path: str, request: Joining | Report) -> Response:
     except OSError as error:
         raise LabError(
             f"the board at {address} cannot be reached ({error.strerror or error}); check the "
-            "address, and that a container was started as the service `class`, not `lab`"
+            "address, and that a container was started as `lesson` or `class`, not `lab`"
         ) from None
     except (HTTPException, ValueError, RecursionError):
         raise LabError(

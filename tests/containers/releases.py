@@ -19,7 +19,7 @@ RELEASES = dict(
 )
 """Commits by version, the oldest first."""
 WITH_ETCD_3_4 = ("0.1.0", "0.2.0")
-DEPENDENCY_FILES = ("requirements.lock", "requirements-dev.lock", "lab/compose/install_pinned.sh")
+DEPENDENCY_FILES = ("requirements.lock", "lab/compose/install_pinned.sh")
 
 
 @functools.cache
@@ -39,7 +39,8 @@ def unpack_release(release: str) -> Path:
     _fetch_wheels(tree)
     # With today's line ends and modes, the builder finds the dependencies in its cache.
     if all((tree / name).read_text() == (LAB / name).read_text() for name in DEPENDENCY_FILES):
-        for name in DEPENDENCY_FILES:
+        # A release takes only the build backend from the third file, and gets today's wheels of it.
+        for name in (*DEPENDENCY_FILES, "requirements-dev.lock"):
             shutil.copy(LAB / name, tree / name)
     # The lab's images get other names, so that today's stay.
     file = tree / "docker-compose.yml"
