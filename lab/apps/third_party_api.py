@@ -42,6 +42,7 @@ class Ledger:
         self._refused = 0
         self._beginnings: list[str] = []
         self._refused_before: list[int] = []
+        self._paths: dict[bytes, set[str]] = {}
 
     def _add(self, credential: str) -> None:
         self._digests.append(_digest(credential))
@@ -97,6 +98,18 @@ class Ledger:
             self._refused += 1
             return False
 
+    def record_path(self, credential: str, path: str) -> None:
+        """Remember what a known credential was presented for, also a revoked one."""
+        digest = _digest(credential)
+        with self._lock:
+            if digest in self._digests:
+                self._paths.setdefault(digest, set()).add(path)
+
+    def list_paths(self, credential: str) -> list[str]:
+        """Return what a credential was presented for."""
+        with self._lock:
+            return sorted(self._paths.get(_digest(credential), ()))
+
     def usage(self) -> dict[str, object]:
         """Return the counts."""
         with self._lock:
@@ -129,6 +142,8 @@ def _operate(ledger: Ledger, request: dict[str, Any]) -> dict[str, object]:
             return {"credential": ledger.issue()}
         case "knows":
             return {"knows": ledger.knows(request["credential"])}
+        case "paths":
+            return {"paths": ledger.list_paths(request["credential"])}
         case "list":
             return {"credentials": ledger.credentials()}
         case "revoke":
@@ -151,6 +166,7 @@ def serve(port: int, path: str, host: str = HOST) -> None:
     class Api(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             kind, _, credential = self.headers.get("Authorization", "").partition(" ")
+            ledger.record_path(credential, self.path)
             accepted = kind == "Bearer" and ledger.accepts(credential)
             self.send_response(200 if accepted else 401)
             self.send_header("Content-Length", "0")

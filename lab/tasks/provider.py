@@ -10,6 +10,8 @@ from strongroom.lab.stage import Lab
 from strongroom.lab.tasks import decoding
 
 _LENGTH = 40
+KEY = re.compile(rf"[A-Za-z0-9_-]{{{_LENGTH}}}")
+"""The form of a credential that the third party issues."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +41,12 @@ def issue(lab: Lab) -> str:
 def accepts(lab: Lab, value: str) -> bool:
     """Call the API with a value, as a thief would, and return whether the call is accepted."""
     return value.isascii() and twitter.call(lab.third_party_url, value.encode()) == 200
+
+
+def list_paths(lab: Lab, credential: str) -> list[str]:
+    """Return the paths of the API that were called with a credential, accepted or not."""
+    console = str(lab.layout.third_party_socket)
+    return list(third_party_api.ask(console, do="paths", credential=credential)["paths"])
 
 
 def count_accepted(lab: Lab) -> int:
